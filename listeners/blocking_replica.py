@@ -97,7 +97,7 @@ class BlockingReplica(BlockingListener, Generic[T]):
 
         self._start(_WHAT, opened, cluster, credentials, name)
         self._ready_s = deadline_s
-        on_loop = service.has_own_snapshot or None in service.attributes.values()
+        on_loop = service.may_belong_to_a_thread
         queries = LocalQueries(service)
 
         def target_of(query: Method) -> Target:

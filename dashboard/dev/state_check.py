@@ -31,7 +31,7 @@ class StateCheck:
     def __init__(self, cls: type, report: Callable[[str], None]) -> None:
         self._service = service_of(cls)
         self._report = report
-        has_database = None in self._service.attributes.values()
+        has_database = bool(self._service.pristine.databases)
         self._small_bytes = SMALL_DATABASE_BYTES if has_database else SMALL_BYTES
         self._bytes_left = CHECKS_MAX * self._small_bytes
         self._slot = 0

@@ -23,10 +23,11 @@ from trex_paxos.core.seed import Seed, SeedTail, decode_seed, merge
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot
 from trex_paxos.core.wire.messages import NO_BALLOT, Kind, Value
-from trex_paxos.service import bucket_of, command, state
+from trex_paxos.service import bucket_of, command
 from trex_paxos.service.dumps.checking import parsed
 from trex_paxos.service.dumps.dumping import DumpError, SavedService, ServiceDump
 from trex_paxos.service.dumps.loading import seed_of
+from trex_paxos.service.forms import typed
 
 
 def backup(local, data=None, **tail):
@@ -91,7 +92,7 @@ def check_round_trip(seed):
     ],
 )
 def test_random_classes_come_back_with_the_same_bytes(monkeypatch, seeds):
-    monkeypatch.setattr(state, "PIECE_ITEMS", 3)
+    monkeypatch.setattr(typed, "PIECE_ITEMS", 3)
     for seed in seeds:
         print("seed", seed)
         check_round_trip(seed)

@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.calls import Lost, ServiceCall, decode_request, en
 from trex_paxos.service import ServiceError, command, query
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import service_of
-from trex_paxos.service.state import PIECE_ITEMS
+from trex_paxos.service.forms.typed import PIECE_ITEMS
 from trex_paxos.service.values.hashes import EQUAL_HASHES_MAX
 from trex_paxos.service.values.packing import encode_unsorted
 

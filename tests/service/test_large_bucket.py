@@ -20,9 +20,10 @@ from trex_paxos.core.metadata.calls import (
     decode_call_result,
     encode_request,
 )
-from trex_paxos.service import bucket_of, command, sharded, state
+from trex_paxos.service import bucket_of, command, sharded
 from trex_paxos.service.buckets import PART_BYTES
-from trex_paxos.service.state import PIECE_ITEMS
+from trex_paxos.service.forms import typed
+from trex_paxos.service.forms.typed import PIECE_ITEMS
 
 FREED_BY = SimpleQueue()
 
@@ -88,8 +89,8 @@ def test_the_objects_of_a_dropped_bucket_are_freed_by_another_thread():
 
 def test_a_snapshot_leaves_a_large_collection_to_its_reader(monkeypatch):
     machine = group_with(papers={str(n): [] for n in range(5 * PIECE_ITEMS)})
-    encode, sizes = state.encode_unsorted, []
-    monkeypatch.setattr(state, "encode_unsorted", lambda it: sizes.append(len(it)) or encode(it))
+    encode, sizes = typed.encode_unsorted, []
+    monkeypatch.setattr(typed, "encode_unsorted", lambda it: sizes.append(len(it)) or encode(it))
     chunks = machine.snapshot()
     assert PIECE_ITEMS not in sizes
     list(chunks)

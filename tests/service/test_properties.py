@@ -13,7 +13,8 @@ from tests.service.programs import Program
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.service import ServiceError, state
+from trex_paxos.service import ServiceError
+from trex_paxos.service.forms import typed
 
 HARMLESS = ("member_added", "field_added", "reordered")
 """The edits that a new version must be allowed."""
@@ -21,7 +22,7 @@ HARMLESS = ("member_added", "field_added", "reordered")
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
-    monkeypatch.setattr(state, "PIECE_ITEMS", 3)
+    monkeypatch.setattr(typed, "PIECE_ITEMS", 3)
 
 
 def use(program, module, local):

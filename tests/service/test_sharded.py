@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
 from trex_paxos.service import command, query, sharded, state
 from trex_paxos.service.buckets import StepResult, founded
+from trex_paxos.service.forms import typed
 from trex_paxos.service.machine import ClassTooOld
 
 NOWHERE, SERVED = BucketPlace(), StepResult(BucketPlace("serving", 2))
@@ -258,8 +259,8 @@ def test_a_large_bucket_is_encoded_in_slices(monkeypatch):
     entries = source.held.instances[BUCKET].entries = {str(n): ["x"] for n in range(5000)}
     source.step("freeze", 1, to="b")
     monkeypatch.setattr(sharded, "SLICE_S", 0)
-    pieces, encode = [], state.encode_unsorted
-    monkeypatch.setattr(state, "encode_unsorted", lambda it: pieces.append(1) or encode(it))
+    pieces, encode = [], typed.encode_unsorted
+    monkeypatch.setattr(typed, "encode_unsorted", lambda it: pieces.append(1) or encode(it))
     assert value_in(source.ask(BucketRead(BUCKET, 1, 0)), calls.BucketPart) is None
     assert len(pieces) == 1, "one of five"
     install(target, source.parts(1))
@@ -346,7 +347,7 @@ class DiariesInLines(Diaries):
 @pytest.mark.parametrize("cls", [Diaries, DiariesInSql, DiariesInSets, DiariesInLines])
 def test_each_kind_of_state_moves_there_and_back(cls, count, monkeypatch):
     monkeypatch.setattr(sharded, "PART_BYTES", 3000 if cls is DiariesInSql else 32)
-    monkeypatch.setattr(state, "PIECE_ITEMS", 4)
+    monkeypatch.setattr(typed, "PIECE_ITEMS", 4)
     founders = tuple("a" if at == BUCKET else "c" for at in range(256))  # few instances
     source, target = LocalGroup(cls), LocalGroup(cls)
     source.submit(ShardsInit("a", founders))

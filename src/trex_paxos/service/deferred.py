@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Generic, TypeVar
 
+from trex_paxos.core.machine import StateOvertaken
+
 _T = TypeVar("_T")
 
 
@@ -27,9 +29,12 @@ class UnreadStates:
     def __bool__(self) -> bool:
         return bool(self._unread)
 
-    def defer(self, instance: object, parts: Iterator[_T]) -> Iterator[_T]:
-        """The ``parts`` of ``instance``, for any thread to read."""
-        later = _Parts(parts, self)
+    def defer(
+        self, instance: object, parts: Iterator[_T], *, is_optional: bool = False
+    ) -> Iterator[_T]:
+        """The ``parts`` of ``instance``, for any thread to read. If they are optional and have not
+        been begun, a command does not wait: reading them then raises ``StateOvertaken``."""
+        later = _Parts(parts, self, is_optional=is_optional)
         self._unread = {key: refs for key, refs in self._unread.items() if _is_unread(refs)}
         refs = [each for each in self._unread.get(id(instance), ()) if _is_unread([each])]
         self._unread[id(instance)] = [*refs, weakref.ref(later)]
@@ -37,12 +42,14 @@ class UnreadStates:
 
     def has(self, instance: object) -> bool:
         """Whether :meth:`finish` has work to do."""
-        return _is_unread(self._unread.get(id(instance), []))
+        found = (each() for each in self._unread.get(id(instance), ()))
+        return any(later is not None and later.is_awaited for later in found)
 
     def finish(self, instance: object) -> None:
         """Encode the rest of ``instance``, in any thread. After that it may change."""
         for each in self._unread.get(id(instance), ()):
             if (later := each()) is not None:
+                later.drop_if_optional()
                 while later.advance():
                     pass
 
@@ -67,8 +74,11 @@ def _is_unread(refs: list[weakref.ref[_Parts[Any]]]) -> bool:
 
 
 class _Parts(Generic[_T]):
-    def __init__(self, source: Iterator[_T], owner: UnreadStates) -> None:
+    def __init__(self, source: Iterator[_T], owner: UnreadStates, *, is_optional: bool) -> None:
         self.source: Iterator[_T] | None = source
+        self._is_optional = is_optional
+        self._choosing: Final = threading.Lock()
+        """For ``_is_optional``. The owner's lock may be held for a whole step."""
         self._owner = owner
         self._ready: deque[_T] = deque()
         self._error: Exception | None = None
@@ -83,8 +93,22 @@ class _Parts(Generic[_T]):
             return self._ready.popleft()
         raise self._error or StopIteration
 
+    @property
+    def is_awaited(self) -> bool:
+        return self.source is not None and not self._is_optional
+
+    def drop_if_optional(self) -> None:
+        with self._choosing:
+            if self._is_optional:
+                self._error = StateOvertaken("a command ran before the state was read again")
+                self.source = None
+
     def advance(self) -> bool:
         """Encode one more part, if there is one. An error is left to the reader."""
+        with self._choosing:
+            self._is_optional = False
+            if self.source is None:
+                return False
         with self._owner.exclusive():
             if self.source is not None:
                 try:

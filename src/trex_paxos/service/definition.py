@@ -4,36 +4,32 @@ from __future__ import annotations
 
 import functools
 import importlib
-import inspect
 import sys
-from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
+from typing import Any, ClassVar, Final, get_args, get_origin
 
 from trex_paxos.service.codec import Codec
-from trex_paxos.service.databases import Settings, settings_of
+from trex_paxos.service.comparing.versions import object_versions
 from trex_paxos.service.marks import LEVEL_MAX, MARK, ClassFaults, ServiceError
 from trex_paxos.service.methods import Method, codec_for, hints_of
-from trex_paxos.service.values.kinds import ValueKind
+from trex_paxos.service.objects.classes import anatomy_of
+from trex_paxos.service.objects.constants import Constants
+from trex_paxos.service.objects.names import Names
+from trex_paxos.service.objects.rows import Rules
+from trex_paxos.service.pristine import Pristine, is_database, is_local, state_in
 from trex_paxos.service.values.layout import StateLayout
 from trex_paxos.service.values.reading import AnnotationReader
 
 NAME_CHARS_MAX: Final = 100
-_SETTINGS: Final = ("service_name", "raises", "level_known", "harmless_uses")
+AS_OBJECTS: Final = 'state_form = "objects"'
+"""The line by which a class asks for the object form."""
+_SETTINGS: Final = (
+    *("service_name", "raises", "level_known", "harmless_uses"),
+    *("state_form", "state_packages", "not_state"),
+)
 """The attributes by which a class describes itself. They are no part of its state."""
-
-
-class Pristine(NamedTuple):
-    """What ``__init__`` gives each instance, and a snapshot therefore need not hold."""
-
-    instance: object
-    """The instance that this was learnt from, if one of the factories may be bound to it."""
-    factories: dict[str, Any]
-    """Those of the attributes that are defaultdicts."""
-    with_defaultdicts: dict[str, ValueKind]
-    """The attributes that may hold one."""
-    settings: dict[str, Settings]
-    """Those of the SQLite connections."""
 
 
 class Service:
@@ -68,11 +64,26 @@ class Service:
                 f"{cls.__name__} has a method snapshot, but no restore. Add restore(self, data), "
                 "or rename snapshot"
             )
+        self.asks_for_objects = False
+        self.not_state: tuple[str, ...] = ()
+        """The attributes that ``__init__`` makes at each replica, and that no snapshot has."""
         with faults.noting():
-            self.attributes = {} if self.has_own_snapshot else _attributes_of(cls, faults)
-            """The state, sorted by name. A SQLite connection has no codec."""
-        if faults:
-            raise ServiceError.of_all(cls.__name__, faults)
+            self.asks_for_objects = _asks_for_objects(cls)
+            self.not_state = _names_in(cls, "not_state", "pool")
+            self.state_packages = _names_in(cls, "state_packages", "networkx")
+        if self.asks_for_objects and self.has_own_snapshot:
+            faults.append(f"{cls.__name__} has `{AS_OBJECTS}` and its own snapshot. Remove one")
+        untyped = ClassFaults()
+        self.attributes: Final = (
+            {} if self.has_own_snapshot else _attributes_of(cls, self.not_state, untyped)
+        )
+        """The annotated state, sorted by name. A SQLite connection has no codec."""
+        if self.asks_for_objects:
+            untyped.clear()
+        elif (faults or untyped) and not self.has_own_snapshot:
+            untyped += _unannotated_in(cls, self.not_state)
+        if faults or untyped:
+            raise refusal(cls, faults + untyped, is_of_state=bool(untyped))
         kinds = {name: it.kind if it else None for name, it in self.attributes.items()}
         self.layout: Final = StateLayout(kinds)
         self.shape: Final = self.layout.shape(self.level_known)
@@ -89,26 +100,53 @@ class Service:
 
     @functools.cached_property
     def pristine(self) -> Pristine:
-        """Only a replica asks for this, since it makes an instance. The attributes' kinds learn
-        from that which of their dicts are more than dicts."""
-        attributes = self.attributes.items()
-        is_needed = any(codec is None or codec.kind.has_dicts for _, codec in attributes)
-        instance = self.cls() if is_needed else None
-        values = {name: getattr(instance, name, None) for name in self.attributes}
-        kinds = {name: codec.kind for name, codec in attributes if codec}
-        for name, kind in kinds.items():
-            kind.adopt(values[name])
-        factories = {
-            name: value.default_factory
-            for name, value in values.items()
-            if type(value) is defaultdict
-        }
-        return Pristine(
-            instance if factories else None,
-            factories,
-            {name: kind for name, kind in kinds.items() if kind.has_defaultdicts},
-            {name: settings_of(it) for name, it in values.items() if name not in kinds and it},
-        )
+        """Only a replica asks for this, since it makes an instance."""
+        cls = object if self.has_own_snapshot else self.cls  # TRex knows nothing of its state
+        with making(self.cls):
+            return Pristine(cls, self.attributes, self.not_state)
+
+    @property
+    def may_belong_to_a_thread(self) -> bool:
+        """Whether an instance may hold what only its own thread can use, as a database does."""
+        return bool(self.has_own_snapshot or self.not_state or self.pristine.databases)
+
+    @functools.cached_property
+    def object_rules(self) -> Rules:
+        """How its state is kept as objects. The classes in its annotations count as listed."""
+        in_state = _classes_in(self.attributes.values())
+        methods = self.methods.values()
+        in_calls = _classes_in(codec for each in methods for codec in each.parameters.values())
+        known = [it for it in in_state | in_calls if _package_of(it) not in sys.stdlib_module_names]
+        names = Names(self.cls, self.state_packages, known)
+        plain = {cls for cls in in_state if anatomy_of(cls).fields}
+        return Rules(names, plain, self.pristine.declared, self.pristine.ignored)
+
+    @functools.cached_property
+    def constants(self) -> Constants:
+        """Those that its state may refer to. Ask for this before the first command."""
+        rules = self.object_rules
+        modules = {each.__module__ for each in (*self.cls.__mro__, *rules.plain)}
+        if self.asks_for_objects:
+            modules.update(list(sys.modules))
+        return Constants(rules, sorted(filter(rules.names.is_listed, modules)))
+
+    @functools.cached_property
+    def object_versions(self) -> tuple[str, ...]:
+        """On which the bytes of its objects depend. Ask for this before the first command."""
+        packages = {*self.state_packages, *map(_package_of, self.object_rules.plain)}
+        return object_versions(self.cls, packages)
+
+
+@contextmanager
+def making(cls: type) -> Iterator[None]:
+    """Turn what ``__init__`` raises in the block into a :class:`ServiceError`."""
+    try:
+        yield
+    except Exception as error:
+        raise ServiceError(
+            f"{cls.__name__}() raised {type(error).__name__}: {error}. A replica makes its "
+            "instance without arguments, and another for the trial of each snapshot"
+        ) from error
 
 
 def service_of(cls: object) -> Service:
@@ -206,15 +244,82 @@ def _raises_of(cls: type) -> dict[str, type[Exception]]:
     return named
 
 
-def _attributes_of(cls: type, faults: ClassFaults) -> dict[str, Codec | None]:
-    attributes: dict[str, Codec | None] = {}
-    connection = getattr(sys.modules.get("sqlite3"), "Connection", None)
+def _names_in(cls: type, setting: str, example: str) -> tuple[str, ...]:
+    listed = getattr(cls, setting, ())
+    names = (listed,) if isinstance(listed, str) else listed
+    if not isinstance(names, tuple | list | set | frozenset) or not all(map(_is_name, names)):
+        raise ServiceError(f'{cls.__name__}.{setting} must be names, such as ("{example}",)')
+    return tuple(sorted(names))
+
+
+def _is_name(name: object) -> bool:
+    return isinstance(name, str) and all(part.isidentifier() for part in name.split("."))
+
+
+def _asks_for_objects(cls: type) -> bool:
+    form = getattr(cls, "state_form", "typed")
+    if form not in ("typed", "objects"):
+        raise ServiceError(f'{cls.__name__}.state_form must be "typed" or "objects"')
+    return form == "objects"
+
+
+def _hints_of_state(cls: type, not_state: Collection[str]) -> dict[str, Any]:
+    hints = {}
     for name, hint in sorted(hints_of(cls.__name__, cls, {}).items()):
-        if name in _SETTINGS or ClassVar in (hint, get_origin(hint)):
-            continue
         kind = get_args(hint)[0] if get_origin(hint) is Final else hint
-        is_database = inspect.isclass(kind) and connection and issubclass(kind, connection)
-        what = f"the attribute {cls.__name__}.{name}"
-        with faults.noting():
-            attributes[name] = None if is_database else codec_for(what, kind)
+        is_of_class = name in _SETTINGS or ClassVar in (hint, get_origin(hint))
+        if not is_of_class and name not in not_state and not is_local(kind):
+            hints[name] = kind
+    return hints
+
+
+def _attributes_of(
+    cls: type, not_state: Collection[str], faults: ClassFaults
+) -> dict[str, Codec | None]:
+    attributes: dict[str, Codec | None] = {}
+    with faults.noting():
+        for name, hint in _hints_of_state(cls, not_state).items():
+            what = f"the attribute {cls.__name__}.{name}"
+            with faults.noting():
+                attributes[name] = None if is_database(hint) else codec_for(what, hint)
     return attributes
+
+
+def why_unannotated(instance: object, known: Collection[str]) -> list[str]:
+    """One message for each attribute of ``instance`` that the typed form would lose."""
+    anatomy = anatomy_of(type(instance))
+    unset = sorted(anatomy.slots.keys() - anatomy.attributes(instance) - {*known})
+    return [
+        f"{type(instance).__name__}.{name} has no annotation, so a snapshot would lose it. Give "
+        f"its type in the body of the class, as in `{name}: dict[str, int]`"
+        for name in (*state_in(instance, known), *unset)
+        if not name.startswith("__")
+    ]
+
+
+def _unannotated_in(cls: type, not_state: Collection[str]) -> list[str]:
+    """For a class that is refused anyway, so that its author learns all faults at once."""
+    try:
+        return why_unannotated(cls(), (*_hints_of_state(cls, not_state), *not_state))
+    except Exception:  # noqa: BLE001 - a replica says that, once the other faults are mended
+        return []
+
+
+def refusal(cls: type, faults: list[str], *, is_of_state: bool) -> ServiceError:
+    """One error for all ``faults``. If one ``is_of_state``, it names the ways out."""
+    error = ServiceError.of_all(cls.__name__, faults)
+    if not is_of_state:
+        return error
+    return ServiceError(
+        f"{error}\nOr write `{AS_OBJECTS}` into the class: its state then needs no types. Name "
+        'attributes that are no state, such as connections, in `not_state = ("name",)`'
+    )
+
+
+def _classes_in(codecs: Iterable[Codec | None]) -> set[type]:
+    kinds = (kind for codec in codecs if codec for kind in codec.kind.within())
+    return {cls for kind in kinds for cls in kind.classes}
+
+
+def _package_of(cls: type) -> str:
+    return cls.__module__.partition(".")[0]

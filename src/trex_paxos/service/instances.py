@@ -9,10 +9,10 @@ from typing import Any, TypeVar
 
 from trex_paxos.service.databases import file_of
 from trex_paxos.service.deferred import UnreadStates
-from trex_paxos.service.definition import Service
+from trex_paxos.service.definition import Service, making, refusal, why_unannotated
 from trex_paxos.service.marks import ServiceError
-from trex_paxos.service.state import faults_of, why_unannotated
-from trex_paxos.service.values.containers import defaultdicts_in
+from trex_paxos.service.objects.classes import anatomy_of
+from trex_paxos.service.state import faults_of, why_not_restorable
 
 _T = TypeVar("_T")
 
@@ -21,36 +21,69 @@ def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  #
     """An instance with the state before the first command. Raises :class:`ServiceError` with all
     the reasons why its state cannot be kept."""
     title = service.cls.__name__
-    try:
+    with making(service.cls):
         instance = run(service.cls)
-        service.pristine  # noqa: B018 - the kinds learn from it
-    except Exception as error:
-        raise ServiceError(
-            f"{title}() raised {type(error).__name__}: {error}. A replica makes its instance "
-            "without arguments"
-        ) from error
-    faults, fit = why_unannotated(service, instance), []
-    for name, codec in service.attributes.items():
-        value: Any = getattr(instance, name, None)
-        if not hasattr(instance, name):
-            faults.append(f"{title}.{name} has no value. Set it in __init__")
-        elif value is getattr(service.cls, name, None) and (codec is None or not value.__hash__):
-            faults.append(f"all instances share {title}.{name}. Set it in __init__")
-        elif codec is None and file_of(value):
-            faults.append(f'{title}.{name} is a file. Use sqlite3.connect(":memory:")')
-        else:
-            fit.append(name)
-    faults += [f"after __init__, {each}" for each in faults_of(service, instance, fit)]
+    service.pristine  # noqa: B018 - the kinds learn from it
+    if service.has_own_snapshot:
+        faults = []
+    else:
+        service.constants, service.object_versions  # noqa: B018 - before a command can change them
+        faults = _faults_of_holders(service, instance)
+        if not service.asks_for_objects and (untyped := _faults_of_types(service, instance)):
+            raise refusal(service.cls, faults + untyped, is_of_state=True)
+    if not faults and (why := why_not_restorable(service, instance, may_fall_back=True)):
+        faults.append(f"after __init__, {why}")
     if faults:
         raise ServiceError.of_all(title, faults)
     return instance
 
 
+def _faults_of_holders(service: Service, instance: object) -> list[str]:
+    """What a restore could not put where the new instance expects it."""
+    title, pristine = service.cls.__name__, service.pristine
+    faults = [
+        f"a database's function, or an attribute that is no state, holds a part of {title}.{name}, "
+        f"and would keep the old one after a restore. Let it read `self.{name}` each time, as a "
+        "lambda does"
+        for name in sorted(pristine.held_within)
+    ]
+    if anatomy_of(service.cls).is_opaque:
+        faults.append(
+            f"{title} has a native base class, whose data a snapshot would lose. Keep an object "
+            "of that class in an attribute instead"
+        )
+    for name in pristine.settings:
+        database = getattr(instance, name)
+        if database is getattr(service.cls, name, None):
+            faults.append(f"all instances share {title}.{name}. Set it in __init__")
+        elif file_of(database):
+            faults.append(
+                f'{title}.{name} is a file. Use sqlite3.connect(":memory:"), or name it in '
+                "`not_state` if it is no state"
+            )
+    return faults
+
+
+def _faults_of_types(service: Service, instance: object) -> list[str]:
+    title, pristine = service.cls.__name__, service.pristine
+    faults, fit = why_unannotated(instance, (*service.attributes, *service.not_state)), []
+    for name, codec in service.attributes.items():
+        value: Any = getattr(instance, name, None)
+        if not hasattr(instance, name):
+            faults.append(f"{title}.{name} has no value. Set it in __init__")
+        elif codec and value is getattr(service.cls, name, None) and not value.__hash__:
+            faults.append(f"all instances share {title}.{name}. Set it in __init__")
+        elif codec or name not in pristine.settings:
+            fit.append(name)
+    return faults + [f"after __init__, {each}" for each in faults_of(service, instance, fit)]
+
+
 def check_separate(service: Service, one: object, other: object) -> None:
     """Raise :class:`ServiceError` if two new instances share an attribute that can change."""
-    for name, codec in service.attributes.items():
-        value = getattr(one, name)
-        if value is getattr(other, name) and (codec is None or not value.__hash__):
+    databases = service.pristine.databases
+    for name in (*service.pristine.declared, *databases):
+        value = getattr(one, name, None)
+        if value is getattr(other, name, None) and (name in databases or not value.__hash__):
             raise ServiceError(
                 f"all instances share {service.cls.__name__}.{name}, but each bucket needs its "
                 "own. Make a new one in __init__"
@@ -62,15 +95,12 @@ def as_query(
 ) -> Callable[..., _T]:
     """``query``, so that it leaves the defaultdicts of ``instance`` as they were. Reading a missing
     key adds it, and only one replica runs a query."""
-    kinds = service.pristine.with_defaultdicts
-    if not kinds:
+    if not service.pristine.has_defaultdicts:
         return query
 
     def undone(*args: object, **kwargs: object) -> _T:
         with unread.exclusive():
-            found = []
-            for name, kind in kinds.items():
-                found += defaultdicts_in(kind, getattr(instance, name, None))
+            found = service.pristine.defaultdicts_of(instance)
             sizes = list(map(len, found))
             try:
                 return query(*args, **kwargs)

@@ -51,6 +51,7 @@ from trex_paxos.service.counts import counts_for
 from trex_paxos.service.databases import begun, ended
 from trex_paxos.service.deferred import UnreadStates
 from trex_paxos.service.definition import service_of
+from trex_paxos.service.forms.restoring import check_layout
 from trex_paxos.service.instances import as_query, new_instance
 from trex_paxos.service.methods import VALUE_BYTES_MAX, Method
 from trex_paxos.service.outcomes import is_listed, raised_of
@@ -105,6 +106,7 @@ class ServiceMachine(MetadataMachine):
         self.watch: Final = CommandWatch(self.service, self.notices)
         self.instance: Any = new_instance(self.service, partial(self.watch.run, INIT))
         """The user's object. A restore replaces it."""
+        self.writer: Final = state.StateWriter(self.service, self.notices)
         self.service_level = 1
         self.request_slot = 0
         """The newest slot with a request for the service that this object has applied."""
@@ -117,7 +119,7 @@ class ServiceMachine(MetadataMachine):
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
         self._unread: Final = UnreadStates()
-        self._databases = [name for name, codec in self.service.attributes.items() if not codec]
+        self._databases = self.service.pristine.databases
         self._loaded: tuple[bytes, ServiceHead, bytes, Any] | None = None
 
     def service_level_command(self, level: int) -> bytes:
@@ -302,7 +304,7 @@ class ServiceMachine(MetadataMachine):
     # --- helpers ----------------------------------------------------------------------------
 
     def _capture_of(self, instance: object) -> Iterator[bytes]:
-        return state.captured(self.service, instance, partial(self._unread.defer, instance))
+        return self.writer.captured(instance, self.level, partial(self._unread.defer, instance))
 
     def _not_sharded(self) -> str:
         return f"the class {self.service.name} of these voters has no keys, so it is not sharded"
@@ -326,7 +328,7 @@ class ServiceMachine(MetadataMachine):
         if head.layout == KEPT_LAYOUT:
             return data, head, metadata, decode_kept(own)
         is_newer = head.level_known > self.service.level_known
-        state.check_layout(self.service, head.layout, is_newer=is_newer)
+        check_layout(self.service, head.layout, is_newer=is_newer)
         return data, head, metadata, self._state_from(own, is_newer=is_newer)
 
     def _rerun(self, kept: KeptCalls) -> object:
@@ -410,7 +412,7 @@ class ServiceMachine(MetadataMachine):
                 begun([getattr(instance, name) for name in databases])
             is_kept = False
             try:
-                if method.is_command or not self.service.pristine.with_defaultdicts:
+                if method.is_command or not self.service.pristine.has_defaultdicts:
                     value = method.function(instance, *args, **kwargs)
                 else:
                     value = self.bound(method, instance)(*args, **kwargs)

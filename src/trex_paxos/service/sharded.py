@@ -23,7 +23,6 @@ import msgspec
 
 from trex_paxos.core.machine import StateUnwritable, message_of
 from trex_paxos.core.metadata.calls import (
-    SERVICES_LEVEL,
     Bucket,
     BucketPart,
     BucketPlace,
@@ -59,6 +58,9 @@ from trex_paxos.service.buckets import (
 )
 from trex_paxos.service.context import with_room
 from trex_paxos.service.definition import service_of
+from trex_paxos.service.forms.restoring import Loaded
+from trex_paxos.service.forms.sizes import items_in
+from trex_paxos.service.forms.typed import PIECE_ITEMS
 from trex_paxos.service.instances import check_separate, new_instance
 from trex_paxos.service.machine import ClassTooOld, ServiceMachine
 from trex_paxos.service.values.packing import encode_unsorted
@@ -111,7 +113,7 @@ class _Trial(NamedTuple):
     group's feature level."""
 
     data: tuple[tuple[bytes, ...], bytes, int, int]
-    result: state.Loaded | Declined
+    result: Loaded | Declined
 
 
 class _Export:
@@ -143,7 +145,7 @@ def _free_later(items: list[object]) -> None:
 
     def free() -> None:
         while items:
-            del items[-state.PIECE_ITEMS :]
+            del items[-PIECE_ITEMS:]
 
     if items:
         with suppress(RuntimeError):  # no thread can start: they are freed here
@@ -284,7 +286,7 @@ class ShardedMachine(ServiceMachine):
         held.table = held.table.with_place(bucket, place)
         held.exports.pop(bucket, None)
         if place.status in ("dropped", "refused"):
-            _free_later(state.items_in(self.service, held.instances.pop(bucket, None)))
+            _free_later(items_in(self.service, held.instances.pop(bucket, None)))
         if bucket in held.arriving and held.arriving[bucket].epoch < place.epoch:
             del held.arriving[bucket]
 
@@ -340,25 +342,25 @@ class ShardedMachine(ServiceMachine):
         self.instance.instances[bucket] = instance
         return self._result(bucket)
 
-    def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> state.Loaded | Declined:
+    def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
         """As :meth:`_tried`, from the cache if it is there."""
         trial, data = self._trial, (parts, part.digest, part.source.level_known, self.level)
         if trial is None or trial.data != data:
             trial = self._trial = _Trial(data, self._tried(parts, part))
         return trial.result
 
-    def _tried(self, parts: tuple[bytes, ...], part: BucketPart) -> state.Loaded | Declined:
+    def _tried(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
         """Check and decode a whole bucket, and try it on a spare instance, in any thread."""
         hashed, service = data_hash(), self.service
         for data in parts:
             hashed.update(data)
         if hashed.digest() != part.digest:
             return _WRONG_DIGEST
-        spare, is_newer = service.cls(), part.source.level_known > service.level_known
+        is_newer = part.source.level_known > service.level_known
         try:
-            whole, is_below_6 = b"".join(parts), self.level < SERVICES_LEVEL
-            loaded = state.decoded(service, whole, is_newer=is_newer, is_below_6=is_below_6)
-            with_room(state.filled, service, spare, loaded)
+            whole = b"".join(parts)
+            loaded = state.decoded(service, whole, is_newer=is_newer, bucket_level=self.level)
+            with_room(state.restored, service, loaded)
         except MemoryError:
             raise
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the user's code raises
@@ -405,11 +407,9 @@ class ShardedMachine(ServiceMachine):
                 return Declined("this is no query")
 
     def _size(self, bucket: int) -> CallResult:
-        instances = self.instance.instances
+        held = self.instance.instances.get(bucket)
         try:
-            size = (
-                state.estimated_bytes(self.service, instances[bucket]) if bucket in instances else 0
-            )
+            size = 0 if held is None else state.estimated_bytes(self.service, held, self.level)
         except Exception as error:  # noqa: BLE001 - whatever the user's objects raise
             return Declined(f"bucket {bucket} cannot be encoded: {message_of(error)}")
         return Returned(encode_unsorted(size))
@@ -420,7 +420,7 @@ class ShardedMachine(ServiceMachine):
         if (place.status, place.epoch) != ("frozen", request.epoch):
             return Moved(place)
         if (export := held.exports.get(bucket)) is None:
-            chunks = state.of_bucket(self.service, held.instances[bucket], self.level)
+            chunks = self.writer.of_bucket(held.instances[bucket], self.level)
             export = held.exports[bucket] = _Export(chunks)
         try:
             if not export.advance():

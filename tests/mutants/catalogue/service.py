@@ -260,7 +260,7 @@ _ROWS = (
         "layout-is-not-checked",
         "a class that would read a snapshot otherwise is refused",
         "machine.py",
-        "        state.check_layout(self.service, head.layout, is_newer=is_newer)\n",
+        "        check_layout(self.service, head.layout, is_newer=is_newer)\n",
         "",
         "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
     ),

@@ -20,7 +20,9 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Seed, commands_in, encode_seed, merge
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.service.buckets import GroupTable, bucket_of
-from trex_paxos.service.dumps.showing import JsonView, Place, decode_stored
+from trex_paxos.service.dumps.objects import ObjectView
+from trex_paxos.service.dumps.showing import JsonView, Place, decode_stored, single
+from trex_paxos.service.forms.pieces import OBJECTS
 from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT
 from trex_paxos.service.sharded import split_holdings
 from trex_paxos.service.values.packing import encode_unsorted
@@ -28,6 +30,8 @@ from trex_paxos.service.values.packing import encode_unsorted
 FORMAT: Final = 1
 OWN: Final = "$snapshot"
 """The only attribute in the dump of a class that has its own ``snapshot``."""
+FORM: Final = "form"
+"""The key that only the dump of a state has which is kept as objects."""
 EXACT: Final = "exact"
 """The key of the paths of values whose JSON hides their class. Most dumps lack it."""
 
@@ -78,6 +82,7 @@ class SavedService:
         if head.is_sharded:
             self.table, self.states, _ = split_holdings(own)
             kept = piece_of(encode_unsorted((self.table, {})))
+        self._objects: dict[int, ObjectView | None] = {}
         self.id: Final = self.table.group or seed.tail.cluster_id.hex()
         self.rest: Final = b"".join(seed_with(seed, joined_state(head, [metadata], [kept])))
 
@@ -87,6 +92,23 @@ class SavedService:
             return [self.states[bucket]]
         pieces = map(_piece.decode, pieces_in(self.states[bucket]))
         return [data for each, data, _ in pieces if each == name]
+
+    def objects(self, bucket: int) -> ObjectView | None:
+        """The state of a bucket, if it is kept as objects."""
+        if bucket not in self._objects:
+            try:
+                pieces = self.parts(bucket, OBJECTS)
+            except ValueError:  # the bytes are a class's own
+                pieces = []
+            self._objects[bucket] = ObjectView(map(bytes, pieces)) if pieces else None
+        return self._objects[bucket]
+
+    def names(self, bucket: int) -> list[str]:
+        """The attributes of a bucket."""
+        if (objects := self.objects(bucket)) is None:
+            return list(self.view.attributes) or [OWN]
+        databases = (name for name, _, _ in map(_piece.decode, pieces_in(self.states[bucket])))
+        return [*objects.attributes, *set(databases) - {OBJECTS}]
 
 
 class ServiceDump:
@@ -124,8 +146,10 @@ class ServiceDump:
 
     def text(self, attribute: str | None = None) -> Iterator[str]:
         """The JSON of one attribute, or of everything, in pieces. Raises :class:`DumpError`."""
-        views = {it.view for it in self._holders.values()}
-        names = sorted({name for view in views for name in view.attributes}) or [OWN]
+        try:
+            names = sorted({name for at, it in self._holders.items() for name in it.names(at)})
+        except _MISFITS as error:
+            raise DumpError(f"the objects of the state are damaged: {error!r:.200}") from error
         if attribute is not None and attribute not in names:
             raise DumpError(f"there is no attribute {attribute!r}. There are: {', '.join(names)}")
         try:
@@ -135,9 +159,14 @@ class ServiceDump:
         except _MISFITS as error:
             raise DumpError(f"the state does not fit its layout: {error!r:.200}") from error
 
+    def _has_objects(self) -> bool:
+        return any(source.objects(at) for at, source in self._holders.items())
+
     def _whole(self, names: list[str]) -> Iterator[bytes]:
         heads = [it.head for it in self._sources]
         yield b'{\n  "format": %d,\n  "service": %b,\n' % (FORMAT, _json(heads[0].name))
+        if self._has_objects():
+            yield b'  %b: "objects",\n' % _json(FORM)
         yield b'  "level": %d,\n' % max(it.level for it in heads)
         yield b'  "time_ms": %d,\n  "state": ' % max(it.time_ms for it in heads)
         self._exact.clear()
@@ -151,12 +180,18 @@ class ServiceDump:
 
     def _attribute(self, name: str, indent: bytes) -> Iterator[bytes]:
         held = sorted(self._holders.items())
-        held = [(at, it) for at, it in held if name == OWN or name in it.view.attributes]
+        held = [(at, it) for at, it in held if name in it.names(at)]
 
         def shown(at: int, source: SavedService, place: Place) -> Iterator[object]:
+            if objects := source.objects(at):
+                if name in objects.attributes:
+                    return iter([objects.attribute(name)])
+                return map(single, map(bytes, source.parts(at, name)))
             return source.view.parts(name, source.parts(at, name), place, self._exact)
 
         def is_at_home(at: int, source: SavedService) -> bool:
+            if source.objects(at):
+                return False
             parts: Iterator[Any] = map(decode_stored, source.parts(at, name))
             keys = chain.from_iterable(parts)
             return source.view.is_spread(name) and all(bucket_of(key) == at for key in keys)
@@ -191,6 +226,8 @@ def _joined(shown: Iterable[Any], indent: bytes) -> Iterator[bytes]:
         return
     is_map = type(first) is dict
     inner = next((it for it in ("$pairs", "$items") if is_map and it in first), None)
+    if inner and (inner != next(reversed(first)) or type(first[inner]) is not list):
+        inner = None  # an object, which has one part
     frame = _json(first | {inner: []} if inner else type(first)())
     cut = -2 if inner else -1
     yield frame[:cut]

@@ -21,7 +21,7 @@ from trex_paxos.service.buckets import GroupTable, bucket_of, founded
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import Service
 from trex_paxos.service.dumps.checking import JsonReader
-from trex_paxos.service.dumps.dumping import EXACT, FORMAT, OWN, DumpError, seed_with
+from trex_paxos.service.dumps.dumping import EXACT, FORM, FORMAT, OWN, DumpError, seed_with
 from trex_paxos.service.dumps.showing import Place, is_spread
 from trex_paxos.service.sharded import Holdings, machine_for, split_holdings
 from trex_paxos.service.values.containers import DictKind
@@ -47,6 +47,11 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
             "it is no whole dump, so a load would lose the other attributes and the metadata. Run "
             "`trex service dump` without an attribute, and change that: jq '.state.NAME = ...'"
         )
+    if FORM in document:
+        raise DumpError(
+            "its state is kept as objects, and such a dump is only for reading. To repair that "
+            "state, add a command to the class that does it"
+        )
     given = reader.entries(document, None, (*names, EXACT), names)
     exact = reader.value(Codec(list[str]).kind, given.get(EXACT, []), (None, EXACT))
     reader.exact = set(exact or ())
@@ -63,7 +68,7 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
         reader.fault((None, "level"), why)
     if reader.faults:
         raise DumpError(*reader.faults)
-    seed, metadata, tables = _carried(head["clusters"], metadata_of)
+    seed, metadata, tables, level = _carried(head["clusters"], metadata_of)
     loaded = _by_bucket(reader, service, given["state"], was_sharded=bool(tables))
     if reader.faults:
         raise DumpError(*reader.faults)
@@ -76,6 +81,8 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
         )
     else:
         machine.instance = instances[0]
+    if level > machine.level:  # it decides which forms the state may have
+        machine.apply(1, machine.level_command(level))
     try:
         own = split_state(b"".join(machine.snapshot()))[2]
     except StateUnwritable as error:
@@ -89,8 +96,9 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
     return seed_with(seed, joined_state(new, [metadata], [own]))
 
 
-def _carried(texts: list[str], chosen: int | None) -> tuple[Seed, bytes, list[GroupTable]]:
-    """The seed whose metadata goes on, that metadata, and the table of each group."""
+def _carried(texts: list[str], chosen: int | None) -> tuple[Seed, bytes, list[GroupTable], int]:
+    """The seed whose metadata goes on, that metadata, the table of each group, and the feature
+    level of that seed."""
     try:
         seeds = [decode_seed("", base64.b64decode(each, validate=True)) for each in texts]
         last_slot = max(max(it.slot, it.tail.last_slot) for it in seeds)
@@ -108,7 +116,7 @@ def _carried(texts: list[str], chosen: int | None) -> tuple[Seed, bytes, list[Gr
         )
     at = (chosen or min(used, default=1)) - 1
     seed = replace(seeds[at], tail=replace(seeds[at].tail, last_slot=last_slot))
-    return seed, parts[at][1], tables
+    return seed, parts[at][1], tables, states[at].level
 
 
 def _by_bucket(

@@ -64,7 +64,7 @@ def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
         hints = cls.__annotations__
         defaults = [UNSET] * len(cls._field_defaults)  # type: ignore[attr-defined]
         named_tuple: Any = namedtuple
-        copy = named_tuple("Row", cls._fields, defaults=defaults)  # noqa: PYI024
+        copy = named_tuple("Row", cls._fields, defaults=defaults)
         copy.__annotations__ = {}
     else:
         return cls

@@ -1,0 +1,430 @@
+"""Making the objects of a table again.
+
+First each object that is kept from memory gets an empty shell, so that others can refer to it. Then
+come the steps that run no code of the user's, and at last those that do: hooks, and the hashing of
+keys. These go from the inside out, so that they find their parts complete. In a cycle, a step waits
+until the objects that it needs exist.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import enum
+import inspect
+import operator
+import types
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from trex_paxos.service.objects.classes import (
+    BASES,
+    OPTIONS,
+    Anatomy,
+    add_items,
+    anatomy_of,
+    set_option,
+)
+from trex_paxos.service.objects.constants import is_constant
+from trex_paxos.service.objects.names import UnlistedError
+from trex_paxos.service.objects.rows import TEXTS, Rules
+from trex_paxos.service.objects.table import OBJECT, VALUE, Shape, Table
+from trex_paxos.service.objects.versions import MisreadError, Upgrade
+
+STEP_ROWS: Final = 500
+"""After this many rows, the thread gets a chance to pause."""
+
+_Key: TypeAlias = tuple[int, int]
+"""OBJECT or VALUE, and a number."""
+
+_ROOT: Final = (OBJECT, 0)
+_UNMADE: Final = object()
+_HASHED: Final = ("OrderedDict", "defaultdict", "dict", "set", "frozenset")
+_CLOCKS: Final = (int, float, dt.datetime)
+_SPECIAL_METHODS: Final = ("__contains__", "__getitem__", "__len__", "__next__")
+
+
+class _Step:
+    """Work that waits until ``missing`` more objects exist."""
+
+    __slots__ = ("missing", "work")
+
+    def __init__(self, work: Callable[[], None], missing: int) -> None:
+        self.work, self.missing = work, missing
+
+
+class ObjectReader:
+    """Gives ``instance``, which has just been made, the state in ``table``. ``given`` are its
+    attributes that the state may refer to, by the writer's names. The values of the attributes
+    ``held`` stay the objects that they are, and get their stored content."""
+
+    def __init__(
+        self,
+        rules: Rules,
+        table: Table,
+        instance: object,
+        given: Mapping[str, object],
+        *,
+        held: Mapping[str, object],
+        is_newer: bool,
+    ) -> None:
+        self._rules, self._instance, self._given = rules, instance, given
+        self._shapes, self._rows, self._is_newer = table.shapes, table.rows, is_newer
+        self._made = {kind: [_UNMADE] * len(rows) for kind, rows in table.rows.items()}
+        self._classes: dict[Shape, tuple[Anatomy, Upgrade]] = {}
+        self._found: dict[str, Any] = {}
+        self._waiting: dict[_Key, list[_Step]] = {}
+        self._ready: deque[Callable[[], None]] = deque()
+        self._active: dict[_Key, Callable[[], None]] = {}
+        """The steps that run the user's code."""
+        root = self._rows[OBJECT][0]
+        stored = zip(self._shapes[root[0]].attributes, root[1:], strict=False)
+        self._held = {
+            tuple(part): held[name] for name, part in stored if name in held and type(part) is list
+        }
+
+    @property
+    def numbers(self) -> dict[int, int]:
+        """Of each object that has been made, by its id."""
+        return dict(zip(map(id, self._made[OBJECT]), range(len(self._made[OBJECT])), strict=True))
+
+    def steps(self) -> Iterator[None]:
+        """Do it. Raises ``UnlistedError``, ``MisreadError``, or whatever the user's hooks or
+        damaged rows cause."""
+        self._made[OBJECT][0] = self._instance
+        for work in (self._make_shell, self._begin):
+            for kind in (VALUE, OBJECT):
+                for number in range(kind == OBJECT, len(self._rows[kind])):
+                    work((kind, number), self._rows[kind][number])
+                    if not number % STEP_ROWS:
+                        yield
+        clocks = self._begin_service()
+        for done, key in enumerate(self._inside_out() if self._active else ()):
+            if key in self._active:
+                self._active.pop(key)()
+            if not done % STEP_ROWS:
+                yield
+        if self._waiting or self._active:
+            raise MisreadError("some objects can only be made of each other")
+        clocks()
+
+    # --- parts ------------------------------------------------------------------------------
+
+    def _resolved(self, parts: Sequence[Any]) -> list[Any]:
+        if list not in map(type, parts):
+            return list(parts)
+        return [self._part(each) if type(each) is list else each for each in parts]
+
+    def _part(self, part: list[Any]) -> object:
+        if part[0] < 0:
+            return self._made[part[0]][part[1]]
+        return self._built(self._shapes[part[0]], self._resolved(part[1:]))
+
+    def _keys_in(self, parts: Sequence[Any]) -> Iterator[_Key]:
+        for part in parts:
+            if type(part) is list:
+                if part[0] < 0:
+                    yield part[0], part[1]
+                else:
+                    yield from self._keys_in(part)
+
+    def _missing(self, parts: Sequence[Any]) -> set[_Key]:
+        if list not in map(type, parts):
+            return set()
+        return {key for key in self._keys_in(parts) if self._made[key[0]][key[1]] is _UNMADE}
+
+    def _when_made(self, parts: Sequence[Any], work: Callable[[list[Any]], None]) -> None:
+        """Give ``work`` the objects for ``parts``, as soon as all of them exist."""
+        if not (missing := self._missing(parts)):
+            work(self._resolved(parts))
+            return
+        step = _Step(lambda: work(self._resolved(parts)), len(missing))
+        for key in sorted(missing):
+            self._waiting.setdefault(key, []).append(step)
+
+    def _put(self, key: _Key, new: object) -> Any:  # noqa: ANN401
+        """Note that an object exists, and do the steps that have waited for it."""
+        old = self._held.get(key, _UNMADE)
+        if key[0] == OBJECT and type(old) is type(new):
+            anatomy_of(type(new)).transplant(new, old)
+            new = old
+        self._made[key[0]][key[1]] = new
+        if key in self._waiting:
+            is_outermost = not self._ready  # a long chain of such steps must not recurse
+            for step in self._waiting.pop(key):
+                step.missing -= 1
+                if not step.missing:
+                    self._ready.append(step.work)
+            while is_outermost and self._ready:
+                self._ready[0]()
+                self._ready.popleft()
+        return new
+
+    def _inside_out(self) -> Iterator[_Key]:
+        """Each object after those within it, as far as cycles allow."""
+        met = {kind: bytearray(len(rows)) for kind, rows in self._rows.items()}
+        met[OBJECT][0] = True
+        stack = [(_ROOT, self._keys_in(self._rows[OBJECT][0]))]
+        while stack:
+            for kind, number in stack[-1][1]:
+                if not met[kind][number]:
+                    met[kind][number] = True
+                    stack.append(((kind, number), self._keys_in(self._rows[kind][number])))
+                    break
+            else:
+                yield stack.pop()[0]
+
+    # --- objects that are kept from memory --------------------------------------------------
+
+    def _class_of(self, shape: Shape) -> tuple[Anatomy, Upgrade]:
+        if shape not in self._classes:
+            cls = self._find(shape.name)
+            if not isinstance(cls, type):
+                raise MisreadError(f"{shape.name} is no class any more")
+            anatomy, is_plain = anatomy_of(cls), cls in self._rules.plain
+            upgrade = Upgrade(shape, anatomy, is_plain=is_plain, is_newer=self._is_newer)
+            self._classes[shape] = anatomy, upgrade
+        return self._classes[shape]
+
+    def _make_shell(self, key: _Key, row: list[Any]) -> None:
+        shape = self._shapes[row[0]]
+        if shape.recipe == "cell":
+            self._put(key, types.CellType())
+        elif shape.recipe == "memory" and shape.base not in ("tuple", "frozenset"):
+            self._put(key, self._class_of(shape)[0].blank())
+
+    def _begin(self, key: _Key, row: list[Any]) -> None:
+        shape, parts = self._shapes[row[0]], row[1:]
+        if shape.recipe == "call":
+            self._active[key] = partial(self._call, key, parts)
+        elif shape.recipe == "cell":
+            cell = self._made[key[0]][key[1]]
+            self._when_made(parts, lambda it: setattr(cell, "cell_contents", *it) if it else None)
+        elif shape.recipe != "memory":
+            self._when_made(parts, lambda found: self._put(key, self._built(shape, found)))
+        else:
+            self._begin_memory(key, shape, parts)
+
+    def _begin_memory(self, key: _Key, shape: Shape, parts: list[Any]) -> None:
+        count = len(shape.attributes)
+        attributes, items = parts[:count], parts[count:]
+        if shape.base in ("tuple", "frozenset"):
+            work = partial(self._when_made, parts, partial(self._make_tuple, key, shape))
+            self._soon(key, work, is_active=_hashes_objects(shape.base, items))
+            return
+        new = self._made[key[0]][key[1]]
+        anatomy, upgrade = self._class_of(shape)
+        if shape.base:
+            work = partial(self._when_made, items, partial(_fill, shape.base, new))
+            self._soon(key, work, is_active=_hashes_objects(shape.base, items))
+        if upgrade.calls_setstate:
+            work = partial(self._when_made, attributes, partial(_give_state, shape, new))
+            self._soon(key, work, is_active=True)
+        elif count or upgrade.added:
+            if self._missing(attributes):  # its hash may be needed before then
+                anatomy.store(new, self._existing(shape.attributes, attributes))
+            self._when_made(attributes, partial(self._store, shape, new))
+
+    def _soon(self, key: _Key, work: Callable[[], None], *, is_active: bool) -> None:
+        if not is_active:
+            work()
+        elif (earlier := self._active.get(key)) is None:
+            self._active[key] = work
+        else:
+            self._active[key] = partial(_one_after_another, earlier, work)
+
+    def _existing(self, names: Sequence[str], parts: Sequence[Any]) -> dict[str, Any]:
+        """With None for what is missing, so that the attributes get their order."""
+        found = [None if self._missing([part]) else part for part in parts]
+        return dict(zip(names, self._resolved(found), strict=True))
+
+    def _store(self, shape: Shape, new: object, values: list[Any]) -> None:
+        anatomy, upgrade = self._classes[shape]
+        attributes = dict(zip(shape.attributes, values, strict=False))
+        for name in upgrade.dropped:
+            attributes.pop(name, None)
+        anatomy.store(new, attributes)
+        for name in upgrade.added:
+            anatomy.store(new, {name: upgrade.default(name, new)})
+
+    def _make_tuple(self, key: _Key, shape: Shape, parts: list[Any]) -> None:
+        anatomy, upgrade = self._class_of(shape)
+        count = len(shape.attributes)
+        items = parts[count : len(parts) - len(upgrade.dropped) if anatomy.fields else None]
+        items += [upgrade.default(name, None) for name in upgrade.added]
+        base: Any = tuple if shape.base == "tuple" else frozenset
+        new = base.__new__(anatomy.cls, items)
+        anatomy.store(new, dict(zip(shape.attributes, parts, strict=False)))
+        self._put(key, new)
+
+    # --- the instance itself ----------------------------------------------------------------
+
+    def _begin_service(self) -> Callable[[], None]:
+        """Returns the last step, which sets numbers and times. A cache may read its clock while it
+        is restored, and would then drop entries that the live one still has."""
+        instance, row = self._instance, self._rows[OBJECT][0]
+        shape, anatomy = self._shapes[row[0]], anatomy_of(type(instance))
+        stored = dict(zip(shape.attributes, row[1:], strict=False))
+        if anatomy.base != shape.base:
+            raise MisreadError("the class has another base class than when it was stored")
+        for name in set(shape.declared).difference(self._rules.declared, self._rules.ignored):
+            if hasattr(type(instance), name):
+                continue
+            if not self._is_newer:
+                raise MisreadError(f"the class has no attribute {name!r} any more. Keep it")
+            stored.pop(name, None)
+        for name in set(shape.declared).difference(stored, self._rules.ignored):
+            if name in anatomy.attributes(instance):  # a command had deleted it
+                anatomy.erase(instance, name)
+        clocks: dict[str, object] = {}
+
+        def store(name: str, values: list[Any]) -> None:
+            if type(values[0]) in _CLOCKS:
+                clocks[name] = values[0]
+            else:
+                anatomy.store(instance, {name: values[0]})
+
+        for name, part in stored.items():
+            if name not in self._rules.ignored:
+                self._when_made([part], partial(store, name))
+        if shape.base:
+            items = row[1 + len(shape.attributes) :]
+            work = partial(self._when_made, items, partial(_fill, shape.base, instance))
+            self._soon(_ROOT, work, is_active=_hashes_objects(shape.base, items))
+        return partial(anatomy.store, instance, clocks)
+
+    # --- the other recipes ------------------------------------------------------------------
+
+    def _find(self, name: str) -> Any:  # noqa: ANN401
+        if name not in self._found:
+            self._found[name] = self._rules.names.find(name)
+        return self._found[name]
+
+    def _built(self, shape: Shape, parts: list[Any]) -> object:
+        match shape.recipe:
+            case "text":
+                return TEXTS[self._find(shape.name)][1](*parts)
+            case "time":
+                text, fold, zone = parts
+                cls = dt.datetime if shape.name == "datetime:datetime" else dt.time
+                local = cls.fromisoformat(text)
+                return local.replace(tzinfo=zone, fold=fold) if zone or fold else local
+            case "member":
+                return _member(self._find(shape.name), *parts)
+            case "name":
+                return self._find(*parts)
+            case "given":
+                return self._given_object(*parts)
+            case "method":
+                return _method(*parts)
+            case "function":
+                return self._function(*parts)
+            case _:
+                raise MisreadError(f"a row of the recipe {shape.recipe!r} stands within another")
+
+    def _given_object(self, name: str) -> object:
+        if name in self._given:
+            return self._given[name]
+        if name.startswith("."):
+            raise MisreadError(f"the state refers to the attribute {name[1:]!r}, which is gone")
+        found = self._rules.names.find_constant(name)
+        if not is_constant(found, self._rules.names):
+            raise UnlistedError(f"the state refers to the constant {name.lstrip(':')}. Keep it")
+        return found
+
+    def _function(
+        self,
+        name: str,
+        cells: tuple[types.CellType, ...] | None,
+        defaults: tuple[object, ...] | None,
+        named_defaults: dict[str, object],
+        attributes: dict[str, object],
+    ) -> types.FunctionType:
+        code, variables = self._rules.names.find_code(name)
+        function = types.FunctionType(code, variables, None, defaults, cells)
+        function.__kwdefaults__ = dict(named_defaults) or None
+        vars(function).update(attributes)
+        return function
+
+    def _call(self, key: _Key, parts: list[Any]) -> None:
+        end = 2 + parts[1]
+
+        def make(found: list[Any]) -> None:
+            new = self._put(key, _called(found[0], found[2:]))
+            self._when_made(parts[end:], partial(_complete, new))
+
+        self._when_made(parts[:end], make)
+
+
+def _hashes_objects(base: str, items: list[Any]) -> bool:
+    """Whether filling a container may call a ``__hash__`` of the user's."""
+    if base not in _HASHED:
+        return False
+    keys = items if base.endswith("set") else items[base in OPTIONS :: 2]
+    return list in map(type, keys)
+
+
+def _fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
+    BASES[base].clear(container)
+    if base in OPTIONS:
+        set_option(base, container, items.pop(0))
+    add_items(base, container, items)
+
+
+def _one_after_another(first: Callable[[], None], second: Callable[[], None]) -> None:
+    first()
+    second()
+
+
+def _give_state(shape: Shape, new: Any, values: list[Any]) -> None:  # noqa: ANN401
+    new.__setstate__(dict(zip(shape.attributes, values, strict=True)))
+
+
+def _member(cls: Any, name: Any) -> enum.Enum:  # noqa: ANN401
+    if not isinstance(cls, enum.EnumType):
+        raise MisreadError(f"{cls.__name__} is no enum any more")
+    members: Any = cls
+    if type(name) is str and name not in members.__members__:
+        raise MisreadError(f"{cls.__name__} has no member {name} any more. Keep it as an alias")
+    member: enum.Enum = members[name] if type(name) is str else members(name)
+    return member
+
+
+def _method(owner: object, function: Any) -> object:  # noqa: ANN401
+    if not isinstance(function, str):
+        return types.MethodType(function, owner)
+    found = inspect.getattr_static(owner, function, None)
+    is_special = function.startswith("__") and function not in _SPECIAL_METHODS
+    if is_special or not inspect.isroutine(found):
+        raise UnlistedError(f"{type(owner).__name__}.{function} is no method that a state may hold")
+    return getattr(owner, function)
+
+
+def _called(make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
+    """Only what has a listed name is called. An object such as a ``partial`` is not."""
+    if not isinstance(make, type) and not inspect.isroutine(make):
+        raise UnlistedError(f"an object of the class {type(make).__name__} may not be called")
+    if make is operator.attrgetter and any("__" in each for each in arguments):
+        raise UnlistedError("an attrgetter may not read Python's special attributes")
+    return make(*arguments)
+
+
+def _complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
+    """Give an object its items, entries and state, as the copy protocol says."""
+    state, count, *rest = parts
+    if (state is not None or rest) and isinstance(
+        new, type | types.ModuleType | types.FunctionType
+    ):
+        raise UnlistedError("a state may not change a class, module or function")
+    for item in rest[:count]:
+        new.append(item)
+    for key, value in zip(rest[count::2], rest[count + 1 :: 2], strict=True):
+        new[key] = value
+    if state is None:
+        return
+    if hasattr(type(new), "__setstate__"):
+        new.__setstate__(state)
+        return
+    for attributes in state if type(state) is tuple else (state,):
+        anatomy_of(type(new)).store(new, attributes or {})

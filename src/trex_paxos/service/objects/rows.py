@@ -1,0 +1,240 @@
+"""One object as a row of the table: its shape, and the objects that are its parts."""
+
+from __future__ import annotations
+
+import copyreg
+import datetime as dt
+import enum
+import itertools
+import logging
+import sys
+import threading
+import types
+import weakref
+from collections.abc import Callable, Collection
+from decimal import Decimal
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+from msgspec.structs import astuple, replace
+
+from trex_paxos.service.objects.classes import OPTIONS, Anatomy, anatomy_of, items_of
+from trex_paxos.service.objects.names import Names
+from trex_paxos.service.objects.table import Place, Shape
+
+Described: TypeAlias = tuple[Shape, list[Any]]
+
+TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] = {
+    Decimal: (str, Decimal),
+    UUID: (str, UUID),
+    complex: (repr, complex),
+    dt.date: (dt.date.isoformat, dt.date.fromisoformat),
+}
+"""The classes of the recipe "text", each with its way there and back."""
+
+_LOCKS: Final = {type(make()): make for make in (threading.Lock, threading.RLock)}
+_NAMED: Final = (type, types.MethodDescriptorType, types.WrapperDescriptorType)
+_CONSTANT_MODULES: Final = ("datetime", "fractions", "ipaddress", "pathlib", "re", "zoneinfo")
+"""The objects of their classes never change."""
+
+
+class Rules(NamedTuple):
+    """What the writer and the reader know of a service. The copy hooks of the ``plain`` classes are
+    not asked. A new instance has the ``declared`` attributes as state; the ``ignored`` are none."""
+
+    names: Names
+    plain: Collection[type]
+    declared: tuple[str, ...]
+    ignored: Collection[str]
+
+
+class Form(NamedTuple):
+    """How the objects of one class are written."""
+
+    place: Place
+    describe: Callable[[Any], Described]
+
+
+class _ValueState(dict[Any, Any]):
+    """The state that ``__getstate__`` has made of a value. It is a new dict each time, so it must
+    be written as a value too. Else the bytes would show which values were shared."""
+
+
+class Forms(dict[type, Form]):
+    """The form for each class, made when it is first asked for. That and ``describe`` raise
+    ``UnlistedError``, or whatever the user's hooks raise."""
+
+    def __init__(self, rules: Rules, *, keeps_caches: bool) -> None:
+        self._rules, self._names, self._keeps_caches = rules, rules.names, keeps_caches
+        self._shapes: dict[tuple[object, ...], Shape] = {}
+        self.has_met_caches = False
+        """Whether an object had a cached_property with a value."""
+        self.given: Final = self._shape(Shape("given", "inline"))
+
+    def __missing__(self, cls: type) -> Form:
+        self[cls] = form = self._special(cls) or self._ordinary(cls)
+        return form
+
+    def of_service(self, instance: object) -> Described:
+        """The row of the instance itself. Its hooks are not asked, since ``__init__`` makes it."""
+        anatomy = anatomy_of(type(instance))
+        found = _class_defaults(anatomy.cls, self._rules.declared) | anatomy.attributes(instance)
+        names = sorted(set(self._kept(anatomy, found)).difference(self._rules.ignored))
+        shape = Shape("memory", "object", "", anatomy.base, tuple(names), self._rules.declared)
+        return self._shape(shape), [*(found[name] for name in names), *_items(anatomy, instance)]
+
+    def _shape(self, shape: Shape) -> Shape:
+        return self._shapes.setdefault(astuple(shape), shape)
+
+    def _form(self, shape: Shape, parts_of: Callable[[Any], list[Any]]) -> Form:
+        shape = self._shape(shape)
+        return Form(shape.place, lambda value: (shape, parts_of(value)))
+
+    def _special(self, cls: type[Any]) -> Form | None:
+        """The form for what the copy protocol does not show, or not well."""
+        name_of = self._names.name_of
+        if cls in TEXTS:
+            text_of = TEXTS[cls][0]
+            return self._form(Shape("text", "inline", name_of(cls)), lambda it: [text_of(it)])
+        if cls in (dt.datetime, dt.time):
+            return self._form(Shape("time", "inline", name_of(cls)), _time_parts)
+        if issubclass(cls, enum.Enum):
+            return self._form(Shape("member", "inline", name_of(cls)), _member_parts)
+        if issubclass(cls, _NAMED):
+            return self._form(Shape("name", "inline"), lambda it: [name_of(it)])
+        if cls in (types.FunctionType, types.BuiltinFunctionType, types.MethodType):
+            return Form("value", self._routine)
+        if cls is types.CellType:
+            return self._form(Shape("cell", "object"), _cell_parts)
+        if cls is _ValueState:
+            shape = Shape("memory", "value", "builtins:dict", "dict")
+            return self._form(shape, partial(items_of, "dict"))
+        return None
+
+    def _routine(self, routine: Any) -> Described:  # noqa: ANN401
+        owner = getattr(routine, "__self__", None)
+        if isinstance(routine, types.MethodType):
+            return self._shape(Shape("method", "value")), [owner, routine.__func__]
+        if owner is not None and not isinstance(owner, types.ModuleType):
+            return self._shape(Shape("method", "value")), [owner, routine.__name__]
+        if "<" not in routine.__qualname__:
+            return self._shape(Shape("name", "value")), [self._names.name_of(routine)]
+        return self._shape(Shape("function", "value")), [
+            self._names.name_of_code(routine),
+            routine.__closure__,
+            routine.__defaults__,
+            _ValueState(routine.__kwdefaults__ or ()),
+            _ValueState(vars(routine)),
+        ]
+
+    def _ordinary(self, cls: type[Any]) -> Form:
+        anatomy = anatomy_of(cls)
+        is_plain = cls in self._rules.plain and not anatomy.is_opaque
+        if anatomy.is_copied_by_hooks and not is_plain:
+            place: Place = "value" if _is_constant(anatomy) else "object"
+            return self._form(Shape("call", place, cls.__name__), partial(_call_parts, place))
+        place = "value" if anatomy.is_frozen else "object"
+        has_hooks = bool(anatomy.hooks)
+        name = self._names.name_of(cls)
+        bare = Shape("memory", place, name, anatomy.base, (), anatomy.declared, has_hooks)
+        if not anatomy.slots and not anatomy.has_dict:
+            return self._form(bare, partial(_items, anatomy))
+        return Form(place, partial(self._from_memory, anatomy, bare, {}))
+
+    def _from_memory(
+        self, anatomy: Anatomy, bare: Shape, shapes: dict[tuple[str, ...], Shape], value: object
+    ) -> Described:
+        """``shapes`` has one for each list of attributes that an object of this class has had."""
+        found = anatomy.attributes(value)
+        if len(found) < len(anatomy.fields) and not anatomy.base:
+            found = _class_defaults(anatomy.cls, anatomy.fields) | found
+        if (shape := shapes.get(names := tuple(found))) is None:
+            kept = tuple(self._kept(anatomy, names))
+            shape = shapes[names] = self._shape(replace(bare, attributes=kept))
+        parts = list(map(found.__getitem__, shape.attributes))
+        return shape, parts + _items(anatomy, value) if anatomy.base else parts
+
+    def _kept(self, anatomy: Anatomy, names: Collection[str]) -> list[str]:
+        if not all(type(name) is str for name in names):
+            raise TypeError("the name of one of its attributes is no str")
+        self.has_met_caches |= not anatomy.caches.isdisjoint(names)
+        return anatomy.kept(names, keeps_caches=self._keeps_caches)
+
+
+def _class_defaults(cls: type, names: Collection[str]) -> dict[str, Any]:
+    """What an object gets from its class for those of ``names`` that it lacks. A restore from the
+    typed form gives it these as its own, and the bytes must not show that."""
+    members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
+    found = {name: members[name] for name in names if name in members}
+    return {name: each for name, each in found.items() if not hasattr(type(each), "__get__")}
+
+
+def _items(anatomy: Anatomy, value: object) -> list[Any]:
+    if not anatomy.base:
+        return []
+    items = items_of(anatomy.base, value)
+    return [getattr(value, OPTIONS[anatomy.base]), *items] if anatomy.base in OPTIONS else items
+
+
+def _time_parts(value: dt.datetime | dt.time) -> list[Any]:
+    zone = value.tzinfo
+    return [(value if zone is None else value.replace(tzinfo=None)).isoformat(), value.fold, zone]
+
+
+def _member_parts(member: enum.Enum) -> list[Any]:
+    is_named = type(member).__members__.get(member.name) is member
+    return [member.name if is_named else member.value]
+
+
+def _cell_parts(cell: types.CellType) -> list[Any]:
+    try:
+        return [cell.cell_contents]
+    except ValueError:
+        return []
+
+
+def _is_constant(anatomy: Anatomy) -> bool:
+    """Whether objects that are written by their hooks cannot change."""
+    cls = anatomy.cls
+    if anatomy.is_frozen or issubclass(cls, dt.tzinfo | logging.Logger | weakref.ref):
+        return True
+    if cls.__hash__ in (None, object.__hash__):
+        return False
+    is_standard = cls.__module__.partition(".")[0] in _CONSTANT_MODULES
+    return is_standard or (anatomy.is_opaque and not anatomy.has_dict and not anatomy.slots)
+
+
+def _call_parts(place: Place, value: Any) -> list[Any]:  # noqa: ANN401
+    """A function, the number of its arguments, those, a state, the number of items, those, and the
+    keys and values of entries in turn."""
+    make, arguments, state, items, entries, setter = (*_reduced(value), *[None] * 4)[:6]
+    if setter is not None:
+        raise TypeError("its __reduce__ has a sixth part")
+    if place == "value" and type(state) is dict:
+        state = _ValueState(state)
+    items, entries = list(items or ()), chain.from_iterable(entries or ())
+    return [make, len(arguments), *arguments, state, len(items), *items, *entries]
+
+
+def _reduced(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
+    cls = type(value)
+    if cls in _LOCKS:
+        return _LOCKS[cls], ()
+    if cls is weakref.ref:
+        return cls, (value(),)
+    if cls is itertools.count:  # it has no hooks since Python 3.14
+        numbers = repr(value).removeprefix("count(").removesuffix(")").split(",")
+        return cls, tuple(map(_number, numbers))
+    if cls is getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None) and value.key:
+        return cls, (value.key,)
+    reducer = copyreg.dispatch_table.get(cls)
+    reduced: tuple[Any, ...] | str = reducer(value) if reducer else value.__reduce_ex__(4)
+    if isinstance(reduced, str):
+        raise TypeError("it can only be copied by its name")
+    return reduced
+
+
+def _number(text: str) -> int | float:
+    return int(text) if text.strip(" -").isdigit() else float(text)

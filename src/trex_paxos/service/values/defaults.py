@@ -1,0 +1,38 @@
+"""The defaults of fields, as each library for classes with fields declares them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeAlias
+
+Default: TypeAlias = Callable[[Any], object] | None
+"""Makes the value of a field, for an object that has the fields before it. None if it has none."""
+
+
+def constant_default(value: object) -> Default:
+    """Always ``value``."""
+    return lambda _: value
+
+
+def field_default(field: Any, missing: object) -> Default:  # noqa: ANN401
+    """Of a dataclass's or struct's field, whose library says ``missing`` where there is none."""
+    if field.default_factory is not missing:
+        return lambda _: field.default_factory()
+    return None if field.default is missing else constant_default(field.default)
+
+
+def attrs_default(default: Any) -> Default:  # noqa: ANN401
+    """For the ``default`` of an attribute of attrs."""
+    if hasattr(default, "takes_self"):
+        return default.factory if default.takes_self else lambda _: default.factory()
+    return None if repr(default) == "NOTHING" else constant_default(default)
+
+
+def model_default(info: Any) -> Default:  # noqa: ANN401
+    """For a ``FieldInfo`` of pydantic."""
+
+    def default(new: object) -> object:
+        before = getattr(new, "__dict__", {})
+        return info.get_default(call_default_factory=True, validated_data=before)
+
+    return None if info.is_required() else default

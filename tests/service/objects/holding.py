@@ -1,0 +1,39 @@
+"""A service whose state is whatever a test puts into it."""
+
+from tests.service.local import Local
+from trex_paxos.service import command
+
+
+def holder(first=lambda: None, **settings):
+    """A class that is kept as objects, with one attribute."""
+
+    class Shop:
+        state_form = "objects"
+
+        def __init__(self):
+            self.held = first()
+
+        @command
+        def touch(self) -> None: ...
+
+    for name, value in settings.items():
+        setattr(Shop, name, value)
+    return Shop
+
+
+_SHOP = holder()
+
+
+def holding(value, cls=_SHOP):
+    local = Local(cls, level=7)
+    local.machine.instance.held = value
+    return local
+
+
+def back_again(value, cls=_SHOP):
+    """``value`` after a snapshot and a restore. The restored replica writes the same bytes."""
+    live = holding(value, cls)
+    data, back = live.snapshot(), Local(cls, level=7)
+    back.machine.restore(data)
+    assert back.snapshot() == data
+    return back.machine.instance.held

@@ -1,0 +1,361 @@
+"""A snapshot counts only after a real restore, and the verdict of the judge."""
+
+import datetime as dt
+import logging
+import sqlite3
+import threading
+from collections import defaultdict
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import count
+
+import pytest
+
+from tests.service.local import Local
+from tests.service.objects.holding import holder, holding
+from trex_paxos.core.machine import StateOvertaken, StateUnwritable
+from trex_paxos.service import ServiceError, command, query, state
+from trex_paxos.service.forms import typed
+from trex_paxos.service.judge.portrait import Difference, Portrait, Subject
+from trex_paxos.service.values.kinds import Walk
+
+TOKYO = dt.timezone(dt.timedelta(hours=9))
+NUMBERS = count()
+
+
+class Box:
+    def __init__(self, **attributes):
+        vars(self).update(attributes)
+
+
+def verdict(live, back):
+    portrait = Portrait()
+    list(portrait.take(Subject(Box(it=live), (), (), (), {})))
+    try:
+        list(portrait.compare(Subject(Box(it=back), (), (), (), {})))
+    except Difference as difference:
+        return str(difference)
+    return ""
+
+
+def twice(value):
+    return [value, value]
+
+
+def its_own_dict():
+    value = type("Entries", (dict,), {})()
+    value.__dict__ = value
+    return value, type(value)()
+
+
+@pytest.mark.parametrize(
+    ("live", "back", "words"),
+    [
+        ({"a": [0, 1]}, {"a": [0, 1.0]}, "['a'][1] is an int, and would come back as a float"),
+        ([[1], 0.0], [[1], -0.0], "[1] would come back with another value"),
+        ([1, [2]], [1, (2,)], "[1] is a list, and would come back as a tuple"),
+        ([None], [[]], "[0] is None, and would come back as a list"),
+        ({"a": 1, "b": 1}, {"b": 1, "a": 1}, "<key 0> would come back with another value"),
+        ([[1], [2, 3]], [[1, 2], [3]], "[0] has 1 items, and would have 2"),
+        ({1, "a"}, {True, "a"}, "<member> is an int, and would come back as a bool"),
+        (Box(a=1), Box(), ".a is an int, and would come back as missing"),
+        (Box(), Box(a=1), ".a is missing, and would come back with a value"),
+        (
+            twice([]),
+            [[], []],
+            "[1] is the same object as Box.it[0], and they would come back as two",
+        ),
+        (twice(([],)), [([],), ([],)], "[1] is the same object as Box.it[0]"),
+        ([[], []], twice([]), "[1] and Box.it[0] are two, and would come back as one"),
+        (defaultdict(lambda: 5), defaultdict(int), ".default_factory would come back with"),
+        (count(1), count(2), " would come back with another value"),
+        (*its_own_dict(), ".__dict__ is a"),
+        (
+            dt.datetime(2030, 1, 1, 9, tzinfo=TOKYO),
+            dt.datetime(2030, 1, 1, tzinfo=dt.UTC),
+            " would come back in another time zone",
+        ),
+    ],
+)
+def test_the_judge_names_the_place_of_each_difference(live, back, words):
+    assert verdict(live, back).startswith(f"Box.it{words}")
+    assert verdict(live, live) == ""
+
+
+@pytest.mark.parametrize(
+    ("live", "back"),
+    [
+        (float("nan"), float("nan")),
+        (twice((1, "a")), [tuple(each) for each in twice([1, "a"])]),
+        ({0, 1 << 20, (1, 2)}, {(1, 2), 1 << 20, 0}),
+        (defaultdict(lambda: 0), defaultdict(int)),
+        (threading.Lock(), threading.Lock()),
+    ],
+)
+def test_the_judge_lets_pass_what_no_method_could_see(live, back):
+    assert verdict(live, back) == ""
+
+
+@dataclass
+class Ticket:
+    owner: str = ""
+
+    @cached_property
+    def number(self):
+        return next(NUMBERS)
+
+
+@dataclass(frozen=True)
+class Stock:
+    tickets: list[Ticket] = field(default_factory=list)
+    fees: list[float] = field(default_factory=list)
+
+    @command
+    def issue(self) -> int:
+        self.tickets.append(Ticket())
+        return self.tickets[-1].number
+
+    @command
+    def share(self) -> None:
+        self.tickets.extend(twice(Ticket()))
+
+    @command
+    def clear(self) -> None:
+        self.tickets.clear()
+
+
+def test_a_typed_state_that_fails_is_kept_as_objects_with_a_warning_until_it_passes_again():
+    live = Local(Stock, level=7)
+    empty = live.snapshot()
+    live("share")
+    one, other = live.restored().machine.instance.tickets
+    assert one is other
+    (warning,) = live.machine.notices.texts
+    assert "as objects" in warning and "Stock.tickets[1] is the same object as" in warning
+    assert "same object" in state.why_not_restorable(live.machine.service, live.machine.instance)
+    live("clear")
+    assert live.snapshot() == empty and not live.machine.notices.texts
+
+
+def test_below_level_7_it_is_refused_and_the_advised_raise_helps():
+    for cls in (Stock, holder()):
+        live = Local(cls, level=6)
+        live("share" if cls is Stock else "touch")
+        with pytest.raises(StateUnwritable, match="Run `trex upgrade raise`"):
+            live.snapshot()
+        live.apply(live.machine.level_command(7))
+        live.restored()
+
+
+def test_below_level_7_an_int_in_a_float_is_converted_with_a_warning():
+    live = Local(Stock, level=6)
+    live.machine.instance.fees.append(1)
+    assert repr(live.restored().machine.instance.fees) == "[1.0]"
+    assert live.machine.notices.texts[0].startswith("Stock.fees[0] is an int, and would come back")
+    live.apply(live.machine.level_command(7))
+    assert repr(live.restored().machine.instance.fees) == "[1]"
+    assert not live.machine.notices.texts
+
+
+def test_the_trial_finds_what_a_codec_loses(monkeypatch):
+    live = Local(Stock, level=7)
+    live.machine.instance.fees.append(1)
+    monkeypatch.setattr("trex_paxos.service.forms.trial.Walk", lambda **_: Walk(is_state=True))
+    assert repr(live.restored().machine.instance.fees) == "[1]"
+    assert "Stock.fees[0] is an int" in live.machine.notices.texts[0]
+
+
+def test_a_form_that_fails_late_is_never_replaced_by_one_of_a_later_state():
+    live = Local(Stock, level=7)
+    number = live("issue")
+    chunks = live.machine.snapshot()
+    live("issue")
+    with pytest.raises(StateOvertaken):
+        list(chunks)
+    before, chunks = live.snapshot(), live.machine.snapshot()
+    live("clear")
+    assert b"".join(chunks) == before
+    live.machine.restore(before)
+    assert live.machine.instance.tickets[0].number == number
+
+
+def test_commands_do_not_wait_for_the_restore(monkeypatch):
+    live, fills = Local(Stock, level=7), []
+    fill = typed.fill
+    monkeypatch.setattr(typed, "fill", lambda *given: fills.append(fill(*given)))
+    chunks = live.machine.snapshot()
+    live("share")
+    assert not fills
+    list(chunks)
+    assert fills
+
+
+class Converting:
+    def __init__(self):
+        self.cents = 500
+
+    def __setstate__(self, old):
+        self.cents = old["cents"] * 100
+
+
+class Unmakeable:
+    def __init__(self, size):
+        self.size = size
+
+    def __reduce__(self):
+        return Unmakeable, ()
+
+
+@pytest.mark.parametrize(
+    ("make", "words"),
+    [
+        (Converting, r"Shop\.held<state>\['cents'\] would come back with another value"),
+        (lambda: Unmakeable(1), "cannot load the objects of the snapshot: TypeError"),
+    ],
+)
+def test_hooks_that_do_not_bring_an_object_back_are_refused_at_once_if_init_makes_it(make, words):
+    with pytest.raises(StateUnwritable, match=words):
+        holding(make()).snapshot()
+    with pytest.raises(ServiceError, match=f"after __init__, .*{words}"):
+        Local(holder(make))
+
+
+class Counts(dict):
+    total: int = 0
+
+    @command
+    def add(self, name: str) -> None:
+        self[name] = self.total = self.total + 1
+
+
+def test_a_service_that_is_a_container_itself_keeps_its_items():
+    live = Local(Counts, level=7)
+    live("add", "a")
+    assert live.restored().machine.instance == {"a": 1}
+
+
+class Mailer:
+    def __init__(self, queue):
+        self.queue, self.line = queue, (each for each in ())
+
+
+class Desk:
+    """As a class of a threaded server is written."""
+
+    not_state = ("mailer",)
+    guard: threading.Lock
+    queue: list[str]
+    rates: dict[str, int]
+    db: sqlite3.Connection
+
+    def __init__(self):
+        self.guard, self.log = threading.Lock(), logging.getLogger("desk")
+        self.ready = threading.Condition(self.guard)
+        self.queue, self.rates = [], {}
+        self.mailer = Mailer(self.queue)
+        self.db = sqlite3.connect(":memory:")
+        self.db.execute("create table t (n)")
+        self.db.create_function("rate", 1, self.rates.get)
+
+    @command
+    def put(self, name: str) -> None:
+        self.queue.append(name)
+        self.rates[name] = 5
+        self.db.execute("insert into t values (?)", (name,))
+
+    @query
+    def get(self) -> list[int | None]:
+        return [*self.db.execute("select rate(n) from t").fetchone(), len(self.mailer.queue)]
+
+
+class ObjectDesk(Desk):
+    state_form = "objects"
+
+    def __init__(self):
+        super().__init__()
+        self.helper = Box(mailer=self.mailer, db=self.db, desk=self, guard=self.guard)
+        self.counts = Box(by_name=defaultdict(lambda: defaultdict(int)))
+
+    @query
+    def count(self, name: str) -> int:
+        return self.counts.by_name[name]["x"]
+
+
+@pytest.mark.parametrize("cls", [Desk, ObjectDesk])
+def test_what_is_no_state_is_made_again_and_sees_the_restored_state(cls):
+    live = Local(cls, level=7)
+    live("put", "a")
+    back = live.restored()
+    assert back("get") == [5, 1] and not live.machine.notices.texts
+    live.machine.instance.rates = {}
+    with pytest.raises(StateUnwritable, match=r"rates has been replaced.*as a lambda does"):
+        live.snapshot()
+
+
+def test_objects_may_refer_to_what_is_no_state():
+    desk = Local(ObjectDesk, level=7).restored().machine.instance
+    expected = {"mailer": desk.mailer, "db": desk.db, "desk": desk, "guard": desk.guard}
+    assert vars(desk.helper) == expected
+
+
+def test_a_query_adds_no_key_to_a_defaultdict_without_an_annotation():
+    live = Local(ObjectDesk, level=7)
+    by_name = live.machine.instance.counts.by_name
+    by_name["a"]["y"] = 1
+    assert (live("count", "a"), live("count", "b"), by_name) == (0, 0, {"a": {"y": 1}})
+
+
+def test_a_holder_of_a_part_that_a_restore_replaces_is_refused_and_the_advice_helps():
+    def desk(function_of):
+        class Deep(Desk):
+            tables: dict[str, dict[str, int]]
+
+            def __init__(self):
+                super().__init__()
+                self.tables = {"vat": {}}
+                self.db.create_function("vat", 1, function_of(self))
+
+        return Local(Deep, level=7)
+
+    with pytest.raises(ServiceError, match=r"holds a part of Deep\.tables.*as a lambda does"):
+        desk(lambda self: self.tables["vat"].get)
+    live = desk(lambda self: lambda name: self.tables["vat"][name])
+    live.machine.instance.tables["vat"] = {"a": 7}
+    assert live.restored().machine.instance.db.execute("select vat('a')").fetchone() == (7,)
+
+
+def test_faults_of_methods_and_attributes_come_together_with_the_ways_out():
+    class Old:
+        def __init__(self):
+            self.things = {}
+
+        @command
+        def put(self, thing) -> None: ...
+
+    words = r"(?s)'thing' of Old\.put.*Old\.things has no annotation.*state_form.*not_state"
+    with pytest.raises(ServiceError, match=words):
+        Local(Old)
+
+
+class Forgetful:
+    def __init__(self):
+        self.kept = self.forgotten = 0
+
+    @command
+    def add(self) -> None:
+        self.kept = self.forgotten = self.kept + 1
+
+    def snapshot(self):
+        return bytes([self.kept])
+
+    def restore(self, data):
+        (self.kept,) = data
+
+
+def test_what_a_class_s_own_snapshot_loses_is_named_unless_it_is_no_state():
+    for not_state, warnings in (((), 1), (("forgotten",), 0)):
+        live = Local(type("Own", (Forgetful,), {"not_state": not_state}), level=7)
+        live("add")
+        live.snapshot()
+        found = [it for it in live.machine.notices.texts if "Own.forgotten would come back" in it]
+        assert len(found) == len(live.machine.notices.texts) == warnings
