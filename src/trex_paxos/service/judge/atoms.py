@@ -9,7 +9,7 @@ import reprlib
 import types
 from collections import defaultdict
 from decimal import Decimal
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -78,7 +78,6 @@ _WHOLE: Final = (
 )
 
 
-@lru_cache(maxsize=4096)
 def is_atom(cls: type) -> bool:
     """Whether the values of ``cls`` are such."""
     return cls in EXACTLY_EQUAL or cls in _BY_REPR or cls in _TIMES or issubclass(cls, _WHOLE)

@@ -334,8 +334,7 @@ def _sorted_in_steps(members: tuple[Any, ...], key: Any) -> list[Any]:  # noqa: 
     return list(heapq.merge(*runs, key=key))
 
 
-@lru_cache(maxsize=4096)
-def is_value(cls: type[Any]) -> bool:
+def is_value(cls: Any) -> bool:  # noqa: ANN401 - any class
     """Whether the objects of ``cls`` cannot change, so that an equal one may stand for another."""
     if cls is types.FunctionType or issubclass(cls, dt.tzinfo):
         return True
@@ -355,7 +354,8 @@ def _has_copy_hooks(cls: type) -> bool:
     return cls in copyreg.dispatch_table or any(_package_of(it) not in _FAITHFUL for it in hooks)
 
 
-def _has_hidden_data(cls: type) -> bool:
+@lru_cache(maxsize=4096)
+def _has_hidden_data(cls: Any) -> bool:  # noqa: ANN401 - any class
     """Whether a base of ``cls`` is native code, and holds more than items and attributes."""
     for base in cls.__mro__:
         is_native = (

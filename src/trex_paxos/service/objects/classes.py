@@ -80,7 +80,7 @@ class Anatomy:
     @cached_property
     def is_frozen(self) -> bool:
         """Whether its objects cannot change, and are compared by their content."""
-        cls = self.cls
+        cls: Any = self.cls
         if cls.__hash__ in (None, object.__hash__):
             return False
         options = getattr(cls, "__dataclass_params__", None) or getattr(cls, "__struct_config__", 0)
@@ -101,6 +101,8 @@ class Anatomy:
 
     def attributes(self, value: object) -> dict[str, Any]:
         """All that ``value`` has in its slots and its ``__dict__``, in a new dict."""
+        if not self.slots:
+            return {**vars(value)} if self.has_dict else {}
         found = {}
         for name, slot in self.slots.items():
             try:
@@ -118,7 +120,9 @@ class Anatomy:
         kept = [name for name in names if name not in dropped]
         if not self.fields:
             return kept
-        return [name for name in self.fields if name in kept] + sorted({*kept} - {*self.fields})
+        slots = [name for name in self.slots if name in kept]
+        fields = [name for name in self.fields if name in kept and name not in slots]
+        return slots + fields + sorted({*kept} - {*slots, *fields})
 
     def blank(self) -> Any:  # noqa: ANN401
         """A new object without attributes and items. No code of the class runs."""

@@ -24,7 +24,7 @@ _PIECES_MAX: Final = 2
 
 def is_constant(value: object, names: Names) -> bool:
     """Whether ``value`` is such an object, if a module or class has it."""
-    cls = type(value)
+    cls: Any = type(value)
     if cls is object:
         return True
     if not names.is_listed(cls.__module__) or cls.__hash__ is None or callable(value):

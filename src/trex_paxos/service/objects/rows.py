@@ -25,6 +25,9 @@ from trex_paxos.service.objects.names import Names
 from trex_paxos.service.objects.table import Place, Shape
 
 Described: TypeAlias = tuple[Shape, list[Any]]
+_Layout: TypeAlias = tuple[Shape, dict[str, Any] | None]
+"""For objects with some attributes: their shape, and the class's defaults for its fields. None if
+the shape has just those attributes, in that order."""
 
 TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] = {
     Decimal: (str, Decimal),
@@ -139,22 +142,32 @@ class Forms(dict[type, Form]):
         has_hooks = bool(anatomy.hooks)
         name = self._names.name_of(cls)
         bare = Shape("memory", place, name, anatomy.base, (), anatomy.declared, has_hooks)
+        if cls in (list, tuple, set, frozenset):
+            return self._form(bare, list)
         if not anatomy.slots and not anatomy.has_dict:
             return self._form(bare, partial(_items, anatomy))
         return Form(place, partial(self._from_memory, anatomy, bare, {}))
 
     def _from_memory(
-        self, anatomy: Anatomy, bare: Shape, shapes: dict[tuple[str, ...], Shape], value: object
+        self, anatomy: Anatomy, bare: Shape, layouts: dict[tuple[str, ...], _Layout], value: object
     ) -> Described:
-        """``shapes`` has one for each list of attributes that an object of this class has had."""
+        """``layouts`` has one for each list of attributes that an object of this class has had."""
         found = anatomy.attributes(value)
-        if len(found) < len(anatomy.fields) and not anatomy.base:
-            found = _class_defaults(anatomy.cls, anatomy.fields) | found
-        if (shape := shapes.get(names := tuple(found))) is None:
-            kept = tuple(self._kept(anatomy, names))
-            shape = shapes[names] = self._shape(replace(bare, attributes=kept))
-        parts = list(map(found.__getitem__, shape.attributes))
-        return shape, parts + _items(anatomy, value) if anatomy.base else parts
+        if (known := layouts.get(names := tuple(found))) is None:
+            known = layouts[names] = self._layout(anatomy, bare, names)
+        shape, defaults = known
+        if defaults is None:
+            parts = list(found.values())
+        else:
+            parts = list(map((defaults | found).__getitem__, shape.attributes))
+        if anatomy.base:
+            parts += _items(anatomy, value)
+        return shape, parts
+
+    def _layout(self, anatomy: Anatomy, bare: Shape, names: tuple[str, ...]) -> _Layout:
+        defaults = {} if anatomy.base else _class_defaults(anatomy.cls, anatomy.fields)
+        kept = tuple(self._kept(anatomy, dict.fromkeys((*names, *defaults))))
+        return self._shape(replace(bare, attributes=kept)), None if kept == names else defaults
 
     def _kept(self, anatomy: Anatomy, names: Collection[str]) -> list[str]:
         if not all(type(name) is str for name in names):
@@ -197,7 +210,7 @@ def _cell_parts(cell: types.CellType) -> list[Any]:
 
 def _is_constant(anatomy: Anatomy) -> bool:
     """Whether objects that are written by their hooks cannot change."""
-    cls = anatomy.cls
+    cls: Any = anatomy.cls
     if anatomy.is_frozen or issubclass(cls, dt.tzinfo | logging.Logger | weakref.ref):
         return True
     if cls.__hash__ in (None, object.__hash__):
@@ -209,7 +222,8 @@ def _is_constant(anatomy: Anatomy) -> bool:
 def _call_parts(place: Place, value: Any) -> list[Any]:  # noqa: ANN401
     """A function, the number of its arguments, those, a state, the number of items, those, and the
     keys and values of entries in turn."""
-    make, arguments, state, items, entries, setter = (*_reduced(value), *[None] * 4)[:6]
+    reduced: tuple[Any, ...] = (*_reduced(value), None, None, None, None)
+    make, arguments, state, items, entries, setter = reduced[:6]
     if setter is not None:
         raise TypeError("its __reduce__ has a sixth part")
     if place == "value" and type(state) is dict:

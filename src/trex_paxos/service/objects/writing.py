@@ -34,6 +34,7 @@ from trex_paxos.service.values.kinds import shown, with_article
 PIECE_PARTS: Final = 2000
 """A piece ends once it has this many parts, and a longer row is continued in the next."""
 _SETS: Final = ("set", "frozenset")
+_SORTABLE: Final = ({str}, {int}, set())
 _SORTED_AT_ONCE: Final = 20_000
 _KEY_DEPTHS: Final = (1, 3, 9)
 """How many objects deep the members of a set are compared: deeper while some are equal."""
@@ -62,7 +63,10 @@ class ObjectWriter:
         self._objects: list[Any] = []
         self._holders = array("q")
         """For each object, the number of the one in which it was first met."""
-        self._holder = 0
+        self._begun = self._holder = 0
+        """The number of objects that have a row, and that of the one which is being written."""
+        self._rest: deque[list[Any]] = deque()
+        """The parts of that object which later rows will have."""
         self._sets: deque[tuple[int, list[Any]]] = deque()
         """The members of sets that are written last, when most of them have their numbers."""
         self._values: dict[bytes, int] = {}
@@ -78,19 +82,15 @@ class ObjectWriter:
     def pieces(self, instance: object) -> Iterator[bytes]:
         """The pieces of the table. Raises :class:`UnwritableError`."""
         self._number(instance)
-        written = 0
         try:
-            while written < len(self._objects) or self._sets:
-                if written < len(self._objects):
-                    self._holder, written = written, written + 1
-                    rest = self._begin_object(self._holder)
+            while self._rest or self._begun < len(self._objects) or self._sets:
+                if self._rest:
+                    self._add([MORE, self._holder, *self._written(self._rest.popleft())])
+                elif self._begun < len(self._objects):
+                    self._begin_objects()
                 else:
                     self._holder, members = self._sets.popleft()
-                    rest = self._in_order(members)
-                for at in range(0, len(rest), PIECE_PARTS):
-                    if self._parts >= PIECE_PARTS:
-                        yield self._piece()
-                    self._add([MORE, self._holder, *self._written(rest[at : at + PIECE_PARTS])])
+                    self._rest = _in_runs(self._in_order(members))
                 if self._parts >= PIECE_PARTS:
                     yield self._piece()
         except _PartError as error:
@@ -107,19 +107,30 @@ class ObjectWriter:
         self._rows.append(row)
         self._parts += len(row)
 
-    def _begin_object(self, number: int) -> list[Any]:
-        """Write the row of an object. Returns the parts that did not fit into it."""
-        shape, parts = self._described(self._objects[number])
-        if shape.base == "set":
-            count = len(shape.attributes)
-            parts, members = parts[:count], parts[count:]
-            if LEAVES.issuperset(map(type, members)):
-                parts += self._in_order(members)
-            else:
-                self._sets.append((number, members))
-        rest = parts[PIECE_PARTS:]
-        self._add([self._shape_number(shape), *self._written(parts[:PIECE_PARTS])])
-        return rest
+    def _begin_objects(self) -> None:
+        """Write the rows of the next objects, until the piece is full or a row is too long for it.
+        Commands wait for this loop, so it makes few calls."""
+        objects, shapes, rows = self._objects, self._shapes, self._rows
+        while self._begun < len(objects) and self._parts < PIECE_PARTS and not self._rest:
+            self._holder = self._begun
+            self._begun += 1
+            shape, parts = self._described(objects[self._holder])
+            if shape.base == "set":
+                parts = self._set_parts(shape, parts)
+            if len(parts) > PIECE_PARTS:
+                self._rest = _in_runs(parts)
+                parts = self._rest.popleft()
+            number = shapes[shape] if shape in shapes else self._shape_number(shape)
+            rows.append([number, *self._written(parts)])
+            self._parts += 1 + len(parts)
+
+    def _set_parts(self, shape: Shape, parts: list[Any]) -> list[Any]:
+        count = len(shape.attributes)
+        attributes, members = parts[:count], parts[count:]
+        if LEAVES.issuperset(map(type, members)):
+            return attributes + self._in_order(members)
+        self._sets.append((self._holder, members))
+        return attributes
 
     def _described(self, value: object) -> Described:
         try:
@@ -150,12 +161,11 @@ class ObjectWriter:
         return number
 
     def _written(self, parts: list[Any]) -> list[Any]:
-        if LEAVES.issuperset(map(type, parts)):
-            return parts
-        return [
-            each if type(each) in LEAVES else self._reference(each) or self._value(each)
-            for each in parts
-        ]
+        """Replace each part that is no leaf by what stands for it."""
+        for at, part in enumerate(parts):
+            if type(part) not in LEAVES:
+                parts[at] = self._reference(part) or self._value(part)
+        return parts
 
     def _reference(self, part: object) -> Row | None:
         """What stands for ``part`` in a row. None for a value that is met for the first time."""
@@ -164,7 +174,8 @@ class ObjectWriter:
             return OBJECT, self.numbers[key]
         if key in self._given:
             return self._shape_number(self.forms.given), self._given[key]
-        place = self._place_of(part)
+        form = self.forms.get(type(part))
+        place = form.place if form else self._place_of(part)
         if place == "object":
             return OBJECT, self._number(part)
         if place == "inline":
@@ -214,7 +225,7 @@ class ObjectWriter:
     # --- the order of a set -----------------------------------------------------------------
 
     def _in_order(self, members: list[Any]) -> list[Any]:
-        if len(members) <= _SORTED_AT_ONCE and set(map(type, members)) in ({str}, {int}, set()):
+        if len(members) <= _SORTED_AT_ONCE and set(map(type, members)) in _SORTABLE:
             return sorted(members)
         for depth in _KEY_DEPTHS:
             key_of = partial(self._key, depth, {})
@@ -271,6 +282,10 @@ class ObjectWriter:
             if is_value and (rest := self._step(part, wanted, depth - 1)):
                 return _step_to(shape, parts, at) + rest
         return ""
+
+
+def _in_runs(parts: list[Any]) -> deque[list[Any]]:
+    return deque(parts[at : at + PIECE_PARTS] for at in range(0, len(parts), PIECE_PARTS))
 
 
 def _sorted_in_steps(keyed: list[tuple[bytes, Any]]) -> list[tuple[bytes, Any]]:
