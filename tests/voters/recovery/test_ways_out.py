@@ -229,6 +229,19 @@ async def test_a_failed_stop_says_how_to_repair_the_state(tmp_path, is_own):
         assert await site.call("payments") == paid and not site.warnings
 
 
+async def test_an_annotation_is_widened_to_the_stored_value_before_any_snapshot(tmp_path):
+    storing_text = "(each for each in ())", "name"
+    async with site_with(tmp_path, storing_text) as site:
+        paid = await site.jam()
+        await site.crash()
+        site.edit(storing_text, ("feed: int | None", "feed: int | None | str"))
+        await site.up()
+        await site.stop(1)
+        await site.up()
+        assert await site.call("payments") == paid
+        assert site.running[1].replica.machine.instance.feed == "ann"
+
+
 async def test_an_edit_is_named_at_each_replay_until_the_old_code_is_back(tmp_path, caplog):
     named = "replayed under changed code (stall.Stall.pay)"
     async with site_with(tmp_path) as site:
