@@ -138,7 +138,7 @@ class Codec:
         """Spend the steps for decoding a caller's ``data``, and :meth:`check_keys`."""
         if len(data) > _UNCOUNTED_BYTES:
             counts = PackedCounts(data, len(data))
-            spend(counts.containers * (2 if self._has_pydantic else 1))
+            spend(counts.containers * (2 if self.fields else 1))
             if self._has_decimals:
                 spend(counts.decimal_steps, "An integer in it is too large")
             if not counts.has_long_map and not self._hashed[0]:

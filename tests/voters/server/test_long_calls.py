@@ -11,7 +11,7 @@ from tests.voters.here import SOON_S
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import command, query
 from trex_paxos.service.definition import service_of
-from trex_paxos.service.parsing.long_requests import QUICK_VALUES
+from trex_paxos.service.parsing.long_requests import SMALL_BYTES
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected
@@ -69,7 +69,7 @@ def value_in(reply, kind):
 
 
 async def test_the_loop_answers_while_a_call_is_read():
-    many = [0] * QUICK_VALUES
+    many = [0] * SMALL_BYTES
     async with open_cluster(service=Notes, deadline_s=SOON_S) as cluster:
         client = await cluster.client()
         driver, answers = client.driver, []

@@ -31,7 +31,9 @@ from trex_paxos.service.values.steps import PackedCounts, StepBudget, values_in_
 QUICK_BYTES: Final = 64 << 10
 """A larger request is long, whatever it holds."""
 QUICK_VALUES: Final = 1000
-"""So is a call with more values."""
+"""So is a call with more values, unless it is small."""
+SMALL_BYTES: Final = 4 << 10
+"""Counting the values of a smaller call would cost it more than it can save the loop."""
 QUICK_JSON_VALUES: Final = 200
 """The same for JSON, and for the words of a command line."""
 
@@ -85,7 +87,7 @@ class RequestReader:
 
     def is_long(self, data: bytes) -> bool:
         """Whether reading the command or query ``data`` may take more than a few milliseconds."""
-        is_short_call = len(data) <= QUICK_VALUES and data[2:4] in (b"\x94\x01", b"\x95\x01")
+        is_short_call = len(data) <= SMALL_BYTES and data[2:4] in (b"\x94\x01", b"\x95\x01")
         if (is_short_call and not self._has_validators) or not is_service(data):
             return False
         request, method = self._decoded(data)
@@ -128,7 +130,7 @@ class RequestReader:
 
     def preparation(self, slot: int, command: bytes, level: int) -> Callable[[], None] | None:
         """For a large call, a function that does the work of :meth:`logged` in any thread."""
-        call, method = self._decoded(command) if len(command) > QUICK_VALUES else (None, None)
+        call, method = self._decoded(command) if len(command) > SMALL_BYTES else (None, None)
         if method is None or not isinstance(call, ServiceCall) or not _is_large(call):
             return None
 
@@ -147,7 +149,7 @@ class RequestReader:
 def _is_large(call: ServiceCall) -> bool:
     """Whether ``call`` is too large to decode it in the loop."""
     packed = b"".join(call.arguments.values())
-    if not QUICK_VALUES < len(packed) <= QUICK_BYTES:
+    if not SMALL_BYTES < len(packed) <= QUICK_BYTES:
         return len(packed) > QUICK_BYTES
     return PackedCounts(packed, QUICK_VALUES + 1).values > QUICK_VALUES
 

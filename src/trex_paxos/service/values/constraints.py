@@ -10,7 +10,6 @@ from __future__ import annotations
 import datetime as dt
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from typing import Annotated, Any, Final, NamedTuple, Union
 
 from trex_paxos.service.values.kinds import (
@@ -123,9 +122,7 @@ def constrained(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
     if not marks:
         return kind
     bare, before = bare_of(kind), constraints_of(kind)
-    check: Callable[[Any], object] = partial(_tested, marks)
-    if not all(map(_limit_name, marks)):
-        check = _by_pydantic(bare, marks)
+    check = _by_limits(marks) if all(map(_limit_name, marks)) else _by_pydantic(bare, marks)
     runs_code = any(each.runs_code for each in before) or any(map(_runs_code, marks))
     both = Constraint(bare.classes, lambda value: check(_met(before, value)), runs_code)
     return ConstrainedKind(bare, [both])
@@ -161,9 +158,8 @@ def _ungrouped(metadata: Iterable[Any]) -> Iterator[Any]:
 
 def _limit_name(mark: object) -> str | None:
     """The key in ``_TESTS`` for a class of annotated_types."""
-    if not any(cls.__module__ == "annotated_types" for cls in type(mark).__mro__):
-        return None
-    if type(mark).__module__.startswith("pydantic"):
+    is_limit = any(cls.__module__ == "annotated_types" for cls in type(mark).__mro__)
+    if not is_limit or type(mark).__module__.startswith("pydantic"):
         return None
     return next((name for name in _TESTS if hasattr(mark, name)), None)
 
@@ -184,13 +180,17 @@ def _runs_code(mark: object) -> bool:
     return hasattr(mark, "__get_pydantic_core_schema__") or _limit_name(mark) == "func"
 
 
-def _tested(marks: list[object], value: object) -> object:
-    for mark in marks if value is not None else ():
-        name = _limit_name(mark) or ""
-        (test, fault), limit = _TESTS[name], getattr(mark, name)
-        if not test(value, limit):
-            raise ValueError(f"it {fault.format(getattr(limit, '__qualname__', limit))}")
-    return value
+def _by_limits(marks: list[object]) -> Callable[[Any], object]:
+    names = [_limit_name(mark) or "" for mark in marks]
+    limits = [(*_TESTS[name], getattr(mark, name)) for name, mark in zip(names, marks, strict=True)]
+
+    def check(value: object) -> object:
+        for test, fault, limit in limits if value is not None else ():
+            if not test(value, limit):
+                raise ValueError(f"it {fault.format(getattr(limit, '__qualname__', limit))}")
+        return value
+
+    return check
 
 
 def _by_pydantic(kind: ValueKind, marks: list[object]) -> Callable[[Any], object]:
