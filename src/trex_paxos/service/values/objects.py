@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import copy
 from collections import deque, namedtuple
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import repeat
+from itertools import islice, repeat
 from operator import attrgetter, contains, is_
 from types import MemberDescriptorType
 from typing import Any, Final, Literal, NamedTuple
@@ -164,7 +164,7 @@ class ObjectKind(ValueKind):
             for name, values in zip(
                 self._order, self._unpacked_fields(column, objects), strict=True
             ):
-                deque(map(assign, objects, repeat(name), values), 0)
+                _run_in_pieces(map(assign, objects, repeat(name), values))
         if not self.is_array:
             hidden = list(map(attrgetter("hidden"), column))
             if self._needs_more(hidden):
@@ -424,6 +424,12 @@ def _deep_copy(value: object) -> object:
         return copy.deepcopy(value)
     except TypeError:
         return copy.deepcopy(value, locks_in(value))
+
+
+def _run_in_pieces(calls: Iterator[None]) -> None:
+    """A loop in C holds up all other threads, so it pauses after every few milliseconds."""
+    while deque(islice(calls, 10_000), 1):
+        pass
 
 
 def _check_unset(field: FieldSpec, values: Column) -> None:
