@@ -12,10 +12,11 @@ MUTANTS = (
         "is_logged=True",
         "is_logged=False",
         "service/test_steps.py::test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log",
+        dies_of="ClassTooOld",
     ),
     one(
         "short-command-overtakes",
-        "the commands of a client keep their order",
+        "the commands of a client are proposed in their order",
         "voters/server/sliced/long_calls.py",
         "client not in self._commands and not is_long",
         "not is_long",
@@ -28,6 +29,7 @@ MUTANTS = (
         "if not is_logged and not is_below_6:",
         "if not is_below_6:",
         "service/test_constraints.py::test_a_constraint_is_checked_by_each_way_in_but_not_in_the_log",
+        dies_of="ClassTooOld",
     ),
     one(
         "result-of-a-command-unmasked",

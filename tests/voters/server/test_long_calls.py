@@ -90,6 +90,7 @@ async def test_the_loop_answers_while_a_call_is_read():
         assert value_in(answers[0], calls.ParsedCall).call
         assert value_in(answers[2], int) == len(many)
 
+        before = (await client.put("meanwhile", "no")).slot
         long = await driver.begin(call_of("add", numbers=many))
         short = await driver.begin(
             service_of(Notes).methods["add"].encode_call([Batch([1], 1)], {})
@@ -98,7 +99,8 @@ async def test_the_loop_answers_while_a_call_is_read():
             await GATE.until_reached()
             await client.status(1)
             GATE.opened.release()
-        assert value_in(await driver.finish(long), list[int]) == [len(many)]
+        first = await driver.finish(long)
+        assert (first.slot, value_in(first, list[int])) == (before + 1, [len(many)])
         assert value_in(await driver.finish(short), list[int]) == [len(many), 1]
         assert len(GATE.threads) == 5, "no call is read again in the loop"
         assert threading.current_thread() not in GATE.threads
