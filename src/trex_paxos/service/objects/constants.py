@@ -11,7 +11,7 @@ import sys
 import types
 from collections.abc import Collection, Iterator
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from trex_paxos.service.objects.classes import anatomy_of
 from trex_paxos.service.objects.names import Names

@@ -34,7 +34,7 @@ from trex_paxos.service.values.kinds import shown, with_article
 PIECE_PARTS: Final = 2000
 """A piece ends once it has this many parts, and a longer row is continued in the next."""
 _SETS: Final = ("set", "frozenset")
-_SORTABLE: Final = ({str}, {int}, set())
+_SORTABLE: Final[tuple[set[type], ...]] = ({str}, {int}, set())
 _SORTED_AT_ONCE: Final = 20_000
 _KEY_DEPTHS: Final = (1, 3, 9)
 """How many objects deep the members of a set are compared: deeper while some are equal."""

@@ -63,7 +63,7 @@ def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
         hints = cls.__annotations__
         defaults = [UNSET] * len(cls._field_defaults)  # type: ignore[attr-defined]
-        named_tuple: Any = namedtuple
+        named_tuple: Any = namedtuple  # noqa: PYI024 - its fields are known only now
         copy = named_tuple("Row", cls._fields, defaults=defaults)
         copy.__annotations__ = {}
     else:
