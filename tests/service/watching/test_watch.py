@@ -1,6 +1,7 @@
 """The watch for clocks and chance in a service's commands."""
 
 import cProfile
+import dataclasses
 import gc
 import importlib.util
 import itertools
@@ -10,6 +11,7 @@ import time
 import pytest
 
 from tests.service.local import Local
+from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.service import ServiceError, command
 from trex_paxos.service.watching import observation, watch
 
@@ -144,6 +146,7 @@ CHANCE = {
     "self.db.execute('select random()')": "SQLite's random()",
     "np.random.rand()": "numpy.random.rand",
     "np.random.default_rng()": "",
+    "np.random.RandomState().rand()": "numpy.random.RandomState",
     "NUMPY_RNG.random()": "NUMPY_RNG.random",
     "cache.shuffle()": "numpy.random, called by cache.shuffle",
     "for _ in range(50_000): len('')\n        uuid.uuid4()": "uuid.uuid4",
@@ -169,7 +172,8 @@ def test_the_first_call_names_method_line_source_and_remedy(shop, body):
         "random.Random(current.slot).random()",
         "rng = random.Random(); rng.seed(5); rng.random()",
         "copy.deepcopy(current.random).random()",
-        "np.random.default_rng(current.slot).random()",
+        "copy.deepcopy(np.random.default_rng(current.slot)).random()",
+        "np.random.RandomState(current.slot).rand()",
         "time.localtime(5), time.strftime('%Y', time.gmtime(*[5])), time.sleep(0)",
         "datetime.fromtimestamp(current.time, UTC).time(), uuid.uuid5(uuid.NAMESPACE_DNS, 'a')",
         "late and time.time()",
@@ -202,6 +206,18 @@ def test_the_constructor_is_watched(shop, init):
     local = shop(init=init)
     (text,) = local.machine.notices.texts
     assert text.startswith(f"Shop.__init__ reads the clock at {local.line('init')} ")
+
+
+def test_so_is_that_of_a_dataclass():
+    @dataclasses.dataclass
+    class Uptime:
+        since: float = dataclasses.field(default_factory=time.time)
+
+        @command
+        def reset(self) -> None: ...
+
+    (text,) = Local(Uptime).machine.notices.texts
+    assert text.startswith("Uptime.__init__ reads the clock at a default in test_watch.py ")
 
 
 @pytest.mark.parametrize(
@@ -309,8 +325,9 @@ def test_a_long_loop_without_calls_is_not_watched_to_its_end():
 
 @pytest.mark.parametrize("part", ["use_at", "is_own", "CUTOFF"])
 def test_a_fault_of_the_watch_does_not_reach_the_command(monkeypatch, part):
+    local = Local(Probe)
     monkeypatch.setattr(observation, part, None)
-    assert Local(Probe)("clock") is None
+    assert isinstance(local.result("clock"), Returned)
     assert sys.getprofile() is None
 
 

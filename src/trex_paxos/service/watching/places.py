@@ -15,6 +15,8 @@ _EXEMPT: Final = frozenset(
     ("logging", "structlog", "loguru", "opentelemetry", "prometheus_client", "importlib")
 )
 """The packages whose clocks reach no state. ``importlib`` runs the top level of modules."""
+_TIMING_ITSELF: Final = ("sqlalchemy.pool.base", "sqlalchemy.sql.compiler")
+"""Modules that read the clock for each statement. A warning would hide that for a default."""
 
 
 class SourceUse(NamedTuple):
@@ -46,6 +48,8 @@ def is_own(frame: FrameType, package: str) -> bool:
 
 def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | None:
     """The use of ``source`` by ``frame``; None if it is exempt, or TRex's own."""
+    if frame.f_globals.get("__name__") in _TIMING_ITSELF or _is_seed_to_replace(frame):
+        return None
     stack: list[FrameType] = []  # from the inside out
     caller: FrameType | None = frame
     while caller is not None and _package_of(caller) != "trex_paxos":
@@ -61,7 +65,10 @@ def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | N
         source = source._replace(name=_function_of(standard[-1]))
     of_libraries = [each for each in called if not _is_standard(each) and not _is_generated(each)]
     library = _function_of(of_libraries[-1]) if of_libraries else ""
-    return SourceUse(source, place_of(own.f_code.co_filename, own.f_lineno), library)
+    place = place_of(own.f_code.co_filename, own.f_lineno)
+    if _is_generated(own) and "__file__" in own.f_globals:  # the service is a dataclass
+        place = f"a default in {PurePath(own.f_globals['__file__']).name}"
+    return SourceUse(source, place, library)
 
 
 def _package_of(frame: FrameType) -> str:
@@ -84,6 +91,15 @@ def _is_exempt(frame: FrameType) -> bool:
     return is_collecting or code.co_name == "__del__" or _package_of(frame) in _EXEMPT
 
 
+def _is_seed_to_replace(frame: FrameType) -> bool:
+    """NumPy draws a seed also for a ``RandomState`` that is given one, and for a copy."""
+    caller = frame.f_back
+    if frame.f_code.co_qualname != "SystemRandom.getrandbits" or caller is None:
+        return False
+    is_copy = caller.f_globals.get("__name__") == "numpy.random._pickle"
+    return is_copy or "RandomState" in caller.f_code.co_names
+
+
 def _function_of(frame: FrameType) -> str:
-    name = frame.f_code.co_qualname.removesuffix(".__init__")
+    name = frame.f_code.co_qualname.partition(".<locals>")[0].removesuffix(".__init__")
     return f"{frame.f_globals.get('__name__')}.{name.removeprefix('Random.')}"

@@ -129,6 +129,9 @@ def _is_of_numpy(function: Any) -> bool:  # noqa: ANN401
 
 def _default_of(cls: type, call: ast.Call | None) -> ValueSource | None:
     """The source that a factory of ``cls`` reads, for a field to which ``call`` gives no value."""
+    if (cls.__module__, cls.__name__) == ("numpy.random.mtrand", "RandomState"):
+        has_seed = call is not None and (call.args or call.keywords)
+        return None if has_seed else ValueSource("numpy.random.RandomState", is_clock=False)
     nodes = list(ast.walk(call)) if call else []
     given: set[object] = {node.arg for node in nodes if isinstance(node, ast.keyword)}
     given |= {node.value for node in nodes if isinstance(node, ast.Constant)}  # keys of a dict
