@@ -72,6 +72,7 @@ async def test_the_loop_answers_while_a_call_is_read():
     many = [0] * SMALL_BYTES
     async with open_cluster(service=Notes, deadline_s=SOON_S) as cluster:
         client = await cluster.client()
+        await client.raise_level()  # or the leader might do it in between
         driver, answers = client.driver, []
 
         async def ask(request):
