@@ -7,6 +7,7 @@ cannot be had is reported in a line that begins with SKIPPED, as pytest's are.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -81,6 +82,7 @@ def run_on(title: str, minor: int | None, arguments: list[str]) -> bool:
 
 
 def main(arguments: list[str]) -> int:
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pip compiles nothing, so Python has to
     wanted = {
         f"the image's Python 3.{image_minor()}": image_minor(),
         f"the newest Python after 3.{sys.version_info.minor}": None,

@@ -86,6 +86,7 @@ def test_ci_tests_services_on_the_python_of_the_image_or_says_that_it_cannot(
     micromamba.write_text('#!/bin/sh\necho "$@" >> "$0.asked"; exit 1')
     micromamba.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # so that it is put back afterwards
     assert pythons.main([]) == 0
     asked = (tmp_path / "micromamba.asked").read_text().split()
     stages = re.findall(

@@ -149,6 +149,30 @@ async def test_one_that_waits_raises_and_leaves_nothing_behind(how):
     assert log == ["before"] and not LOCK.locked()
 
 
+class Counter:
+    count: int
+
+    def __init__(self):
+        self.count, self.lock = 0, asyncio.Lock()
+
+    @command
+    async def add(self, *, locks_twice: bool = False) -> int:
+        async with self.lock:
+            self.count += 1
+            if locks_twice:
+                await self.lock.acquire()
+        return self.count
+
+
+@pytest.mark.parametrize("form", [{}, {"state_form": "objects"}])
+def test_a_lock_of_the_instance_works_after_a_restore_also_if_it_was_found_taken(form):
+    counter = Local(type("Counter", (Counter,), form | {"__module__": __name__}), 7)
+    for _ in range(2):
+        with pytest.raises(RuntimeError, match="tried to wait"):
+            counter("add", locks_twice=True)
+    assert counter.restored()("add") == counter("add") == 3
+
+
 @pytest.mark.slow
 async def test_callers_and_read_replicas_use_it_as_any_method():
     async with open_cluster(service=Diary) as cluster:

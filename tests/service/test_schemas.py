@@ -162,7 +162,7 @@ def test_what_its_schema_refuses_is_refused(given, why):
         (b'{"number": 1', "truncated"),
         (b'{"text": "\xff"}', "Desk.echo("),
         (b'{"tree": ' + b'{"below": [' * 40 + b"]}" * 40 + b"}", "too deep"),
-        (b"[" * 100_000, "recursion"),
+        (b"[" * 100_000, "the body is nested too deep"),
         ({"tree": {"below": [{}] * VALUES_MAX}}, "20,000 values"),
         ({"counts": {str(n * ((1 << 61) - 1)): 1 for n in range(200)}}, "the same hash"),
     ],

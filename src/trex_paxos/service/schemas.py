@@ -79,7 +79,8 @@ class ServiceSchemas:
             check = _JsonCheck(self._closed, self._result_models)
             check.check(self.report.methods[method.name].arguments, given)
         except (ValueError, RecursionError, TooManyStepsError) as error:
-            raise TypeError(f"{method.title}{method.summary.signature}: {error}") from error
+            why = "the body is nested too deep" if isinstance(error, RecursionError) else error
+            raise TypeError(f"{method.title}{method.summary.signature}: {why}") from error
         for *way, last in reversed(check.sent_back):
             holder = reduce(getitem, way, given)
             holder[last] = ShownModel(holder[last])

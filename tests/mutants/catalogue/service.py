@@ -105,6 +105,22 @@ _ROWS = (
         _MACHINE + "the_metadata_runs_beside_the_service",
     ),
     (
+        "async-method-sees-the-loop",
+        "an async method has the same result with an event loop and without one",
+        "calling/coroutines.py",
+        "asyncio._set_running_loop(_LOOP)",
+        "pass",
+        "service/test_async_methods.py::test_one_that_waits_raises_and_leaves_nothing_behind",
+    ),
+    (
+        "generator-is-left-to-the-loop",
+        "nothing of a command runs after it",
+        "calling/coroutines.py",
+        "sys.set_asyncgen_hooks(None, None)",
+        "pass",
+        "service/test_async_methods.py::test_it_sees_no_task_and_its_generators_are_closed_at_once",
+    ),
+    (
         "failed-commit-stays-open",
         "no transaction outlives its command",
         "databases.py",
