@@ -18,12 +18,15 @@ from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.group import VoterGroup
 from trex_paxos.voters.__main__ import app as voter_app
 from trex_paxos.voters.config import StartError, VoterFailedError
+from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.startup import open_voter
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 SOURCE = """
 import os
+
+import anyio
 
 from trex_paxos.service import command, current, query
 
@@ -49,6 +52,8 @@ class Stall:
     def payments(self, name: str) -> list[tuple[int, int, int, float, float]]:
         return self.paid
 """
+FEED = "feed: int | None = None"
+GENERATOR = "(each for each in ())"
 END = "        return self.paid\n"
 REPAIR = END, END + """
     @command()
@@ -229,17 +234,43 @@ async def test_a_failed_stop_says_how_to_repair_the_state(tmp_path, is_own):
         assert await site.call("payments") == paid and not site.warnings
 
 
-async def test_an_annotation_is_widened_to_the_stored_value_before_any_snapshot(tmp_path):
-    storing_text = "(each for each in ())", "name"
-    async with site_with(tmp_path, storing_text) as site:
+@pytest.mark.parametrize(
+    ("stored", "line", "has_snapshot"),
+    [
+        ("name", "feed: int | None | str = None", False),
+        (GENERATOR, f'{FEED}\n    not_state = ("feed",)', True),
+        ("anyio.EndOfStream()", f'{FEED}\n    state_packages = ("anyio",)', True),
+        ("name", f'{FEED}\n    state_form = "objects"', False),
+    ],
+    ids=["annotation", "not_state", "state_packages", "state_form"],
+)
+async def test_a_line_in_the_class_lets_the_state_be_written(tmp_path, stored, line, has_snapshot):
+    async with site_with(tmp_path, (GENERATOR, stored)) as site:
+        if has_snapshot:
+            await site.trex(f"snapshot {site.options}")
         paid = await site.jam()
         await site.crash()
-        site.edit(storing_text, ("feed: int | None", "feed: int | None | str"))
+        site.edit((GENERATOR, stored), (FEED, line))
         await site.up()
         await site.stop(1)
         await site.up()
         assert await site.call("payments") == paid
-        assert site.running[1].replica.machine.instance.feed == "ann"
+
+
+async def test_below_level_7_a_raise_or_a_restore_lets_the_state_be_written(tmp_path, monkeypatch):
+    monkeypatch.setattr(LevelRaiser, "common", lambda _: 6)
+    async with site_with(tmp_path, (GENERATOR, "name")) as site:
+        paid = await site.jam()
+        assert "trex upgrade raise" in await site.trex(f"snapshot {site.options}", 1)
+        await site.crash()
+        await site.salvage()
+        await site.up()
+        await site.trex(f"upgrade raise {site.options}")
+        await site.stop(1)
+        await site.init("new", "--seed seed --service stall:Stall")
+        await site.up()
+        assert await site.call("payments") == paid
+        await site.stop(1)
 
 
 async def test_an_edit_is_named_at_each_replay_until_the_old_code_is_back(tmp_path, caplog):
