@@ -292,14 +292,14 @@ LOST = [
     (
         Box[int],
         with_attribute(Box([1]), size=2),
-        r"held\.size is a cached_property that is out of date",
+        r"held\.size would come back with another value",
     ),
     (
         defaultdict[str, int],
         defaultdict(lambda: 5),
         "held would come back with another default_factory",
     ),
-    (Crate, with_attribute(Crate([1]), size=2), r"held\.size is a cached_property"),
+    (Crate, with_attribute(Crate([1]), size=2), r"held\.size would come back with another value"),
     (list[Badge], [Badge()] * 2, r"held\[1\] is the same object as"),
     (Counter[str], {}, "held is a dict, and would come back as a Counter"),
     (dt.time, dt.time(tzinfo=ZoneInfo("Europe/Berlin")), "held has a zone that would be lost"),

@@ -81,7 +81,7 @@ class ObjectKind(ValueKind):
         self._order = tuple(field.name for field in fields)
         self._names = frozenset(self._order)
         members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
-        self._caches = {name: it for name, it in members.items() if isinstance(it, cached_property)}
+        self._caches = [name for name, it in members.items() if isinstance(it, cached_property)]
         slots = {name for name, each in members.items() if isinstance(each, MemberDescriptorType)}
         self._slots = {name for name in slots - self._names - _NOT_STATE if name[:2] != "__"}
         self._has_setters = any(_has_setter(members.get(name)) for name in self._order)
@@ -331,12 +331,8 @@ class ObjectKind(ValueKind):
 
     def _encoded_others(self, value: object, walk: Walk) -> dict[str, bytes]:
         others = self._others_of(value)
-        for name in self._caches.keys() & others:  # a query may have filled it, at one replica
-            cached = others.pop(name)
-            may_change = self.is_mutable or not self._has_flat_fields
-            if walk.is_state and may_change and cached != self._caches[name].func(value):
-                fault = "is a cached_property that is out of date, and would come back with "
-                raise Unfaithful(0, fault + "another value. Make it a property", f".{name}")
+        for name in self._caches:  # a query may have filled it, at one replica
+            others.pop(name, None)
         return encode_attributes(others, walk)
 
     def _add_others(self, new: object, others: Mapping[str, object]) -> None:

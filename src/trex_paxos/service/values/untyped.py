@@ -79,11 +79,7 @@ def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
 
 def _encoded_local(kind: LocalKind, value: object, walk: Walk) -> bytes:
     if not walk.keeps_more:
-        raise Unfaithful(
-            0,
-            f"is no field, and holds a {kind.name}, which a snapshot keeps only from feature level "
-            "7 on. Run `trex upgrade raise`",
-        )
+        raise Unfaithful(0, f"is no field, and holds a {kind.name}, which needs feature level 7")
     walk.has_kept_more = True
     return encode_unsorted((kind.name, [encode_unsorted(*kind.pack([value], walk))]))
 
