@@ -17,6 +17,7 @@ from tests.service.test_kept import (
     MORE,
     TWICE,
     ZONES,
+    Aged,
     Closed,
     Till,
     Visit,
@@ -24,7 +25,7 @@ from tests.service.test_kept import (
     noted,
 )
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
-from trex_paxos.service import command, query
+from trex_paxos.service import command, query, state
 from trex_paxos.service.forms import typed
 
 
@@ -102,6 +103,12 @@ def test_locks_and_loggers_are_shown_by_their_names():
     assert shown["$other"] == {"lock": {"Lock": "RLock"}, "log": {"Logger": "shop.till"}}
     assert loaded(text, cls) == local.snapshot()
     assert 'a lock is "Lock" or "RLock"' in faults(text.replace('"RLock"', '"open"'), cls)[0]
+
+
+@pytest.mark.filterwarnings("error::DeprecationWarning")
+def test_the_size_of_locks_and_deprecated_fields_is_estimated_below_level_7():
+    machine = holding(tuple[Till, Aged], (Till(), Aged(name="a" * 1000)))[0].machine
+    assert 1000 < state.estimated_bytes(machine.service, machine.instance, 6) < 2000
 
 
 class Clinics:

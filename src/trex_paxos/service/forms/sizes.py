@@ -12,7 +12,8 @@ from trex_paxos.service.definition import Service
 from trex_paxos.service.forms import typed
 from trex_paxos.service.forms.pieces import OBJECTS_LEVEL
 from trex_paxos.service.values.containers import COLLECTIONS
-from trex_paxos.service.values.packing import encode_unsorted, field_names
+from trex_paxos.service.values.locks import local_kind
+from trex_paxos.service.values.packing import encode_unsorted, field_names, field_of
 
 SAMPLE_ITEMS: Final = 32
 """Number of a collection's items from which its size is estimated."""
@@ -54,9 +55,10 @@ def _of_typed(value: object) -> int:
             return len(encode_unsorted(value))
         except TypeError:  # msgspec alone does not know it
             fields = field_names(value)
-            if not fields and type(value).__str__ is object.__str__:
+            is_text = type(value).__str__ is not object.__str__ or local_kind(type(value))
+            if not fields and not is_text:
                 raise
-            return sum(len(it) + _of_typed(getattr(value, it)) for it in fields) or len(str(value))
+            return sum(len(it) + _of_typed(field_of(value, it)) for it in fields) or len(str(value))
     if not value:
         return 1
     sample = list(islice(value.items() if isinstance(value, dict) else value, SAMPLE_ITEMS))
