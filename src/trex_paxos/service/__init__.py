@@ -1,7 +1,8 @@
 """Replicate a class of your own: mark its methods with :func:`command` and :func:`query`.
 
-The annotated attributes of the class are its state. In a command, :data:`current` has the time and
-the random numbers that are equal at every replica. See docs/guides/service.md.
+Its annotated attributes are its state, or with ``state_form = "objects"`` all of them. In a
+command, :data:`current` has the time and the random numbers that are equal at every replica. See
+docs/guides/service.md.
 """
 
 from trex_paxos.service.buckets import bucket_of

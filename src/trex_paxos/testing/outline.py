@@ -121,8 +121,6 @@ def remedy(live: Leaf, restored: Leaf) -> str:
     """What to do about a value that a snapshot accepts, but a restore changes."""
     if live.kind != restored.kind:
         return f"Store exactly the annotated type: {restored.kind}, not {live.kind}"
-    if live.kind == "datetime":
-        return "A snapshot keeps no time zone but UTC. Store it with astimezone(UTC)"
     return "Store exactly the annotated types, and nothing besides"
 
 

@@ -126,6 +126,7 @@ class _Replayer:
     def _new_machine(self) -> ServiceMachine:
         machine = ServiceMachine(self._service.cls)
         machine.slot_time_ms = lambda: self._time_ms
+        machine.writer.may_fall_back = False
         return machine
 
     def _step(self, result: str, used: dict[str, str], *, is_command: bool) -> ReplayStep:
@@ -144,10 +145,16 @@ class _Replayer:
 
     def _attributes(self, machine: ServiceMachine) -> dict[str, object]:
         found = {name: getattr(machine.instance, name, None) for name in self._service.attributes}
-        return found | attributes_of(machine.instance)
+        found |= attributes_of(machine.instance)
+        pristine = self._service.pristine
+        not_state = pristine.ignored.difference(pristine.databases)
+        return {name: value for name, value in found.items() if name not in not_state}
 
     def _without_caches(self, paths: list[str]) -> list[str]:
-        """A class with its own snapshot may keep caches under private names."""
+        """A class with its own snapshot may keep caches under private names. Among objects, only
+        the snapshot knows what is a cache."""
+        if self._service.asks_for_objects:
+            return []
         own = self._service.has_own_snapshot
         return [path for path in paths if not (own and "._" in f".{path}")]
 

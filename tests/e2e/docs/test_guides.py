@@ -64,7 +64,8 @@ def first_to_print(children, pattern):
 
 @pytest.mark.parametrize("page", PROGRAMS, ids=lambda page: page.name)
 def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
-    assert blocks("python", page) == [(ROOT / PROGRAMS[page]).read_text().strip()]
+    programs = ["examples/logins.py"] * (page == SERVICE) + [PROGRAMS[page]]
+    assert blocks("python", page) == [(ROOT / each).read_text().strip() for each in programs]
     for target, anchor in re.findall(r"\]\(([^)#]+)#?([^)]*)\)", page.read_text()):
         linked = page.parent / target
         assert linked.exists() and (not anchor or anchor in anchors(linked.read_text())), target

@@ -6,6 +6,7 @@ import types
 
 import pytest
 
+from tests.readme import README, blocks
 from tests.service.local import Local
 from trex_paxos.core.metadata.state import StateError
 
@@ -94,6 +95,16 @@ def test_what_may_change(version, old, new, read, expected):
 def test_what_would_be_misread_stops_the_start(version, old, new, words):
     with pytest.raises(StateError, match=words):
         upgraded(version, old, new, "self.held = It(1)")
+
+
+def test_the_guide_s_rename_works_and_the_old_version_refuses_the_new_snapshot(version):
+    (method,) = blocks("py", README.parent / "docs" / "guides" / "service.md")
+    old = PLAIN.replace(".a", ".user")
+    new = PLAIN.replace(".a", ".owner") + textwrap.indent(method, "    ") + "\n"
+    assert vars(upgraded(version, old, new, "self.held = It(1)").held) == {"owner": 1}
+    assert vars(upgraded(version, new, new, "self.held = It(1)").held) == {"owner": 1}
+    with pytest.raises(StateError, match="It has lost its __setstate__"):
+        upgraded(version, new, old, "self.held = It(1)")
 
 
 def test_lambdas_that_change_places_keep_their_meaning(version):

@@ -1,8 +1,8 @@
 """The classes and functions that a state may name, and their names.
 
 A snapshot makes a replica call what it names. So only three groups are allowed: Python's usual
-value types, what the service's own package defines, and what the packages define that its class
-lists. The writer applies the same list as the reader. An unlisted module is never imported.
+value types, what the packages of the service and its bases define, and what those define that its
+class lists. The writer applies the same list as the reader. An unlisted module is never imported.
 """
 
 from __future__ import annotations
@@ -75,14 +75,17 @@ class Names:
 
     def __init__(self, cls: type, packages: Collection[str], known: Collection[type]) -> None:
         self._cls = cls
-        self.packages: Final = (cls.__module__.partition(".")[0], *packages)
+        bases = {base.__module__.partition(".")[0] for base in cls.__mro__[1:]}
+        own = cls.__module__.partition(".")[0]
+        self._listed = tuple(packages)
+        self._packages = {own, *packages, *(bases - sys.stdlib_module_names - {"trex_paxos"})}
         self._known = {self._name_in(it.__module__, it.__qualname__): it for it in (*known, cls)}
         self._names: dict[object, str] = {}
         self._codes: dict[str, dict[str, types.CodeType]] = {}
 
     def is_listed(self, module: str) -> bool:
-        """Whether ``module`` is in the service's package, or in one that it lists."""
-        return any(f"{module}.".startswith(f"{package}.") for package in self.packages)
+        """Whether ``module`` is in a package of the service or its bases, or in a listed one."""
+        return any(f"{module}.".startswith(f"{package}.") for package in self._packages)
 
     def name_of(self, thing: Any) -> str:  # noqa: ANN401
         """The name of a class or function. Raises :class:`UnlistedError`."""
@@ -165,7 +168,7 @@ class Names:
         package = module.partition(".")[0]
         if package.lstrip("_") in sys.stdlib_module_names or package in sys.stdlib_module_names:
             return UnlistedError(f"{module}.{path} is not among the types that a state may hold")
-        listed = (*self.packages[1:], package)
+        listed = (*self._listed, package)
         return UnlistedError(
             f"{module}.{path} is of a package that {self._cls.__name__} does not list. Write "
             f"`state_packages = {listed!r}` into the class"

@@ -30,7 +30,7 @@ from trex_paxos.service.objects.constants import is_constant
 from trex_paxos.service.objects.names import UnlistedError
 from trex_paxos.service.objects.rows import TEXTS, Rules
 from trex_paxos.service.objects.table import OBJECT, VALUE, Shape, Table
-from trex_paxos.service.objects.versions import MisreadError, Upgrade
+from trex_paxos.service.objects.versions import MisreadError, Upgrade, check_without_hooks
 
 STEP_ROWS: Final = 500
 """After this many rows, the thread gets a chance to pause."""
@@ -197,7 +197,7 @@ class ObjectReader:
     def _begin(self, key: _Key, row: list[Any]) -> None:
         shape, parts = self._shapes[row[0]], row[1:]
         if shape.recipe == "call":
-            self._active[key] = partial(self._call, key, parts)
+            self._active[key] = partial(self._call, key, shape, parts)
         elif shape.recipe == "cell":
             cell = self._made[key[0]][key[1]]
             self._when_made(parts, lambda it: setattr(cell, "cell_contents", *it) if it else None)
@@ -347,11 +347,15 @@ class ObjectReader:
         vars(function).update(attributes)
         return function
 
-    def _call(self, key: _Key, parts: list[Any]) -> None:
+    def _call(self, key: _Key, shape: Shape, parts: list[Any]) -> None:
         end = 2 + parts[1]
 
         def make(found: list[Any]) -> None:
             new = self._put(key, _called(found[0], found[2:]))
+            anatomy = anatomy_of(type(new))
+            is_its_class = anatomy.cls.__name__ == shape.name
+            if is_its_class and not anatomy.is_copied_by_hooks:
+                check_without_hooks(shape, anatomy)
             self._when_made(parts[end:], partial(_complete, new))
 
         self._when_made(parts[:end], make)

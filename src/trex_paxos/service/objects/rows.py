@@ -137,7 +137,8 @@ class Forms(dict[type, Form]):
         is_plain = cls in self._rules.plain and not anatomy.is_opaque
         if anatomy.is_copied_by_hooks and not is_plain:
             place: Place = "value" if _is_constant(anatomy) else "object"
-            return self._form(Shape("call", place, cls.__name__), partial(_call_parts, place))
+            shape = Shape("call", place, cls.__name__, anatomy.base, declared=anatomy.declared)
+            return self._form(shape, partial(_call_parts, place))
         place = "value" if anatomy.is_frozen else "object"
         has_hooks = bool(anatomy.hooks)
         name = self._names.name_of(cls)

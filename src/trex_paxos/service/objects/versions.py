@@ -69,6 +69,16 @@ class Upgrade:
         return make(new)
 
 
+def check_without_hooks(shape: Shape, anatomy: Anatomy) -> None:
+    """Raise :class:`MisreadError` unless a class that has lost its copy hooks has the attributes of
+    the one that wrote ``shape``. Nothing would convert them."""
+    if changed := set(shape.declared).symmetric_difference(anatomy.declared):
+        raise MisreadError(
+            f"{shape.name} has lost its __setstate__, and its attribute {min(changed)!r} has come "
+            "or gone. Make these changes one at a time"
+        )
+
+
 def _is_in_class(anatomy: Anatomy, name: str) -> bool:
     """Whether an object without the attribute gets a default or a property from its class."""
     found = inspect.getattr_static(anatomy.cls, name, anatomy)
