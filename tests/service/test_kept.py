@@ -13,6 +13,7 @@ import msgspec
 import pydantic
 import pytest
 
+from tests.service.local import Local
 from trex_paxos.service import ServiceError, command
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import service_of
@@ -199,8 +200,15 @@ def test_a_restore_runs_a_setter_only_if_the_field_would_read_otherwise(euros):
     assert set(SET) == {"fee"}
 
 
-def test_a_logged_argument_still_passes_through_its_descriptor():
-    assert Codec(Sale).decode(Codec(Sale).encode(Sale(5))).price == 50_000
+class Till:
+    @command
+    def sell(self, sale: Sale) -> Sale:
+        return sale
+
+
+@pytest.mark.parametrize(("level", "price"), [(6, 50_000), (7, 500)])
+def test_an_argument_passes_through_its_descriptor_again_only_in_an_older_log(level, price):
+    assert Local(Till, level=level)("sell", Sale(5)).price == price
 
 
 class Doubling:

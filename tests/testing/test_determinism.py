@@ -109,16 +109,8 @@ def test_the_clock_of_sqlite_is_found_with_its_row():
 
 
 @slow
-def test_each_value_that_a_restore_changes_is_named():
-    found = finding(Faulty, ["change_types"])
-    assert "After call 1, change_types(), a restored replica differs" in found
-    assert found.splitlines()[1:] == [
-        f"  Faulty.{line}"
-        for line in (
-            "prices['tea'][1] is 1, and restored 1.0. Store exactly the annotated type: float, not int",
-            "when is 2030-01-01T00:00:00+02:00 UTC+02:00, and restored 2029-12-31T22:00:00+00:00 UTC. A snapshot keeps no time zone but UTC. Store it with astimezone(UTC)",
-        )
-    ]  # fmt: skip
+def test_a_zone_and_an_int_in_a_float_are_no_fault():
+    check_deterministic(Faulty, ["change_types"], deadline_s=200)
 
 
 @slow

@@ -21,10 +21,10 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.calling.coroutines import as_plain
+from trex_paxos.service.calling.hiding import ResultMask
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
 from trex_paxos.service.values.hashes import HARMLESS_BYTES
-from trex_paxos.service.values.hiding import ResultMask
 from trex_paxos.service.values.kinds import shown
 from trex_paxos.service.values.locks import LocalKind
 from trex_paxos.service.values.objects import ObjectKind

@@ -19,11 +19,11 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.metadata.calls import MethodSchema, SchemaReport
+from trex_paxos.service.calling.hiding import MASK, field_rules, is_secret, is_serialized
 from trex_paxos.service.definition import Service
 from trex_paxos.service.methods import Method
 from trex_paxos.service.values.constraints import bare_of
 from trex_paxos.service.values.containers import DictKind, ItemsKind, TupleKind, TypedDictKind
-from trex_paxos.service.values.hiding import MASK, field_rules, is_secret, is_serialized
 from trex_paxos.service.values.kinds import ScalarKind, ValueKind, shown
 from trex_paxos.service.values.models import ShownModel, ValidatedKind, alias_of
 from trex_paxos.service.values.objects import ObjectKind
@@ -189,7 +189,7 @@ class ServiceSchemas:
 
 
 def _hide_fields(schema: Schema, kind: ValueKind) -> None:
-    """Make the schema of a class in a result say what ``values.hiding`` does with its fields."""
+    """Make the schema of a class in a result say what ``calling.hiding`` does with its fields."""
     for key, rule in field_rules(kind).items() if "properties" in schema else ():
         if rule == "excluded":
             del schema["properties"][key]

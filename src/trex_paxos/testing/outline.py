@@ -117,13 +117,6 @@ def differing(one: Mapping[str, Leaf], other: Mapping[str, Leaf]) -> list[str]:
     ]
 
 
-def remedy(live: Leaf, restored: Leaf) -> str:
-    """What to do about a value that a snapshot accepts, but a restore changes."""
-    if live.kind != restored.kind:
-        return f"Store exactly the annotated type: {restored.kind}, not {live.kind}"
-    return "Store exactly the annotated types, and nothing besides"
-
-
 def _inner(value: object) -> dict[str, object] | None:
     """The values within ``value``, by the step of the path to each; None if it is no container."""
     if isinstance(value, (*_SCALARS, enum.Enum, set, frozenset, type)):

@@ -43,7 +43,6 @@ from trex_paxos.testing.outline import (
     contrast,
     differing,
     outline_of,
-    remedy,
 )
 from trex_paxos.testing.surroundings import Surroundings
 
@@ -176,17 +175,18 @@ class _Replayer:
         except StateError as error:
             raise _Finding(f"its snapshot cannot be restored: {error}") from error
         old, new = self._attributes(self._spare), self._attributes(self._machine)
-        own = self._service.has_own_snapshot
-        live, self._outline = self._outline, outline_of(new)
-        if own:  # it may choose its own types and order
+        self._outline, live, faults = outline_of(new), {}, []
+        # The trial has judged any other snapshot. This one may choose its own types and order.
+        if self._service.has_own_snapshot:
             live = outline_of({k: v for k, v in old.items() if not _equal(v, new.get(k))})
-        faults = []
-        paths = [path for path in differing(live, self._outline) if path in live or not own]
+        paths = [path for path in differing(live, self._outline) if path in live]
         for path in self._without_caches(paths):
             was, now = live.get(path, _ABSENT), self._outline.get(path, _ABSENT)
             shown = contrast(was.text, now.text)
-            advice = "Keep it in snapshot() and restore()" if own else remedy(was, now)
-            faults.append(f"{self._title(path)} is {shown[0]}, and restored {shown[1]}. {advice}")
+            faults.append(
+                f"{self._title(path)} is {shown[0]}, and restored {shown[1]}. Keep it in "
+                "snapshot() and restore()"
+            )
         if faults:
             raise _Finding("\n  ".join(["a restored replica differs:", *faults[:FAULTS_MAX]]))
         self._snapshot = self._take_snapshot({})

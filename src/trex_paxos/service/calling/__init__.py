@@ -1,1 +1,1 @@
-"""How a replica calls the methods of a class."""
+"""How a replica calls the methods of a class, and what a caller without the class gets to see."""

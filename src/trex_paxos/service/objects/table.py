@@ -48,8 +48,9 @@ _SMALL: Final = range(-(1 << 63), 1 << 64)
 
 class Shape(msgspec.Struct, frozen=True, eq=False, array_like=True):
     """What rows have in common. ``name`` is that of their class. The other fields are for the
-    recipes "memory" and "call": the built-in container that is its ``base``, the ``attributes`` in a row, those
-    that the writer's class ``declared``, and whether that ``has_hooks`` for copying."""
+    recipes "memory" and "call": the built-in container that is its ``base``, the ``attributes`` in
+    a row, those that the writer's class ``declared``, and whether that ``has_hooks`` for copying.
+    """
 
     recipe: Recipe
     place: Place

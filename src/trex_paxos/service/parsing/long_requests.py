@@ -26,6 +26,7 @@ from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.service.definition import Service
 from trex_paxos.service.methods import Method
 from trex_paxos.service.schemas import ServiceSchemas
+from trex_paxos.service.values.packing import RUNS_SETTERS
 from trex_paxos.service.values.steps import PackedCounts, StepBudget, values_in_json
 
 QUICK_BYTES: Final = 64 << 10
@@ -36,6 +37,9 @@ SMALL_BYTES: Final = 4 << 10
 """Counting the values of a smaller call would cost it more than it can save the loop."""
 QUICK_JSON_VALUES: Final = 200
 """The same for JSON, and for the words of a command line."""
+
+_STORED_FIELDS_LEVEL: Final = 7
+"""From this feature level on, the descriptor of an argument's field does not run at the voters."""
 
 _WithArguments: TypeAlias = ServiceCall | ServiceParse | ServiceParseJson
 _Arguments: TypeAlias = tuple[list[Any], dict[str, Any]]
@@ -126,7 +130,9 @@ class RequestReader:
             if slot in prepared:
                 return prepared[slot]
         method = self._service.methods[call.method]
-        return method.decode_call(call, is_logged=True, is_below_6=level < SERVICES_LEVEL)
+        if level >= _STORED_FIELDS_LEVEL:
+            return method.decode_call(call, is_logged=True)
+        return _with_setters(method, call, is_logged=True, is_below_6=level < SERVICES_LEVEL)
 
     def preparation(self, slot: int, command: bytes, level: int) -> Callable[[], None] | None:
         """For a large call, a function that does the work of :meth:`logged` in any thread."""
@@ -162,6 +168,19 @@ def _arguments_of(method: Method, call: ServiceCall, level: int) -> object:
     if call.is_masked and not _may_mask(method, level):
         raise TypeError(f"this call needs feature level {MASKED_LEVEL}: run `trex upgrade raise`")
     arguments = method.decode_call(call)
-    if method.is_command and level < SERVICES_LEVEL:  # the level may rise before it is applied
-        method.decode_call(call, is_below_6=True)
+    # It must be readable at each level that may have been reached when it is applied.
+    if method.is_command and level < _STORED_FIELDS_LEVEL and method.takes_objects:
+        _with_setters(method, call, is_logged=False, is_below_6=False)
+    if method.is_command and level < SERVICES_LEVEL:
+        _with_setters(method, call, is_logged=False, is_below_6=True)
     return arguments
+
+
+def _with_setters(
+    method: Method, call: ServiceCall, *, is_logged: bool, is_below_6: bool
+) -> _Arguments:
+    token = RUNS_SETTERS.set(True)
+    try:
+        return method.decode_call(call, is_logged=is_logged, is_below_6=is_below_6)
+    finally:
+        RUNS_SETTERS.reset(token)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
 from itertools import repeat
 from operator import is_
@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from trex_paxos.service.values.defaults import model_default
 from trex_paxos.service.values.kinds import Column, Walk
 from trex_paxos.service.values.objects import FieldSpec, ObjectKind, set_stored
 from trex_paxos.service.values.packing import CONTENT, IS_STATE, encode_unsorted
@@ -31,20 +32,12 @@ class: an empty dict if the model takes extra fields, and else None."""
 
 def pydantic_kind(cls: type[Any]) -> ObjectKind:
     """The incomplete kind of a model or dataclass of pydantic."""
-
-    def default_of(info: Any) -> Callable[[Any], object] | None:  # noqa: ANN401
-        def default(new: object) -> object:
-            before = getattr(new, "__dict__", {})
-            return info.get_default(call_default_factory=True, validated_data=before)
-
-        return None if info.is_required() else default
-
     is_model = hasattr(cls, "model_rebuild")
     if is_model:
         cls.model_rebuild()  # its annotations may name classes that were defined after it
     is_root = getattr(cls, "__pydantic_root_model__", False)
     fields = [
-        FieldSpec(name, info.annotation, CONTENT if is_root else name, None, default_of(info))
+        FieldSpec(name, info.annotation, CONTENT if is_root else name, None, model_default(info))
         for name, info in cls.__pydantic_fields__.items()
     ]
     if is_model:

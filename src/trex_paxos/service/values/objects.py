@@ -33,7 +33,7 @@ from trex_paxos.service.values.kinds import (
 from trex_paxos.service.values.locks import locks_in
 from trex_paxos.service.values.packing import (
     HIDDEN,
-    IS_STATE,
+    RUNS_SETTERS,
     encode_unsorted,
     field_names,
     field_of,
@@ -154,7 +154,7 @@ class ObjectKind(ValueKind):
             return column
         objects = self._blanks(len(column))
         assign = self.assign
-        if self._has_setters and IS_STATE.get():
+        if self._has_setters and not RUNS_SETTERS.get():
             assign = set_stored
             self._add_others_early(objects, column)
         row = astuple(column[0]) if len(column) == 1 and self._as_is else (UNSET,)

@@ -33,6 +33,10 @@ IS_STATE: Final = ContextVar("is_state", default=False)
 """Whether a state is being unpacked. It may hold more than an argument, which each voter must read
 as 0.2.0 did."""
 
+RUNS_SETTERS: Final = ContextVar("runs_setters", default=False)
+"""Whether unpacking runs the descriptor of a field again, as the commands below feature level 7
+expect."""
+
 _BIG_CODE, _FOLDED_CODE = 1, 2
 _SMALL: Final = range(-(1 << 63), 1 << 64)
 _SHORT_MAP, _SHORT_ARRAY, _LONG_ARRAYS = 0x8, 0x9, (0xDC, 0xDD)

@@ -36,6 +36,7 @@ from trex_paxos.service.values.containers import (
     TupleKind,
     TypedDictKind,
 )
+from trex_paxos.service.values.defaults import attrs_default, constant_default, field_default
 from trex_paxos.service.values.kinds import ScalarKind, TextKind, ValueKind
 from trex_paxos.service.values.locks import local_kind
 from trex_paxos.service.values.models import ModelKind, pydantic_kind
@@ -262,7 +263,11 @@ def _described(
         config, hints = cls.__struct_config__, _hints(cls, args)
         fields = [
             FieldSpec(
-                it.name, hints[it.name], it.encode_name, it.name, _default(it, msgspec.NODEFAULT)
+                it.name,
+                hints[it.name],
+                it.encode_name,
+                it.name,
+                field_default(it, msgspec.NODEFAULT),
             )
             for it in msgspec.structs.fields(cls)
         ]
@@ -272,21 +277,25 @@ def _described(
     elif dataclasses.is_dataclass(cls):
         hints = _hints(cls, args)
         fields = [
-            _field(it.name, hints, it.name if it.init else None, _default(it, dataclasses.MISSING))
+            _field(
+                it.name, hints, it.name if it.init else None, field_default(it, dataclasses.MISSING)
+            )
             for it in dataclasses.fields(cls)
         ]
         kind = ObjectKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)  # type: ignore[attr-defined]
     elif hasattr(cls, "__attrs_attrs__"):
         hints = _hints(cls, args)
         fields = [
-            _field(it.name, hints, it.alias if it.init else None, _attrs_default(it.default))
+            _field(it.name, hints, it.alias if it.init else None, attrs_default(it.default))
             for it in cls.__attrs_attrs__
         ]
         kind = ObjectKind(cls, fields, is_frozen=cls.__setattr__.__name__ == "_frozen_setattrs")
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
         hints, defaults = _hints(cls, args), cls._field_defaults  # type: ignore[attr-defined]
         fields = [
-            _field(name, hints, name, _constant(defaults[name]) if name in defaults else None)
+            _field(
+                name, hints, name, constant_default(defaults[name]) if name in defaults else None
+            )
             for name in cls._fields
         ]
         options = {"array_like": True, "forbid_unknown_fields": True}
@@ -311,22 +320,6 @@ def _field(
     default: Callable[[Any], object] | None,
 ) -> FieldSpec:
     return FieldSpec(name, hints.get(name, Any), name, argument, default)
-
-
-def _constant(value: object) -> Callable[[Any], object]:
-    return lambda _: value
-
-
-def _default(field: Any, missing: object) -> Callable[[Any], object] | None:  # noqa: ANN401
-    if field.default_factory is not missing:
-        return lambda _: field.default_factory()
-    return None if field.default is missing else _constant(field.default)
-
-
-def _attrs_default(default: Any) -> Callable[[Any], object] | None:  # noqa: ANN401
-    if hasattr(default, "takes_self"):
-        return default.factory if default.takes_self else lambda _: default.factory()
-    return None if repr(default) == "NOTHING" else _constant(default)
 
 
 def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:

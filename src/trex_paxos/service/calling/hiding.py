@@ -12,12 +12,12 @@ from typing import Any, Final, Literal, get_args
 
 from msgspec import UNSET
 
+from trex_paxos.service.calling.results import json_of_result
 from trex_paxos.service.values.containers import DictKind, ItemsKind, TupleKind, TypedDictKind
 from trex_paxos.service.values.kinds import TextKind, ValueKind, Walk
 from trex_paxos.service.values.models import ValidatedKind
 from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import CONTENT, encode_unsorted, field_of
-from trex_paxos.service.values.results import json_of_result
 from trex_paxos.service.values.unions import ClassUnionKind
 
 MASK: Final = "**********"
