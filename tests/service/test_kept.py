@@ -200,7 +200,7 @@ def test_a_restore_runs_a_setter_only_if_the_field_would_read_otherwise(euros):
     assert set(SET) == {"fee"}
 
 
-class Till:
+class Checkout:
     @command
     def sell(self, sale: Sale) -> Sale:
         return sale
@@ -208,7 +208,7 @@ class Till:
 
 @pytest.mark.parametrize(("level", "price"), [(6, 50_000), (7, 500)])
 def test_an_argument_passes_through_its_descriptor_again_only_in_an_older_log(level, price):
-    assert Local(Till, level=level)("sell", Sale(5)).price == price
+    assert Local(Checkout, level=level)("sell", Sale(5)).price == price
 
 
 class Doubling:

@@ -23,6 +23,7 @@ class UnreadStates:
 
     def __init__(self) -> None:
         self._unread: dict[int, list[weakref.ref[_Parts[Any]]]] = {}
+        self._tidy_above = 0
         self._gate: Final = threading.Lock()
         self._lock: Final = threading.RLock()
 
@@ -35,7 +36,9 @@ class UnreadStates:
         """The ``parts`` of ``instance``, for any thread to read. If they are optional and have not
         been begun, a command does not wait: reading them then raises ``StateOvertaken``."""
         later = _Parts(parts, self, is_optional=is_optional)
-        self._unread = {key: refs for key, refs in self._unread.items() if _is_unread(refs)}
+        if len(self._unread) > self._tidy_above:  # not for each of a snapshot's 256 buckets
+            self._unread = {key: refs for key, refs in self._unread.items() if _is_unread(refs)}
+            self._tidy_above = 2 * len(self._unread)
         refs = [each for each in self._unread.get(id(instance), ()) if _is_unread([each])]
         self._unread[id(instance)] = [*refs, weakref.ref(later)]
         return later

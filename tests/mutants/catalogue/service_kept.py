@@ -25,9 +25,9 @@ MUTANTS = (
         "argument-skips-its-descriptor",
         "a logged command keeps its result",
         _VALUES + "objects.py",
-        "self._has_setters and IS_STATE.get()",
+        "self._has_setters and not RUNS_SETTERS.get()",
         "self._has_setters",
-        _TEST + "a_logged_argument_still_passes_through_its_descriptor",
+        _TEST + "an_argument_passes_through_its_descriptor_again_only_in_an_older_log",
     ),
     one(
         "zone-is-kept-below-level-7",

@@ -100,7 +100,7 @@ class Booking(pydantic.BaseModel, extra="allow"):
 
 VALUES = [
     *(None, True, 1, 1.0, -0.0, 10**40, -(10**40), "\ud800", b"\xff", bytearray(b"a"), 2 - 1j),
-    *(Decimal("1.10"), Fraction(1, 3), UUID(int=7), Path("/a"), range(1, 9, 2), slice(1, 2)),
+    *(Decimal("1.10"), Fraction(1, 3), UUID(int=7), Path("/a") / "b", range(1, 9, 2), slice(1, 2)),
     *(
         dt.date(2030, 1, 2),
         dt.timedelta(1, 2, 3),

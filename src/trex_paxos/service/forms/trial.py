@@ -15,6 +15,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
 from itertools import chain
 from typing import Any, Final, Protocol
 
@@ -82,7 +83,6 @@ class Candidate:
             name: image_of(service, name, getattr(instance, name, None))
             for name in pristine.databases
         }
-        self.constants: Final = service.constants.unchanged()
         for name in sorted(pristine.held):
             if sys.getrefcount(getattr(instance, name, None)) <= _ALONE:
                 raise StateUnwritable(
@@ -90,6 +90,11 @@ class Candidate:
                     "or an attribute that is no state still holds the old object, which a snapshot "
                     f"would lose. Let that read `self.{name}` each time, as a lambda does"
                 )
+
+    @cached_property
+    def constants(self) -> dict[str, object]:
+        """Those that are unchanged. It is first asked while the live state is read."""
+        return self.service.constants.unchanged()
 
     def given_in(self, instance: object) -> dict[str, object]:
         """What the state may refer to by name, for the live instance or a restored one."""

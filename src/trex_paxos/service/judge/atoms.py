@@ -10,6 +10,7 @@ import types
 from collections import defaultdict
 from decimal import Decimal
 from functools import partial
+from pathlib import PosixPath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, Final
 from uuid import UUID
 
@@ -70,7 +71,9 @@ ABSENT: Final = Absent.ABSENT
 EXACTLY_EQUAL: Final = frozenset((type(None), bool, int, str, bytes, UUID, dt.date, dt.timedelta))
 """Nothing distinguishes two equal values of one of these classes."""
 
-_BY_REPR: Final = frozenset((float, complex, Decimal, range))
+_BY_REPR: Final = frozenset(
+    (float, complex, Decimal, range, PosixPath, PurePosixPath, PureWindowsPath, WindowsPath)
+)
 _TIMES: Final = frozenset((dt.datetime, dt.time))
 _WHOLE: Final = (
     *(enum.Enum, type, logging.Logger, types.ModuleType, types.CodeType, types.EllipsisType),

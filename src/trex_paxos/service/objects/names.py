@@ -16,6 +16,7 @@ import threading
 import types
 import weakref
 from collections.abc import Collection, Iterator
+from functools import partial
 from typing import Any, Final
 from zlib import crc32
 
@@ -102,7 +103,7 @@ class Names:
         if not is_usual and not self.is_listed(module):
             raise self._unlisted(module, path)
         found = _within(self._imported(module), path)
-        is_code = isinstance(found, type) or inspect.isroutine(found)
+        is_code = isinstance(found, type) or is_routine(found)
         # A module also has the names that it has imported, and a class those that it inherits.
         is_at_home = is_usual or self.is_listed(_module_of(found))
         if not is_code or not is_at_home or ".__" in path.removesuffix(_private_end(path)):
@@ -188,6 +189,12 @@ class Names:
         if module not in self._codes:
             self._codes[module] = _by_name(_inner_codes(self._imported(module)))
         return self._codes[module]
+
+
+def is_routine(thing: object) -> bool:
+    """Whether ``thing`` is a function or method, also a native one. Newer Pythons let
+    ``inspect.isroutine`` take a ``partial`` too, which may hold anything."""
+    return inspect.isroutine(thing) and not isinstance(thing, partial)
 
 
 def _module_of(thing: object) -> str:

@@ -27,7 +27,7 @@ from trex_paxos.service.objects.classes import (
     set_option,
 )
 from trex_paxos.service.objects.constants import is_constant
-from trex_paxos.service.objects.names import UnlistedError
+from trex_paxos.service.objects.names import UnlistedError, is_routine
 from trex_paxos.service.objects.rows import TEXTS, Rules
 from trex_paxos.service.objects.table import OBJECT, VALUE, Shape, Table
 from trex_paxos.service.objects.versions import MisreadError, Upgrade, check_without_hooks
@@ -400,14 +400,14 @@ def _method(owner: object, function: Any) -> object:  # noqa: ANN401
         return types.MethodType(function, owner)
     found = inspect.getattr_static(owner, function, None)
     is_special = function.startswith("__") and function not in _SPECIAL_METHODS
-    if is_special or not inspect.isroutine(found):
+    if is_special or not is_routine(found):
         raise UnlistedError(f"{type(owner).__name__}.{function} is no method that a state may hold")
     return getattr(owner, function)
 
 
 def _called(make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
     """Only what has a listed name is called. An object such as a ``partial`` is not."""
-    if not isinstance(make, type) and not inspect.isroutine(make):
+    if not isinstance(make, type) and not is_routine(make):
         raise UnlistedError(f"an object of the class {type(make).__name__} may not be called")
     if make is operator.attrgetter and any("__" in each for each in arguments):
         raise UnlistedError("an attrgetter may not read Python's special attributes")

@@ -244,6 +244,8 @@ def _reduced(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
         return cls, tuple(map(_number, numbers))
     if cls is getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None) and value.key:
         return cls, (value.key,)
+    if cls.__module__.startswith("pathlib"):  # since Python 3.12 its hook shows how it was joined
+        return cls, (str(value),)
     reducer = copyreg.dispatch_table.get(cls)
     reduced: tuple[Any, ...] | str = reducer(value) if reducer else value.__reduce_ex__(4)
     if isinstance(reduced, str):
