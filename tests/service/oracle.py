@@ -7,12 +7,13 @@ from contextlib import suppress
 from copy import copy
 
 _ITEMS = (list, tuple, deque)
+_CONTAINERS = (*_ITEMS, dict, set)
 
 
 def _is_object(value):
     cls = type(value)
     is_ours = cls.__module__ == "generated" or hasattr(cls, "model_fields")
-    return is_ours and not isinstance(value, enum.Enum | str | tuple)
+    return is_ours and not isinstance(value, (enum.Enum, str, *_CONTAINERS))
 
 
 def _attributes(value):
@@ -28,47 +29,72 @@ def _attributes(value):
 def _can_change(value):
     if not _is_object(value):
         return isinstance(value, list | dict | set | deque | bytearray)
-    return type(value).__hash__ is None or bool(getattr(value, "__private_attributes__", None))
+    has_identity = type(value).__hash__ in (None, object.__hash__)
+    return has_identity or bool(getattr(value, "__private_attributes__", None))
 
 
-def seen(value, met=None):
-    """Everything that distinguishes two values, except four allowed differences: an int in a float
-    (the programs use 0 to 7 for that), the zone of a datetime, the order of a set, and the identity
-    of immutable objects."""
-    met, name = {} if met is None else met, type(value).__name__
+def seen(value, is_exact=False):
+    """Everything that distinguishes two values, except the order of a set and the identity of
+    immutable objects. Unless it ``is_exact``, two more differences are allowed: an int in a float
+    (the programs use 0 to 7 for that), and the zone of a datetime."""
+    return _seen(value, {}, is_exact)
+
+
+def _seen(value, met, is_exact):
+    def inner(each):
+        return _seen(each, met, is_exact)
+
+    name = type(value).__name__
     if _can_change(value):
         if id(value) in met:
             return "the same as", met[id(value)][0]
         met[id(value)] = len(met), value
     if _is_object(value):
-        return name, {key: seen(each, met) for key, each in _attributes(value).items()}
+        return name, {key: inner(each) for key, each in _attributes(value).items()}
+    if isinstance(value, _CONTAINERS) and hasattr(value, "__dict__"):
+        name = name, {key: inner(each) for key, each in vars(value).items()}
     if isinstance(value, dict):
         missing = seen(value.default_factory()) if isinstance(value, defaultdict) else None
-        return name, [(seen(key, met), seen(each, met)) for key, each in value.items()], missing
+        return name, [(inner(key), inner(each)) for key, each in value.items()], missing
     if isinstance(value, set | frozenset):
-        return name, sorted((seen(each) for each in value), key=repr)
+        return name, sorted((seen(each, is_exact) for each in value), key=repr)
     if hasattr(value, "_fields"):
-        return name, {key: seen(each, met) for key, each in sorted(value._asdict().items())}
+        return name, {key: inner(each) for key, each in sorted(value._asdict().items())}
     if isinstance(value, _ITEMS):
-        return name, [seen(each, met) for each in value], getattr(value, "maxlen", None)
+        return name, list(map(inner, value)), getattr(value, "maxlen", None)
+    if isinstance(value, dt.datetime | dt.time) and value.tzinfo and is_exact:
+        zone = type(value.tzinfo).__name__, value.utcoffset(), value.tzname()
+        return name, repr(value.replace(tzinfo=None)), zone
     if isinstance(value, dt.datetime) and value.tzinfo:
         return name, value - dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
-    is_as_float = type(value) is int and 0 <= value <= 7
+    if isinstance(value, dt.time) and value.utcoffset() is not None:
+        return name, value.isoformat(), value.fold
+    is_as_float = type(value) is int and 0 <= value <= 7 and not is_exact
     return ("float", repr(float(value))) if is_as_float else (name, repr(value))
 
 
-def _within(value):
+def _within(value, met=None):
     """``value`` and everything it contains, except keys and the items of sets."""
+    met = {} if met is None else met
+    if _can_change(value):
+        if id(value) in met:
+            return
+        met[id(value)] = value
     yield value
     if _is_object(value):
         inner = [each for name, each in _attributes(value).items() if name[:2] != "__"]
     else:
         inner = value.values() if isinstance(value, dict) else value
     for each in inner if _is_object(value) or isinstance(value, (dict, *_ITEMS)) else ():
-        yield from _within(each)
+        yield from _within(each, met)
 
 
-def poke(service, number):
+def has_wrong_hook(service):
+    """Whether the class of some object in the state says that its copy hooks are wrong."""
+    return any(hasattr(each, "is_wrong") for each in _within(service))
+
+
+def poke(service, number, is_exact):
     """Change one object of the state in place, and describe the resulting state."""
     found = list(_within(service))
     for each in found:
@@ -80,14 +106,14 @@ def poke(service, number):
             items.pop()
         case dict() as entries if entries:
             key = next(iter(entries))
-            entries[key] = entries.pop(key)
+            entries.update({key: entries.pop(key)})
         case set() as items:
             items.clear()
         case other if hasattr(other, "_tries"):
             other._tries += 1
         case other if hasattr(other, "stamp"):
             other.stamp += 10
-    return repr(seen(service))
+    return repr(seen(service, is_exact))
 
 
 def read_missing(service):

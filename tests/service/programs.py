@@ -1,7 +1,8 @@
 """Random services as source code, with expressions for their values. Nothing here knows the codec.
 
 A program has *odd* values if it is asked to: those that a snapshot may be unable to bring back. The
-same seed with another ``edit`` gives the next version of the same program.
+same seed with another ``edit`` gives the next version of the same program. A *wide* program is for
+feature level 7: it also has descriptors and copy hooks, and more odd values, such as cycles.
 """
 
 import sys
@@ -32,13 +33,57 @@ def hook(self, by=1):
     HOOKS.append(self)
     object.__setattr__(self, "stamp", self.stamp + by)
 class Text(str): pass
+FIVE, INTS, LISTS = lambda: 5, lambda: defaultdict(int), lambda: defaultdict(list)
 AS_IS = pydantic.GetPydanticSchema(lambda *_: {"type": "any"})
+"""
+WIDE_PRELUDE = """
+TOKYO = dt.timezone(dt.timedelta(hours=9), "JST")
+class Summer(dt.tzinfo):
+    def utcoffset(self, moment): return dt.timedelta(hours=2 if moment and moment.month > 3 else 1)
+    def dst(self, moment): return None
+    def tzname(self, moment): return "Summer"
+class Cents:
+    def __init__(self, key): self.key = key
+    def __get__(self, owner, cls): return 5 if owner is None else vars(owner)[self.key]
+    def __set__(self, owner, euros): vars(owner)[self.key] = euros * 100
+class Box:
+    def __init__(self, it): self.it, self.stamp = it, 1
+class Slotted:
+    __slots__ = ("it", "stamp", "unset")
+    __init__ = Box.__init__
+class Packed(Box):
+    def __getstate__(self): return [self.it], str(self.stamp)
+    def __setstate__(self, state): (self.it,), self.stamp = state[0], int(state[1])
+class Reduced(Box):
+    def __reduce__(self): return Reduced, (self.it,), {"stamp": self.stamp}
+class Converting(Box):
+    is_wrong = True
+    def __setstate__(self, state): vars(self).update(state, stamp=state["stamp"] * 100)
+class Nesting(Packed):
+    is_wrong = True
+    def __setstate__(self, state): self.it, self.stamp = state[0], int(state[1])
+class Rows(list):
+    def append(self, item): hook(self); super().append(item)
+class Entries(dict):
+    def __setitem__(self, key, value): hook(self); super().__setitem__(key, value)
+class Recent(OrderedDict): pass
+class Line(deque): pass
+class Pair(tuple): pass
+class Group(set): pass
+def ring(box):
+    box.it = [box.it, box]
+    return box
+def looped(value):
+    if isinstance(value, list | deque): value.extend([(value,)])
+    elif isinstance(value, dict): value.update({"self": value})
+    else: attached(value, around=[value])
+    return value
 """
 SERVICE = """
     @command
     def run(self, code: str) -> None: exec(code, globals(), {"self": self})
     @command
-    def poke(self, number: int) -> str: return poke(self, number)
+    def poke(self, number: int) -> str: return poke(self, number, IS_WIDE)
     @query
     def peek(self) -> None: read_missing(self)
 """
@@ -71,6 +116,34 @@ SCALARS = {
     "PurePosixPath": ("text", "PurePosixPath('a/b'); PurePosixPath()", "'a'"),
     "IPv4Address": ("text", "IPv4Address(1)", "1"),
 }
+ZONED = {
+    "dt.datetime": [f"{_NIGHT}, tzinfo={zone})" for zone in ("TOKYO", "BERLIN", "dt.UTC")],
+    "dt.time": ["dt.time(2, tzinfo=TOKYO)", "dt.time(2, tzinfo=dt.UTC)"],
+}
+"""More values for a wide program."""
+WRAPPERS = (
+    *("Box(@)", "Slotted(@)", "Packed(@)", "Reduced(@)", "Converting(@)", "Nesting(@)"),
+    *("ring(Box(@))", "ring(Slotted(@))", "ring(Packed(@))", "looped([@])", "looped({1: @})"),
+    *("attached(Rows([@]), stamp=1)", "attached(Entries(a=@), stamp=1)", "looped(Line([@], 3))"),
+    *("looped(Recent(b=@, a=1))", "attached(Pair([@]), note=[1])", "[Group({1, 'a', (2,)}), @]"),
+    f"[{_NIGHT}, tzinfo=Summer()), @]",
+)
+"""Odd values of a wide program, around any other value."""
+DESCRIPTORS = (
+    ["cents: int = Cents('_cents')"],
+    ["cents: int = Cents('cents')"],
+    [
+        "cents: int = 5",
+        "def __setattr__(self, key, it): vars(self)[key] = it * 2 if key == 'cents' else it",
+    ],
+)
+COPY_HOOKS = (
+    [
+        "def __getstate__(self): return [{**vars(self)}]",
+        "def __setstate__(self, it): vars(self).update(*it)",
+    ],
+    ["def __setstate__(self, it): vars(self).update(it, stamp=it['stamp'] + 1)", "is_wrong = True"],
+)
 DICTS = ("dict", "OrderedDict", "Counter", "defaultdict")
 STYLES = ("dataclass", "attrs", "struct", "tuple", "typed", "model", "validated")
 
@@ -86,16 +159,19 @@ class Shape(NamedTuple):
 
 
 class Program:
-    def __init__(self, seed, *, odd=0.0, edit=None):
+    def __init__(self, seed, *, odd=0.0, edit=None, is_wide=False, as_objects=False):
         self.chance, self.odd, self.was_odd = Random(seed), 0.0, False
+        self.is_wide = is_wide
         self.places, self._edit, self.edited = [], edit, ""
         """The edits that are possible; the number of the one to make; and its name."""
         self._lines, self._count, self._depth = [], 0, 0
         self.shapes = [self._held(3) for _ in range(self.chance.randint(1, 2))]
-        lines = ["class Shop:"]
+        lines = [f"IS_WIDE = {is_wide}", "class Shop:"]
+        lines += ["    state_form = 'objects'"] * as_objects
+        is_annotated = not as_objects or self._maybe()
         for at, shape in enumerate(self.shapes):
             text = shape.text if shape.first else f"{shape.text} | None"
-            lines += [f"    a{at}: {text}", "    @command"]
+            lines += [f"    a{at}: {text}"] * is_annotated + ["    @command"]
             lines += [f"    def put{at}(self, value: {shape.text}) -> {shape.text}:"]
             lines += [f"        self.a{at} = value", "        return value"]
         lines += ["    def __init__(self):"]
@@ -106,7 +182,7 @@ class Program:
     def module(self):
         """Load the program. Annotations that are text find their names in the last one loaded."""
         module = sys.modules["generated"] = ModuleType("generated")
-        exec(_PRELUDE, vars(module))
+        exec(_WIDE_PRELUDE if self.is_wide else _PRELUDE, vars(module))
         exec(self.source, vars(module))
         return module
 
@@ -154,7 +230,15 @@ class Program:
         if depth > 0:
             makers += [self._items, self._items, self._tuple, self._union, self._classes]
             makers += [self._object] * 4 + ([] if is_key else [self._dict] * 3)
-        return self.chance.choice(makers)(depth - 1, is_key)
+        shape = self.chance.choice(makers)(depth - 1, is_key)
+        if is_key or not self.is_wide:
+            return shape
+
+        def value():
+            template = self.chance.choice(WRAPPERS) if self._is_odd() else "@"
+            return template.replace("@", shape.value())
+
+        return shape._replace(value=value)
 
     def _held(self, depth):
         """The shape of an attribute or a field. Its first value may say what a dict really is."""
@@ -177,6 +261,7 @@ class Program:
         text = self.chance.choice([*names, "int", "int", "str"])
         sort, good, odd = SCALARS[text]
         good = good.split("; ") + (["float('nan')"] if text == "float" and not is_key else [])
+        good += ZONED.get(text, []) * self.is_wide
         odd = [each for each in odd.split("; ") if not (is_key and "bytearray" in each)]
         others = {"str": "Decimal", "int": "float", "bytes": "str", "dt.date": "str", "UUID": "str"}
         text = self._edited(text, retyped=others[text]) if text in others else text
@@ -232,12 +317,12 @@ class Program:
                     "map",
                     lambda: f"defaultdict({factory}{self._pairs(key, inner)})",
                 )
-                start = f"lambda: defaultdict({factory}), "
+                start = "INTS, " if factory == "int, " else "LISTS, "
         else:
             value = number if cls == "Counter" else self._any(depth)
         text = f"{cls}[{key.text}{'' if cls == 'Counter' else ', ' + value.text}]"
         call = "moved(OrderedDict(@))" if cls == "OrderedDict" else f"{cls}({start}@)"
-        odd = ["OrderedDict(@)" if cls == "dict" else "dict(@)", "defaultdict(lambda: 5, @)"]
+        odd = ["OrderedDict(@)" if cls == "dict" else "dict(@)", "defaultdict(FIVE, @)"]
         return self._shape(text, "map", lambda: call.replace("@", self._pairs(key, value)), *odd)
 
     def _union(self, depth, is_key):
@@ -271,6 +356,8 @@ class Program:
             return self._typed(name, fields)
         is_frozen = is_key or self._maybe(0.3)
         cls = _Class(self.chance, style, name, is_frozen=is_frozen, is_key=is_key)
+        if self.is_wide:
+            cls.widen()
         lines = [cls.field(key, shape) for key, shape in fields.items()]
         more = cls.more_fields()
         if len(lines) > 1:
@@ -287,6 +374,7 @@ class Program:
         self._lines += [f"class Sub{name}({name}): pass"]
 
         def value():
+            self.was_odd |= bool(cls.descriptor)  # the typed form need not keep it
             given = [f"{cls.argument(key)}={shape.value()}" for key, shape in fields.items()]
             if cls.is_recursive and self._maybe():
                 given.append(f"below=({self._some(shape.value)})")
@@ -332,6 +420,14 @@ class _Class:
         self.is_root = not is_key and maybe("model") and maybe("model")
         self.has_extras, self.has_private = not is_key and maybe("model"), maybe("model")
         self.is_tagged = style == "tagged" or maybe("struct")
+        self.is_wide, self.descriptor, self.copy_hooks = False, [], []
+
+    def widen(self):
+        self.is_wide = True
+        if self.has_dict and self.style == "dataclass" and not self.is_frozen:
+            self.descriptor = self.chance.choice(([], *DESCRIPTORS))
+        if self.has_dict and not self.is_frozen and not self.has_cache:
+            self.copy_hooks = self.chance.choice(([], *COPY_HOOKS))
 
     def annotation(self):
         if self.is_root:
@@ -382,7 +478,7 @@ class _Class:
         return lines + [f"below: {below!r} = ()"] * self.is_recursive
 
     def methods(self):
-        lines = ["_tries: int = 0"] * self.has_private
+        lines = ["_tries: int = 0"] * self.has_private + self.descriptor + self.copy_hooks
         lines += ["@cached_property", "def size(self): return len(self.log)"] * self.has_cache
         if not self.has_hook:
             return lines
@@ -413,7 +509,9 @@ class _Class:
 
     def odd(self):
         odd = ["attached(@, other=Text())", "attached(@, other=[1])"] * self.has_dict
+        odd += ["looped(@)"] * (self.has_dict and self.is_wide)
         return odd + ["stale(@)"] * 2 * self.has_cache
 
 
 _PRELUDE = compile(PRELUDE, "prelude", "exec")
+_WIDE_PRELUDE = compile(PRELUDE + WIDE_PRELUDE, "prelude", "exec")

@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, Phase, given, note, settings
 from hypothesis import strategies as st
 
 from tests.service.local import Local
-from tests.service.oracle import seen
+from tests.service.oracle import has_wrong_hook, seen
 from tests.service.programs import Program
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.calls import Returned
@@ -69,6 +69,33 @@ def check_restore(seed, odd):
             number = program.chance.randrange(100)
             assert back("poke", number) == live("poke", number)
         assert back.snapshot() == live.snapshot()
+
+
+def check_wide(seed, odd, as_objects):
+    """At feature level 7 every state comes back exactly, unless a class's own hooks are wrong."""
+    program = Program(seed, odd=odd, is_wide=True, as_objects=as_objects)
+    note(program.source)
+    module = program.module()
+    live = Local(module.Shop, level=7)
+    for _ in range(3):
+        program.was_odd = False
+        module.SHARED.clear()
+        use(program, module, live)
+        hooks = len(module.HOOKS)
+        try:
+            back = live.restored()
+        except StateUnwritable as error:
+            assert has_wrong_hook(live.machine.instance), error
+            continue
+        assert len(module.HOOKS) == hooks
+        if not program.was_odd:
+            assert not live.machine.notices.texts
+        assert seen(back.machine.instance, True) == seen(live.machine.instance, True)
+        assert back.snapshot() == live.snapshot()
+        number = program.chance.randrange(100)
+        assert back("poke", number) == live("poke", number)
+        if not has_wrong_hook(live.machine.instance):
+            assert back.snapshot() == live.snapshot()
 
 
 def check_versions(seed):
@@ -136,6 +163,13 @@ def test_what_is_supported_comes_back_without_an_alarm_or_a_hook(count):
 @sizes(200)
 def test_any_state_comes_back_the_same_or_raises_the_alarm(count):
     for_seeds(check_restore, count, 0.08)
+
+
+@pytest.mark.slow
+@sizes(40)
+@pytest.mark.parametrize("as_objects", [False, True], ids=["typed", "objects"])
+def test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly(count, as_objects):
+    for_seeds(check_wide, count, 0.08, as_objects)
 
 
 @pytest.mark.slow
