@@ -1,10 +1,12 @@
 """A snapshot counts only after a real restore, and the verdict of the judge."""
 
 import datetime as dt
+import gc
 import logging
 import sqlite3
+import sys
 import threading
-from collections import defaultdict
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import count
@@ -68,6 +70,7 @@ def its_own_dict():
         (twice(([],)), [([],), ([],)], "[1] is the same object as Box.it[0]"),
         ([[], []], twice([]), "[1] and Box.it[0] are two, and would come back as one"),
         (defaultdict(lambda: 5), defaultdict(int), ".default_factory would come back with"),
+        (deque([1], 2), deque([1], 3), ".maxlen would come back with another value"),
         (count(1), count(2), " would come back with another value"),
         (*its_own_dict(), ".__dict__ is a"),
         (
@@ -359,3 +362,61 @@ def test_what_a_class_s_own_snapshot_loses_is_named_unless_it_is_no_state():
         live.snapshot()
         found = [it for it in live.machine.notices.texts if "Own.forgotten would come back" in it]
         assert len(found) == len(live.machine.notices.texts) == warnings
+
+
+class Ring:
+    def __init__(self):
+        self.next = self
+
+
+class Mortal(Ring):
+    def __del__(self):
+        ENDED.append(vars(self).keys() == {"next"})
+
+
+ENDED = []
+
+
+class Looped(Stock):
+    not_state = ("callback",)
+
+    def __init__(self):
+        super().__init__()
+        vars(self)["callback"] = self.issue
+
+
+@pytest.mark.parametrize("form", ["typed", "objects"])
+def test_a_trial_leaves_nothing_large_for_a_garbage_collection(form):
+    """A voter makes a full one so rarely that hundreds of spares would pile up."""
+    if form == "objects":
+        live = holding([Ring() for _ in range(3000)])
+    else:
+        live = Local(Looped, level=7)
+        live.machine.instance.tickets.extend(Ticket() for _ in range(3000))
+    live.snapshot()
+    gc.disable()
+    try:
+        before = sys.getallocatedblocks()
+        live.snapshot()
+        assert sys.getallocatedblocks() - before < 1500 and not gc.isenabled()
+    finally:
+        gc.enable()
+
+
+def test_no_collection_searches_a_spare_and_one_with_a_finaliser_stays_whole():
+    live = holding(Mortal())
+    assert {gc.isenabled() for _ in live.machine.snapshot()} == {True, False} and gc.isenabled()
+    gc.collect(0)
+    assert ENDED == [True]
+
+
+def test_a_class_whose_spare_would_be_the_live_instance_is_refused():
+    common = {}
+
+    class Borg(holder()):
+        def __init__(self):
+            self.__dict__ = common
+            self.held = []
+
+    with pytest.raises(ServiceError, match="all instances of Borg share their attributes"):
+        Local(Borg)

@@ -21,7 +21,6 @@ from trex_paxos.service.forms.restoring import (
 )
 from trex_paxos.service.forms.trial import Candidate, Defer, Trial, at_once
 from trex_paxos.service.judge.portrait import Difference, Portrait, Subject
-from trex_paxos.service.objects.table import Table
 from trex_paxos.service.sqlite_pages import scrubbing
 from trex_paxos.service.values.kinds import Walk
 from trex_paxos.service.watching.notices import Notices
@@ -200,8 +199,8 @@ def decoded(
     steps = decoding(service, named_pieces(data), is_newer=is_newer, bucket_level=bucket_level)
     loaded = finished(steps)
     if isinstance(loaded, StoredObjects) and not service.may_belong_to_a_thread:
+        loaded.is_read_once = True
         loaded.instance = restored(service, loaded)
-        loaded.table, loaded.numbers = Table(), {}
     return loaded
 
 

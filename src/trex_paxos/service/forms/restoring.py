@@ -5,7 +5,7 @@ The functions that return generators work in steps. Each item is a chance for th
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextvars import Context
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -44,8 +44,12 @@ class StoredObjects:
         self.images: Final[dict[str, bytes]] = {}
         self.instance: object = None
         """It may have been made in advance, in place of the table."""
-        self.numbers: dict[int, int] = {}
+        self.is_read_once = False
+        """If so, the table is freed while the instance grows."""
+        self.numbers: Mapping[int, int] = {}
         """Of the objects in the newest instance, by their ids."""
+        self.shells: list[object] = []
+        """Those of them that no hook has made."""
 
 
 Loaded: TypeAlias = dict[str, Any] | StoredObjects | bytes
@@ -141,14 +145,14 @@ def _from_objects(service: Service, stored: StoredObjects) -> Steps[object]:
             held=_held(service, instance, stored.table),
             is_newer=stored.is_newer,
         )
-        yield from before_all_time(reader.steps())
+        yield from before_all_time(reader.steps(frees_rows=stored.is_read_once))
     except MemoryError:
         raise
     except Exception as error:  # whatever the user's hooks raise
         cause = error.args[0] if isinstance(error, UnlistedError | MisreadError) else repr(error)
         title = service.cls.__name__
         raise StateError(f"{title} cannot load the objects of the snapshot: {cause}") from error
-    stored.numbers = reader.numbers
+    stored.numbers, stored.shells = reader.numbers, reader.shells
     return instance
 
 

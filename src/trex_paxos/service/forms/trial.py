@@ -44,6 +44,7 @@ from trex_paxos.service.forms.restoring import (
     decoding,
     restoring,
 )
+from trex_paxos.service.forms.spares import collections_put_off, taking_apart
 from trex_paxos.service.judge.portrait import Difference, Portrait, Subject
 from trex_paxos.service.objects.writing import ObjectWriter, UnwritableError
 from trex_paxos.service.values.kinds import Walk
@@ -52,6 +53,7 @@ _RAISE_LEVEL: Final = (
     f"A state can be kept as objects from feature level {OBJECTS_LEVEL} on. Run `trex upgrade "
     "raise`"
 )
+_AS_ONE: Final = "share their attributes. Remove what makes it a singleton"
 _ALONE: Final = 2
 """The references to the value of an attribute that nothing else holds, while they are counted."""
 
@@ -132,21 +134,44 @@ class Attempt(ABC):
 
     def judge(self) -> Iterator[None]:
         """Restore what was read, and compare. The live instance may change meanwhile."""
-        candidate, service = self._candidate, self._candidate.service
         yield from self._portrait.settle()
         for chunk in self._finish():
             if chunk or type(chunk) is not bytes:  # some empty ones say how replicas compare it
                 self.chunks.append(chunk)
             yield
+        made: list[object] = []
+        with collections_put_off():
+            try:
+                yield from self._compare(made)
+            except StateUnwritable:
+                yield from self._free(made)
+                raise
+            yield from self._free(made)
+
+    def _free(self, made: list[object]) -> Iterator[None]:
+        yield from taking_apart(made)
+        yield from self._portrait.settle()
+
+    def _compare(self, made: list[object]) -> Iterator[None]:
+        """Adds to ``made`` the objects that certainly belong to the spare alone."""
+        candidate, service = self._candidate, self._candidate.service
+        ranks: Mapping[int, int] = {}
         try:
             loaded = yield from self._decode()
+            if isinstance(loaded, StoredObjects):
+                loaded.is_read_once = True
             spare = yield from restoring(service, loaded)
-            ranks = loaded.numbers if isinstance(loaded, StoredObjects) else {}
+            if _memory_of(spare) is _memory_of(candidate.instance):
+                raise Difference(f"all instances of {service.cls.__name__} {_AS_ONE}")
+            if isinstance(loaded, StoredObjects):
+                ranks = loaded.numbers
+                made += loaded.shells
+            made.append(spare)
             steps = self._portrait.compare(
                 candidate.subject(spare, self._given, ranks),
                 is_strict=candidate.level >= OBJECTS_LEVEL,
             )
-            del loaded, spare  # the judge frees them in steps
+            del loaded, spare, ranks  # the judge frees them in steps
             yield from before_all_time(steps)
         except Difference as difference:
             raise StateUnwritable(str(difference)) from None
@@ -248,9 +273,23 @@ class _ObjectAttempt(Attempt):
             yield from database_pieces(service, name, image)
 
 
+def _memory_of(instance: object) -> object:
+    return getattr(instance, "__dict__", instance)
+
+
 def _drained(items: deque[Any]) -> Iterator[Any]:
     while items:
         yield items.popleft()
+
+
+def _attempts_for(candidate: Candidate, *, may_fall_back: bool) -> Iterator[Attempt]:
+    is_asked, is_possible = candidate.service.asks_for_objects, candidate.level >= OBJECTS_LEVEL
+    if not (is_asked and is_possible):
+        yield _TypedAttempt(candidate)
+    if is_possible and (is_asked or may_fall_back):
+        yield (first := _ObjectAttempt(candidate, keeps_caches=False))
+        if first.has_met_caches:
+            yield _ObjectAttempt(candidate, keeps_caches=True)
 
 
 class Trial:
@@ -259,7 +298,7 @@ class Trial:
 
     def __init__(self, candidate: Candidate, *, may_fall_back: bool = True) -> None:
         self._candidate = candidate
-        self._attempts = self._forms(may_fall_back=may_fall_back)
+        self._attempts = _attempts_for(candidate, may_fall_back=may_fall_back)
         self._current: Attempt | None = None
         self._faults: list[str] = []
         self.passed: Attempt | None = None
@@ -314,16 +353,6 @@ class Trial:
         is_typed = isinstance(self._current, _TypedAttempt)
         if is_typed and not self._candidate.service.asks_for_objects:
             self.why_not_typed = self._faults[-1]
-
-    def _forms(self, *, may_fall_back: bool) -> Iterator[Attempt]:
-        candidate = self._candidate
-        is_asked, is_possible = candidate.service.asks_for_objects, candidate.level >= OBJECTS_LEVEL
-        if not (is_asked and is_possible):
-            yield _TypedAttempt(candidate)
-        if is_possible and (is_asked or may_fall_back):
-            yield (first := _ObjectAttempt(candidate, keeps_caches=False))
-            if first.has_met_caches:
-                yield _ObjectAttempt(candidate, keeps_caches=True)
 
     def _why(self) -> str:
         candidate, last = self._candidate, self._faults[-1]

@@ -303,6 +303,10 @@ class Looks:
                 self._looks[cls] = _ByMemory(cls, self)
         return self._looks[cls]
 
+    def close(self) -> None:
+        """Let go of the looks, which refer to this. In a cycle, the ranks would stay for long."""
+        self._looks.clear()
+
     def in_order(self, sets: list[tuple[Any, ...]]) -> list[list[Any]]:
         """The members of each set, in an order that does not depend on hashes."""
         is_simple = set(map(type, chain.from_iterable(sets))) == {str}

@@ -9,6 +9,7 @@ Both walks are generators. Each item is a chance for the thread to pause.
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -21,7 +22,7 @@ from trex_paxos.service.judge.atoms import class_in_words, described, is_atom, k
 from trex_paxos.service.judge.looks import LENGTH, Column, Look, Looks, SurplusError, is_value
 
 STEP_VALUES: Final = 2000
-"""Maximum number of objects, or of values in them, in one step."""
+"""About the largest number of objects, or of values in them, in one step."""
 _PATH_STEPS_MAX: Final = 12
 
 
@@ -71,15 +72,16 @@ class _Walk:
         """The first number of each object, by its id."""
         self._subject = subject
         self._looks = Looks(subject.plain, subject.ranks)
-        self._waiting: dict[type, deque[int]] = {}
+        self._waiting: dict[type, deque[array[int]]] = {}
+        """The numbers in each of the next batches."""
 
-    def batches(self) -> Iterator[tuple[Look, list[int], list[Any]]]:
+    def batches(self) -> Iterator[tuple[Look, Sequence[int], list[Any]]]:
         """The objects to look into, with their numbers, until none is waiting."""
         instance = self._subject.instance
         yield self._looks.of_service(type(instance), self._subject.ignored), [0], [instance]
         while self._waiting:
             cls, waiting = next(iter(self._waiting.items()))
-            numbers = [waiting.popleft() for _ in range(min(len(waiting), STEP_VALUES))]
+            numbers = waiting.popleft()
             if not waiting:
                 del self._waiting[cls]
             yield self._looks.of(cls), numbers, list(map(self.objects.__getitem__, numbers))
@@ -97,17 +99,24 @@ class _Walk:
         """Let the objects of ``run`` wait for their turn, unless the live ones were met before."""
         if not run.earlier and len(set(run.classes)) == 1:
             numbers = range(start, start + len(run.classes))
-            self._waiting.setdefault(run.classes[0], deque()).extend(numbers)
+            self._last_batch(run.classes[0]).extend(numbers)
             return
         for at, cls in enumerate(run.classes):
             if at not in run.earlier:
-                if cls not in self._waiting:
-                    self._waiting[cls] = deque()
-                self._waiting[cls].append(start + at)
+                self._last_batch(cls).append(start + at)
+
+    def _last_batch(self, cls: type) -> array[int]:
+        if cls not in self._waiting:
+            self._waiting[cls] = deque([array("q")])
+        elif len(self._waiting[cls][-1]) >= STEP_VALUES:
+            self._waiting[cls].append(array("q"))
+        return self._waiting[cls][-1]
 
     def end(self) -> Iterator[None]:
         """Let go of the objects in steps, outer ones first. To free a million objects at once
         would hold the voter's loop."""
+        self._looks.close()
+        del self._looks, self._subject
         while self.numbers:
             for _ in range(min(len(self.numbers), 10 * STEP_VALUES)):
                 self.numbers.popitem()
@@ -163,14 +172,16 @@ class Portrait:
             yield
 
     def settle(self) -> Iterator[None]:
-        """Free what only :meth:`take` needed. The live instance may change meanwhile."""
+        """Free what only :meth:`take` or :meth:`compare` needed. The live instance may change
+        meanwhile."""
         walk, self._walk = self._walk, None
         return iter(()) if walk is None else walk.end()
 
     def compare(self, restored: Subject, *, is_strict: bool = True) -> Iterator[None]:
         """Raise :class:`Difference` unless ``restored`` is the same. Unless it ``is_strict``, what
-        ``atoms.is_converted`` takes is let pass. The restored instance is of no use afterwards."""
-        comparison = _Comparison(restored, is_strict=is_strict)
+        ``atoms.is_converted`` takes is let pass."""
+        self._walk = _Walk(restored)
+        comparison = _Comparison(self._walk, is_strict=is_strict)
         yield from comparison.run(self._batches)
         self.converted = comparison.converted
 
@@ -179,7 +190,7 @@ class _Place(NamedTuple):
     """Where a run of values was found: in ``column`` from the index ``offset`` on. ``owners`` are
     the numbers of the objects that hold that column."""
 
-    owners: list[int]
+    owners: Sequence[int]
     column: Column
     offset: int
     is_object: list[bool] | None
@@ -202,9 +213,9 @@ class _Place(NamedTuple):
 
 
 class _Comparison:
-    def __init__(self, restored: Subject, *, is_strict: bool) -> None:
-        self._walk = _Walk(restored)
-        self._title = type(restored.instance).__name__
+    def __init__(self, walk: _Walk, *, is_strict: bool) -> None:
+        self._walk = walk
+        self._title = type(walk.objects[0]).__name__
         self._is_strict = is_strict
         self._starts: list[int] = []
         self._places: list[_Place] = []
@@ -227,8 +238,9 @@ class _Comparison:
                 path = self._path(owners[at], f".{name}")
                 raise Difference(f"{path} is missing, and would come back with a value") from None
             yield
-        self._places.clear()
-        yield from self._walk.end()
+        while self._places:
+            self._places.pop()
+            yield
 
     def _check(self, place: _Place, values: list[Any], live: _Values) -> None:
         found, objects, is_object = _split(values)

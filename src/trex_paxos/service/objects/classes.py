@@ -142,7 +142,7 @@ class Anatomy:
     def store(self, value: object, attributes: dict[str, Any]) -> None:
         """Put ``attributes`` into the memory of ``value``. No code of the class runs."""
         if not self.slots and self.has_dict:
-            vars(value).update(attributes)
+            vars(value).update(attributes.items())  # from a dict, it would copy the table of keys
             return
         for name, each in attributes.items():
             if name in self.slots:

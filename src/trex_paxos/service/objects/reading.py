@@ -15,7 +15,7 @@ import operator
 import types
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, TypeAlias
 
 from trex_paxos.service.objects.classes import (
@@ -40,6 +40,7 @@ _Key: TypeAlias = tuple[int, int]
 
 _ROOT: Final = (OBJECT, 0)
 _UNMADE: Final = object()
+_FREED: Final[list[Any]] = []
 _HASHED: Final = ("OrderedDict", "defaultdict", "dict", "set", "frozenset")
 _CLOCKS: Final = (int, float, dt.datetime)
 _SPECIAL_METHODS: Final = ("__contains__", "__getitem__", "__len__", "__next__")
@@ -52,6 +53,27 @@ class _Step:
 
     def __init__(self, work: Callable[[], None], missing: int) -> None:
         self.work, self.missing = work, missing
+
+
+class _Numbers(Mapping[int, int]):
+    """The index of each of ``objects``, by its id. It is only needed for a set of objects, and
+    takes much memory, so it is made at its first use."""
+
+    def __init__(self, objects: list[object]) -> None:
+        self._objects = objects
+
+    @cached_property
+    def _by_id(self) -> dict[int, int]:
+        return {id(each): at for at, each in enumerate(self._objects)}
+
+    def __getitem__(self, key: int) -> int:
+        return self._by_id[key]
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._by_id)
+
+    def __len__(self) -> int:
+        return len(self._by_id)
 
 
 class ObjectReader:
@@ -72,6 +94,10 @@ class ObjectReader:
         self._rules, self._instance, self._given = rules, instance, given
         self._shapes, self._rows, self._is_newer = table.shapes, table.rows, is_newer
         self._made = {kind: [_UNMADE] * len(rows) for kind, rows in table.rows.items()}
+        self.numbers: Final = _Numbers(self._made[OBJECT])
+        """After the last step: of each object, by its id."""
+        self.shells: Final[list[object]] = []
+        """The objects that were made empty, and not by a hook."""
         self._classes: dict[Shape, tuple[Anatomy, Upgrade]] = {}
         self._found: dict[str, Any] = {}
         self._waiting: dict[_Key, list[_Step]] = {}
@@ -84,16 +110,11 @@ class ObjectReader:
             tuple(part): held[name] for name, part in stored if name in held and type(part) is list
         }
 
-    @property
-    def numbers(self) -> dict[int, int]:
-        """Of each object that has been made, by its id."""
-        return dict(zip(map(id, self._made[OBJECT]), range(len(self._made[OBJECT])), strict=True))
-
-    def steps(self) -> Iterator[None]:
-        """Do it. Raises ``UnlistedError``, ``MisreadError``, or whatever the user's hooks or
-        damaged rows cause."""
+    def steps(self, *, frees_rows: bool) -> Iterator[None]:
+        """Do it. If it ``frees_rows``, the table is of no use afterwards. Raises ``UnlistedError``,
+        ``MisreadError``, or whatever the user's hooks or damaged rows cause."""
         self._made[OBJECT][0] = self._instance
-        for work in (self._make_shell, self._begin):
+        for work in (self._make_shell, self._begin_and_free if frees_rows else self._begin):
             for kind in (VALUE, OBJECT):
                 for number in range(kind == OBJECT, len(self._rows[kind])):
                     work((kind, number), self._rows[kind][number])
@@ -108,6 +129,8 @@ class ObjectReader:
         if self._waiting or self._active:
             raise MisreadError("some objects can only be made of each other")
         clocks()
+        for rows in self._rows.values() if frees_rows else ():
+            yield from _freeing(rows)
 
     # --- parts ------------------------------------------------------------------------------
 
@@ -192,7 +215,13 @@ class ObjectReader:
         if shape.recipe == "cell":
             self._put(key, types.CellType())
         elif shape.recipe == "memory" and shape.base not in ("tuple", "frozenset"):
-            self._put(key, self._class_of(shape)[0].blank())
+            self.shells.append(self._class_of(shape)[0].blank())
+            self._put(key, self.shells[-1])
+
+    def _begin_and_free(self, key: _Key, row: list[Any]) -> None:
+        self._begin(key, row)
+        if list not in map(type, row):  # the order of the last steps depends on the others
+            self._rows[key[0]][key[1]] = _FREED
 
     def _begin(self, key: _Key, row: list[Any]) -> None:
         shape, parts = self._shapes[row[0]], row[1:]
@@ -359,6 +388,17 @@ class ObjectReader:
             self._when_made(parts[end:], partial(_complete, new))
 
         self._when_made(parts[:end], make)
+
+
+def _freeing(rows: list[list[Any]]) -> Iterator[None]:
+    """To free a million rows at once would hold the voter's loop."""
+    while rows:
+        row = rows.pop()
+        while len(row) > STEP_ROWS:
+            del row[-STEP_ROWS:]
+            yield
+        if not len(rows) % STEP_ROWS:
+            yield
 
 
 def _hashes_objects(base: str, items: list[Any]) -> bool:
