@@ -84,9 +84,10 @@ def check_wide(seed, odd, as_objects):
         hooks = len(module.HOOKS)
         try:
             back = live.restored()
-        except StateUnwritable as error:
-            assert has_wrong_hook(live.machine.instance), error
-            continue
+        except StateUnwritable:
+            if has_wrong_hook(live.machine.instance):
+                continue
+            raise
         assert len(module.HOOKS) == hooks
         if not program.was_odd:
             assert not live.machine.notices.texts
