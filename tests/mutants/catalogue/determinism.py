@@ -61,8 +61,8 @@ MUTANTS = (
         "determinism-sees-old-data-in-sqlite",
         "the unused bytes of a database are not in its snapshot",
         "src/trex_paxos/service/state.py",
-        "if codec else scrubbing(data)",
-        "if codec else (data,)",
+        "filter(None, scrubbing(data))",
+        "[data]",
         f"{TESTS}::test_right_classes_pass",
     ),
 )

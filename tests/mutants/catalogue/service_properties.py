@@ -23,7 +23,7 @@ _ROWS = (
         "value.fold and (cls is dt.time or value.tzinfo is None)",
         _SUPPORTED,
     ),
-    ("any-layout", "state.py", "faults", _VERSIONS),
+    ("any-layout", "forms/restoring.py", "faults", _VERSIONS),
     (
         "any-order",
         "values/layout.py",
