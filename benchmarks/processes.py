@@ -47,6 +47,17 @@ def memory_mib(pids: Iterable[int], servers: int = 1) -> float:
     return (sum(whole) - sum(sorted(files)[:-servers])) / servers / 1024
 
 
+def resident_mib(pid: int, *, at_peak: bool = False) -> float:
+    """The resident memory of a process: now, or the most since :func:`forget_peak`."""
+    text = Path(f"/proc/{pid}/status").read_text()
+    return int(text.partition("VmHWM:" if at_peak else "VmRSS:")[2].split()[0]) / 1024
+
+
+def forget_peak(pid: int) -> None:
+    """Begin a new measurement of a process's peak of memory."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
 def place(pid: int, processors: Sequence[int]) -> None:
     """Have all threads of a process run there."""
     for thread in Path(f"/proc/{pid}/task").iterdir():

@@ -49,3 +49,9 @@ class Accounts:
     def balance(self, name: str) -> int:
         """The balance of an account."""
         return self.accounts[name].balance
+
+
+class ObjectAccounts(Accounts):
+    """The same, kept as objects."""
+
+    state_form = "objects"

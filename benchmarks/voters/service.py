@@ -1,22 +1,27 @@
 """What a replicated service costs, as ratios within one run. Prints one JSON line for each figure.
 
     python -m benchmarks.voters.service [calls] [refused] [pause] [query] [replicas]
-        [--pysyncobj PYTHON]
+        [--forms typed objects] [--pysyncobj PYTHON]
 
 calls     calls a second against `client.put` on the same cluster, with 1 and 64 callers that share
           a client; and against PySyncObj, if a Python that has it is named
 refused   a call that raises against one that returns, with 200,000 objects
-pause     the longest turn of a voter's loop while all voters write snapshots, and elections
+pause     while all voters write snapshots: the longest wait of a call, the whole time, the leader's
+          peak of memory against what its live objects take, the longest turn of a loop, elections
 query     a query at a read replica against the plain method
 replicas  the voters' processor time for a call with 200 read replicas against one
 
 Each cluster has three voters. The cases take short turns, and a ratio is the median over the
 rounds. `load` is the machine's load average, which includes this benchmark.
+
+For a paired run, start it in this folder with the Python of another checkout's `.venv`. A version
+without the object form needs `--forms typed`.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import multiprocessing
 import os
@@ -27,6 +32,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
+from itertools import product
 from multiprocessing.connection import Connection
 from pathlib import Path
 from statistics import median
@@ -38,9 +44,9 @@ from msgspec.structs import replace
 
 from benchmarks.limits import ProbedCluster, longest
 from benchmarks.listeners.read_replica import comparisons
-from benchmarks.processes import cpu_s
+from benchmarks.processes import cpu_s, forget_peak, resident_mib
 from benchmarks.unicast import START_S, told
-from benchmarks.voters.accounts import Accounts, OverdrawnError
+from benchmarks.voters.accounts import Accounts, ObjectAccounts, OverdrawnError
 from trex_paxos import connect, connect_service, open_replica
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
@@ -53,6 +59,8 @@ VOTERS = 3
 CALLERS = (1, 64)
 OPENED_AT_ONCE = 2000
 SNAPSHOTS = 3
+DEADLINE_S = 600.0
+FORMS = {"typed": Accounts, "objects": ObjectAccounts}
 PACE_S = 0.05
 """The pause between calls where the callers are not to fill the machine."""
 PROCESSES = 4
@@ -89,6 +97,28 @@ class Running(NamedTuple):
         await self.add(caller)
         await anyio.sleep(PACE_S)
 
+    async def snapshots(self) -> dict[str, float]:
+        """Have all voters write a snapshot, beside one caller. Returns the longest time that a call
+        took, the whole time, and the processor time of a voter."""
+        voters, waits = [self.cluster.voter(it).pid for it in self.cluster.voter_ids], []
+
+        async def caller() -> None:
+            while not waits or not writing.done():
+                called_s = time.monotonic()
+                await self.add(0)
+                waits.append(time.monotonic() - called_s)
+                await anyio.sleep(PACE_S / 5)
+
+        await self.add(0)
+        began_s, voters_s = time.monotonic(), cpu_s(voters)
+        writing = asyncio.gather(*map(self.client.driver.snapshot_now, self.cluster.voter_ids))
+        await asyncio.gather(writing, caller())
+        return {
+            "wait_s": max(waits),
+            "whole_s": time.monotonic() - began_s,
+            "voter_cpu_s": (cpu_s(voters) - voters_s) / len(voters),
+        }
+
     async def turn(
         self, call: Callable[[int], Awaitable[None]], callers: int, seconds: float
     ) -> dict[str, float]:
@@ -114,16 +144,18 @@ class Running(NamedTuple):
 
 
 @asynccontextmanager
-async def running(objects: int, kind: type[LocalCluster] = LocalCluster) -> AsyncIterator[Running]:
+async def running(
+    objects: int, kind: type[LocalCluster] = LocalCluster, cls: type[Accounts] = Accounts
+) -> AsyncIterator[Running]:
     """A new cluster with this number of accounts."""
-    extra = {"TREX_SERVICE": f"{Accounts.__module__}:Accounts", "PYTHONPATH": str(ROOT)}
+    extra = {"TREX_SERVICE": f"{cls.__module__}:{cls.__name__}", "PYTHONPATH": str(ROOT)}
     with tempfile.TemporaryDirectory() as folder, kind(Path(folder), VOTERS) as cluster:
         for voter in cluster.voter_ids:
             arguments = ("trex_paxos.voters", "run", "--id", str(voter))
             cluster.start(f"voter-{voter}", *arguments, extra=extra)
         async with (
-            connect(cluster.config_path, deadline_s=START_S) as client,
-            connect_service(Accounts, cluster.config_path, deadline_s=START_S) as accounts,
+            connect(cluster.config_path, deadline_s=DEADLINE_S) as client,
+            connect_service(cls, cluster.config_path, deadline_s=DEADLINE_S) as accounts,
         ):
             for opened in range(0, objects, OPENED_AT_ONCE):
                 await accounts.open(min(OPENED_AT_ONCE, objects - opened))
@@ -249,7 +281,12 @@ async def followed(count: int) -> AsyncIterator[Running]:
 
 async def calls(asked: argparse.Namespace) -> None:
     """Calls against writes to the metadata, and against PySyncObj."""
-    async with running(max(CALLERS)) as it, AsyncExitStack() as opened:
+    for form in asked.forms:
+        await _calls_in(form, asked)
+
+
+async def _calls_in(form: str, asked: argparse.Namespace) -> None:
+    async with running(max(CALLERS), cls=FORMS[form]) as it, AsyncExitStack() as opened:
         peers = {
             f"PySyncObj, {mode}": opened.enter_context(syncobj(asked.pysyncobj, mode))
             for mode in (("batched", "unbatched") if asked.pysyncobj else ())
@@ -261,7 +298,7 @@ async def calls(asked: argparse.Namespace) -> None:
                 "put": partial(it.turn, it.put, *load),
                 **{name: partial(syncobj_turn, nodes, *load) for name, nodes in peers.items()},
             }
-            await compare("calls", turns, asked.rounds, callers=callers)
+            await compare("calls", turns, asked.rounds, callers=callers, form=form)
 
 
 async def refused(asked: argparse.Namespace) -> None:
@@ -277,25 +314,25 @@ async def refused(asked: argparse.Namespace) -> None:
 
 
 async def pause(asked: argparse.Namespace) -> None:
-    """The longest turn while the state grows, and while all voters write it at the same time."""
-    for objects in asked.pause_objects:
-        async with running(max(CALLERS), ProbedCluster) as it:
+    """The longest turn while the state grows, and what it costs when all voters write it at the
+    same time."""
+    for objects, form in product(asked.pause_objects, asked.forms):
+        async with running(max(CALLERS), ProbedCluster, FORMS[form]) as it:
             before, began_s = await it.client.driver.find_leader(), time.monotonic()
+            pid = it.cluster.voter(before.voter).pid
+            empty_mib = resident_mib(pid)
             for opened in range(max(CALLERS), objects, OPENED_AT_ONCE):
                 await it.accounts.open(min(OPENED_AT_ONCE, objects - opened))
-            filled_s = time.monotonic()
-            for _ in range(SNAPSHOTS):
-                await it.add(0)
-                async with anyio.create_task_group() as callers:
-                    callers.start_soon(it.turn, it.add_and_pause, 1, START_S)
-                    async with anyio.create_task_group() as group:
-                        for voter in it.cluster.voter_ids:
-                            group.start_soon(it.client.driver.snapshot_now, voter)
-                    callers.cancel_scope.cancel()
-            await it.add(0)
+            filled_s, live_mib = time.monotonic(), resident_mib(pid) - empty_mib
+            forget_peak(pid)
+            times = [await it.snapshots() for _ in range(SNAPSHOTS)]
+            peak_mib = resident_mib(pid, at_peak=True) - empty_mib
             after = await it.client.driver.find_leader()
             output = "\n".join(it.cluster.voter(voter).output for voter in it.cluster.voter_ids)
-        figures: dict[str, object] = {"objects": objects}
+        figures: dict[str, object] = {"objects": objects, "form": form}
+        figures |= {name: median(each[name] for each in times) for name in times[0]}
+        figures |= {"live_mib": live_mib, "peak_mib": peak_mib}
+        figures["peak_ratio"] = peak_mib / max(live_mib, 1)
         periods = {"growing": (began_s, filled_s), "snapshots": (filled_s, time.monotonic())}
         for name, period in periods.items():
             wall_s, own_s = longest(output, *period)
@@ -333,6 +370,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.25, help="of a turn; replicas: twice")
     parser.add_argument("--refused-objects", type=int, default=200_000)
     parser.add_argument("--pause-objects", type=int, nargs="+", default=[100_000, 1_000_000])
+    parser.add_argument("--forms", nargs="+", choices=FORMS, default=list(FORMS))
     parser.add_argument("--replicas", type=int, default=200)
     parser.add_argument(
         "--pysyncobj", metavar="PYTHON", help="of a venv with the package pysyncobj"

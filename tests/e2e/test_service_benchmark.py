@@ -27,12 +27,12 @@ def compared(lines):
 
 @pytest.mark.slow
 def test_calls_are_compared_with_writes():
-    assert compared(lines_of("calls")) == ["put", "put"]
+    assert compared(lines_of("calls", "--forms", "objects")) == ["put", "put"]
 
 
 @pytest.mark.long
 def test_the_other_parts_measure():
     lines = lines_of("refused", "pause", "query", "replicas")
     assert compared(lines) == ["accepted", "accepted", "1 replica"]
-    assert [line["objects"] for line in lines if "election" in line] == [100]
+    assert [line["form"] for line in lines if line.get("wait_s", 0) > 0] == ["typed", "objects"]
     assert sum(line["part"] == "query" for line in lines) == 6
