@@ -23,6 +23,7 @@ _LATE = _TRIAL + "a_form_that_fails_late_is_never_replaced_by_one_of_a_later_sta
 _BORG = _TRIAL + "a_class_whose_spare_would_be_the_live_instance_is_refused"
 _STRICT = _TRIAL + "the_trial_finds_what_a_codec_loses"
 
+_UNLISTED = "not self.is_listed(module):\n            raise self._unlisted(module, path)\n        "
 _JUDGING = "yield from before_all_time(steps)"
 
 _ROWS = {
@@ -73,20 +74,8 @@ _GUARDS = {
     ),
     "a snapshot makes a replica load and call only what is listed": (
         ("import", "objects/names.py", "not is_usual and", _NOT_IMPORTED),
-        (
-            "import-for-a-constant",
-            "objects/names.py",
-            "not self.is_listed(module):\n            raise self._unlisted(module, path)\n"
-            "        return",
-            _NOT_IMPORTED,
-        ),
-        (
-            "import-for-a-lambda",
-            "objects/names.py",
-            "not self.is_listed(module):\n            raise self._unlisted(module, path)\n"
-            "        if",
-            _NOT_IMPORTED,
-        ),
+        ("import-for-a-constant", "objects/names.py", _UNLISTED + "return", _NOT_IMPORTED),
+        ("import-for-a-lambda", "objects/names.py", _UNLISTED + "if", _NOT_IMPORTED),
         ("any-constant", "objects/reading.py", "not is_constant(found", _NO_WAY),
         ("any-callable", "objects/reading.py", "not isinstance(make, type)", _NO_WAY),
         ("any-attrgetter", "objects/reading.py", "make is operator.attrgetter", _NO_WAY),
