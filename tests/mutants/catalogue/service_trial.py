@@ -24,6 +24,7 @@ _BORG = _TRIAL + "a_class_whose_spare_would_be_the_live_instance_is_refused"
 _STRICT = _TRIAL + "the_trial_finds_what_a_codec_loses"
 
 _UNLISTED = "not self.is_listed(module):\n            raise self._unlisted(module, path)\n        "
+_SKIPPING = "if later._is_optional: continue"
 _JUDGING = "yield from before_all_time(steps)"
 
 _ROWS = {
@@ -35,7 +36,7 @@ _ROWS = {
         ("of-the-live-one", "forms/trial.py", "_memory_of(spare) is", "None is", _BORG),
     ),
     "a snapshot is the state of its slot, also in its second form": (
-        ("is-overtaken", "deferred.py", "self._error = StateOvertaken(", "return (", _LATE),
+        ("is-overtaken", "deferred.py", "later.drop_if_optional()", _SKIPPING, _LATE),
         ("never-holds", "state.py", "|= trial.has_failed_late", "= False", _LATE, "StateOvertaken"),
     ),
     "nothing is written that a voter below feature level 7 cannot read": (

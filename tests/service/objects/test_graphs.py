@@ -311,6 +311,20 @@ def test_members_of_a_set_that_look_alike_are_kept_but_said_not_to_be_compared()
     assert "look alike" in why_not_compared(local)[0]
 
 
+@pytest.mark.parametrize("parts", [7, 50])
+def test_objects_that_are_handled_together_get_the_same_bytes(monkeypatch, parts):
+    nodes = [Node(n if n < 40 else (n,)) for n in range(60)]
+    flat = [SimpleNamespace(a=n, b="b") for n in range(60)]
+    flat[50] = SimpleNamespace(b="b", a=50)
+    value = [flat, nodes, [*nodes, *[Node()] * 9, MISSING], dict(enumerate(map(Node, range(30))))]
+    monkeypatch.setattr(writing, "PIECE_PARTS", parts)
+    monkeypatch.setattr(writing, "_AT_ONCE", 10)
+    together = holding(value).snapshot()
+    monkeypatch.setattr(writing.ObjectWriter, "_begin_alike", lambda _: False)
+    monkeypatch.setattr(writing.ObjectWriter, "_written_run", writing.ObjectWriter._written)
+    assert holding(value).snapshot() == together
+
+
 def test_a_large_container_takes_many_pieces(monkeypatch):
     monkeypatch.setattr(writing, "PIECE_PARTS", 5)
     value = [{n: [n] for n in range(20)}, {(n,) for n in range(20)}, set(range(20)), deque("a" * 9)]

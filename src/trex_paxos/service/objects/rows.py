@@ -72,6 +72,8 @@ class Forms(dict[type, Form]):
     def __init__(self, rules: Rules, *, keeps_caches: bool) -> None:
         self._rules, self._names, self._keeps_caches = rules, rules.names, keeps_caches
         self._shapes: dict[tuple[object, ...], Shape] = {}
+        self._layouts: dict[type, dict[tuple[str, ...], _Layout]] = {}
+        """Of the classes whose objects have nothing but a ``__dict__``."""
         self.has_met_caches = False
         """Whether an object had a cached_property with a value."""
         self.given: Final = self._shape(Shape("given", "inline"))
@@ -87,6 +89,21 @@ class Forms(dict[type, Form]):
         names = sorted(set(self._kept(anatomy, found)).difference(self._rules.ignored))
         shape = Shape("memory", "object", "", anatomy.base, tuple(names), self._rules.declared)
         return self._shape(shape), [*(found[name] for name in names), *_items(anatomy, instance)]
+
+    def of_alike(self, objects: list[Any]) -> tuple[Shape, list[Any]] | None:
+        """The shape of ``objects``, and all their parts in turn, if they have one class and the
+        same attributes in the order of a row. This makes no call for each object."""
+        cls = type(objects[0])
+        if cls not in self._layouts or len(set(map(type, objects))) > 1:
+            return None
+        dicts = list(map(vars, objects))
+        names = tuple(dicts[0])
+        shape, defaults = self._layouts[cls].get(names, (None, {}))
+        if shape is None or defaults is not None:
+            return None
+        if list(chain.from_iterable(dicts)) != list(names) * len(dicts):
+            return None
+        return shape, list(chain.from_iterable(map(dict.values, dicts)))
 
     def _shape(self, shape: Shape) -> Shape:
         return self._shapes.setdefault(astuple(shape), shape)
@@ -147,7 +164,8 @@ class Forms(dict[type, Form]):
             return self._form(bare, list)
         if not anatomy.slots and not anatomy.has_dict:
             return self._form(bare, partial(_items, anatomy))
-        return Form(place, partial(self._from_memory, anatomy, bare, {}))
+        layouts = {} if anatomy.slots or anatomy.base else self._layouts.setdefault(cls, {})
+        return Form(place, partial(self._from_memory, anatomy, bare, layouts))
 
     def _from_memory(
         self, anatomy: Anatomy, bare: Shape, layouts: dict[tuple[str, ...], _Layout], value: object

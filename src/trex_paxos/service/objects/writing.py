@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+import math
 from array import array
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from itertools import pairwise
-from operator import itemgetter
+from itertools import compress, islice, pairwise, repeat
+from operator import itemgetter, not_
 from typing import Any, Final
 
 from trex_paxos.service.objects.names import UnlistedError
@@ -33,6 +34,8 @@ from trex_paxos.service.values.kinds import shown, with_article
 
 PIECE_PARTS: Final = 2000
 """A piece ends once it has this many parts, and a longer row is continued in the next."""
+_AT_ONCE: Final = 100
+"""So many objects that are alike are handled together. That changes no byte, and saves calls."""
 _SETS: Final = ("set", "frozenset")
 _SORTABLE: Final[tuple[set[type], ...]] = ({str}, {int}, set())
 _SORTED_AT_ONCE: Final = 20_000
@@ -65,6 +68,8 @@ class ObjectWriter:
         """For each object, the number of the one in which it was first met."""
         self._begun = self._holder = 0
         """The number of objects that have a row, and that of the one which is being written."""
+        self._next_try = 1
+        """The number of the object from which on it looks for alike ones again."""
         self._rest: deque[list[Any]] = deque()
         """The parts of that object which later rows will have."""
         self._sets: deque[tuple[int, list[Any]]] = deque()
@@ -85,7 +90,7 @@ class ObjectWriter:
         try:
             while self._rest or self._begun < len(self._objects) or self._sets:
                 if self._rest:
-                    self._add([MORE, self._holder, *self._written(self._rest.popleft())])
+                    self._add([MORE, self._holder, *self._written_run(self._rest.popleft())])
                 elif self._begun < len(self._objects):
                     self._begin_objects()
                 else:
@@ -112,6 +117,8 @@ class ObjectWriter:
         Commands wait for this loop, so it makes few calls."""
         objects, shapes, rows = self._objects, self._shapes, self._rows
         while self._begun < len(objects) and self._parts < PIECE_PARTS and not self._rest:
+            if self._begun >= self._next_try and self._begin_alike():
+                continue
             self._holder = self._begun
             self._begun += 1
             shape, parts = self._described(objects[self._holder])
@@ -123,6 +130,34 @@ class ObjectWriter:
             number = shapes[shape] if shape in shapes else self._shape_number(shape)
             rows.append([number, *self._written(parts)])
             self._parts += 1 + len(parts)
+
+    def _begin_alike(self) -> bool:
+        """As :meth:`_begin_objects`, for the next objects if they are alike."""
+        start = self._begun
+        found = self.forms.of_alike(self._objects[start : start + _AT_ONCE])
+        if (
+            not found
+            or found[0] not in self._shapes
+            or not 0 < len(found[0].attributes) <= PIECE_PARTS
+        ):
+            self._next_try = start + _AT_ONCE
+            return False
+        shape, parts = found
+        width = len(shape.attributes)
+        rows = zip(repeat(self._shapes[shape]), *[iter(parts)] * width)
+        if LEAVES.issuperset(map(type, parts)):
+            fitting = list(islice(rows, math.ceil((PIECE_PARTS - self._parts) / (1 + width))))
+            self._rows += fitting
+            self._begun += len(fitting)
+            self._parts += len(fitting) * (1 + width)
+            return True
+        for row in rows:
+            self._holder = self._begun
+            self._begun += 1
+            self._add(self._written(list(row)))
+            if self._parts >= PIECE_PARTS:
+                break
+        return True
 
     def _set_parts(self, shape: Shape, parts: list[Any]) -> list[Any]:
         count = len(shape.attributes)
@@ -165,6 +200,25 @@ class ObjectWriter:
         for at, part in enumerate(parts):
             if type(part) not in LEAVES:
                 parts[at] = self._reference(part) or self._value(part)
+        return parts
+
+    def _written_run(self, parts: list[Any]) -> list[Any]:
+        """As :meth:`_written`. It is quicker if all but the leaves are new objects."""
+        is_other = list(map(not_, map(LEAVES.__contains__, map(type, parts))))
+        others = list(compress(parts, is_other))
+        forms = map(self.forms.get, set(map(type, others)))
+        if not all(form and form.place == "object" for form in forms):
+            return self._written(parts)
+        start = len(self._objects)
+        numbers = dict(zip(map(id, others), range(start, start + len(others)), strict=True))
+        are_new = all(known.keys().isdisjoint(numbers) for known in (self.numbers, self._given))
+        if not are_new or len(numbers) < len(others):
+            return self._written(parts)
+        self.numbers.update(numbers)
+        self._objects += others
+        self._holders.extend(repeat(self._holder, len(others)))
+        for at, number in zip(compress(range(len(parts)), is_other), numbers.values(), strict=True):
+            parts[at] = OBJECT, number
         return parts
 
     def _reference(self, part: object) -> Row | None:
