@@ -55,6 +55,7 @@ def its_own_dict():
     [
         ({"a": [0, 1]}, {"a": [0, 1.0]}, "['a'][1] is an int, and would come back as a float"),
         ([[1], 0.0], [[1], -0.0], "[1] would come back with another value"),
+        (Box(), type("Crate", (Box,), {})(), " is a Box, and would come back as a Crate"),
         ([1, [2]], [1, (2,)], "[1] is a list, and would come back as a tuple"),
         ([None], [[]], "[0] is None, and would come back as a list"),
         ({"a": 1, "b": 1}, {"b": 1, "a": 1}, "<key 0> would come back with another value"),

@@ -47,7 +47,7 @@ MUTANTS = (
         REPLAY,
         "restores=bool(variant)",
         "restores=False",
-        f"{TESTS}::test_each_value_that_a_restore_changes_is_named",
+        f"{TESTS}::test_what_a_snapshot_cannot_hold_is_named[own restore]",
     ),
     one(
         "determinism-lets-queries-write",
