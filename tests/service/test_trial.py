@@ -18,7 +18,7 @@ from tests.service.objects.holding import holder, holding
 from trex_paxos.core.machine import StateOvertaken, StateUnwritable
 from trex_paxos.service import ServiceError, command, query, state
 from trex_paxos.service.forms import typed
-from trex_paxos.service.judge.portrait import Difference, Portrait, Subject
+from trex_paxos.service.judge.portrait import Difference, Portrait, TrialSide
 from trex_paxos.service.values.kinds import Walk
 
 TOKYO = dt.timezone(dt.timedelta(hours=9))
@@ -32,9 +32,9 @@ class Box:
 
 def verdict(live, back):
     portrait = Portrait()
-    list(portrait.take(Subject(Box(it=live), (), (), (), {})))
+    list(portrait.take(TrialSide(Box(it=live), (), (), (), {})))
     try:
-        list(portrait.compare(Subject(Box(it=back), (), (), (), {})))
+        list(portrait.compare(TrialSide(Box(it=back), (), (), (), {})))
     except Difference as difference:
         return str(difference)
     return ""
@@ -111,6 +111,7 @@ class Ticket:
 
 @dataclass(frozen=True)
 class Stock:
+    not_state = ("NUMBERS",)
     tickets: list[Ticket] = field(default_factory=list)
     fees: list[float] = field(default_factory=list)
 
@@ -421,3 +422,88 @@ def test_a_class_whose_spare_would_be_the_live_instance_is_refused():
 
     with pytest.raises(ServiceError, match="all instances of Borg share their attributes"):
         Local(Borg)
+
+
+ORDERS = count(1)
+
+
+def next_order():
+    return next(ORDERS)
+
+
+def office(form, not_state=(), *, is_mended=False):
+    class Office:
+        state_form, users, fees = form, {}, {"letter": 1}
+
+        def __init__(self):
+            if is_mended:
+                self.users = {}
+
+        @command
+        def add(self, name: str) -> None:
+            self.users[name] = self.fees["letter"]
+
+        @command
+        def order(self) -> int:
+            return next_order()
+
+    Office.not_state = not_state
+    return Office
+
+
+@pytest.fixture
+def started(monkeypatch):
+    def start(cls):
+        monkeypatch.setitem(globals(), "Office", cls)
+        return Local(cls, level=7)
+
+    return start
+
+
+def test_a_changed_variable_of_a_class_stops_snapshots_of_objects_and_both_ways_out_help(started):
+    live = started(office("objects"))
+    live.snapshot()
+    live("add", "ann")
+    with pytest.raises(StateUnwritable, match=r'Office\.users has changed.*\("Office\.users",\)'):
+        live.snapshot()
+    for cls in (office("objects", ("Office.users",)), office("objects", is_mended=True)):
+        live = started(cls)
+        live("add", "ann")
+        assert live.restored().machine.instance.users == {"ann": 1}
+        assert not live.machine.notices.texts
+
+
+@pytest.mark.parametrize(
+    ("form", "call", "words"),
+    [
+        ("typed", ("add", "ann"), "Office.users has changed, but it is a variable of a class"),
+        ("objects", ("order",), "ORDERS has changed, but it is a variable of a module"),
+    ],
+)
+def test_any_other_changed_variable_gives_a_warning(started, form, call, words):
+    live = started(office(form))
+    live(*call)
+    live.snapshot()
+    (warning,) = live.machine.notices.texts
+    assert words in warning
+
+
+class Registry:
+    only = None
+
+
+def test_a_singleton_that_commands_change_is_not_split_in_two(started, monkeypatch):
+    monkeypatch.setattr(Registry, "only", Box(names=[]))
+
+    class Office:
+        state_form = "objects"
+
+        @command
+        def add(self, name: str) -> None:
+            self.registry = Registry.only
+            Registry.only.names.append(name)
+
+    live = started(Office)
+    live("add", "ann")
+    with pytest.raises(StateUnwritable, match=r"Registry\.only has changed"):
+        live.snapshot()

@@ -18,6 +18,7 @@ from trex_paxos.service.objects.classes import anatomy_of
 from trex_paxos.service.objects.constants import Constants
 from trex_paxos.service.objects.names import Names
 from trex_paxos.service.objects.rows import Rules
+from trex_paxos.service.objects.variables import SharedVariables
 from trex_paxos.service.pristine import Pristine, is_database, is_local, state_in
 from trex_paxos.service.values.layout import StateLayout
 from trex_paxos.service.values.reading import AnnotationReader
@@ -124,11 +125,23 @@ class Service:
     @functools.cached_property
     def constants(self) -> Constants:
         """Those that its state may refer to. Ask for this before the first command."""
+        return Constants(self.object_rules, self._modules)
+
+    @functools.cached_property
+    def shared_variables(self) -> SharedVariables:
+        """Those of its own code. Ask for this before the first command."""
+        own = {_package_of(base) for base in self.cls.__mro__} - sys.stdlib_module_names
+        modules = [name for name in self._modules if name.partition(".")[0] in own]
+        return SharedVariables(modules, self.not_state)
+
+    @functools.cached_property
+    def _modules(self) -> list[str]:
+        """The listed modules whose objects its state may hold."""
         rules = self.object_rules
         modules = {each.__module__ for each in (*self.cls.__mro__, *rules.plain)}
         if self.asks_for_objects:
             modules.update(list(sys.modules))
-        return Constants(rules, sorted(filter(rules.names.is_listed, modules)))
+        return sorted(filter(rules.names.is_listed, modules))
 
     @functools.cached_property
     def object_versions(self) -> tuple[str, ...]:

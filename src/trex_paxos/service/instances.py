@@ -27,7 +27,8 @@ def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  #
     if service.has_own_snapshot:
         faults = []
     else:
-        service.constants, service.object_versions  # noqa: B018 - before a command can change them
+        # Read now, before a command or a deployment can change them.
+        service.constants, service.shared_variables, service.object_versions  # noqa: B018
         faults = _faults_of_holders(service, instance)
         if not service.asks_for_objects and (untyped := _faults_of_types(service, instance)):
             raise refusal(service.cls, faults + untyped, is_of_state=True)

@@ -19,8 +19,8 @@ from trex_paxos.service.forms.restoring import (
     finished,
     restoring,
 )
-from trex_paxos.service.forms.trial import Candidate, Defer, Trial, at_once
-from trex_paxos.service.judge.portrait import Difference, Portrait, Subject
+from trex_paxos.service.forms.trial import Defer, LiveState, Trial, at_once
+from trex_paxos.service.judge.portrait import Difference, Portrait, TrialSide
 from trex_paxos.service.sqlite_pages import scrubbing
 from trex_paxos.service.values.kinds import Walk
 from trex_paxos.service.watching.notices import Notices
@@ -48,7 +48,7 @@ class StateWriter:
         try:
             if self._service.has_own_snapshot:
                 return self._own(instance, defer)
-            return self._tried(Candidate(self._service, instance, level, is_bucket=False), defer)
+            return self._tried(LiveState(self._service, instance, level, is_bucket=False), defer)
         except StateUnwritable as error:
             return _failing(error)
 
@@ -57,11 +57,11 @@ class StateWriter:
         if self._service.has_own_snapshot:
             yield _own_snapshot(self._service, instance)  # the group that receives it tries it
         else:
-            candidate = Candidate(self._service, instance, level, is_bucket=True)
-            yield from self._tried(candidate, at_once)
+            live = LiveState(self._service, instance, level, is_bucket=True)
+            yield from self._tried(live, at_once)
 
-    def _tried(self, candidate: Candidate, defer: Defer) -> Iterator[bytes]:
-        trial = Trial(candidate, may_fall_back=self.may_fall_back)
+    def _tried(self, live: LiveState, defer: Defer) -> Iterator[bytes]:
+        trial = Trial(live, may_fall_back=self.may_fall_back)
         return self._chunks(trial, trial.run(defer, holds_all_along=self._holds_all_along))
 
     def _chunks(self, trial: Trial, steps: Iterator[None]) -> Iterator[bytes]:
@@ -70,6 +70,7 @@ class StateWriter:
                 yield b""
         finally:
             self._holds_all_along |= trial.has_failed_late
+        self._check_shared_variables()
         assert trial.passed is not None
         self._warn(
             _AS_OBJECTS,
@@ -87,6 +88,21 @@ class StateWriter:
         while chunks:
             yield chunks.popleft()
 
+    def _check_shared_variables(self) -> None:
+        """While no snapshot is written, the journal keeps what such a variable holds. Only a
+        warning is given for a module's, which the program around may use too, and for a typed
+        class, whose annotations say what its state is."""
+        for variable in self._service.shared_variables.changed():
+            kind = "class" if isinstance(variable.owner, type) else "module"
+            fault = (
+                f"{variable.title} has changed, but it is a variable of a {kind}, which no "
+                "snapshot has. So a restart would set it back. Keep its value in an attribute that "
+                f'__init__ sets. If it is no state, write `not_state = ("{variable.title}",)`'
+            )
+            if kind == "class" and self._service.asks_for_objects:
+                raise StateUnwritable(fault)
+            self._notices.add(variable.title, f"{fault}.")
+
     def _warn(self, key: str, fault: str, sentences: str) -> None:
         if fault:
             self._notices.add(key, sentences.format(fault))
@@ -99,8 +115,8 @@ class StateWriter:
             return self._checked_own(data, None, iter(()))
         return self._checked_own(data, portrait, defer(portrait.take(self._own_subject(instance))))
 
-    def _own_subject(self, instance: object) -> Subject:
-        return Subject(instance, self._service.not_state, (), (), {})
+    def _own_subject(self, instance: object) -> TrialSide:
+        return TrialSide(instance, self._service.not_state, (), (), {})
 
     def _checked_own(
         self, data: bytes, portrait: Portrait | None, taking: Iterator[None]
@@ -171,7 +187,7 @@ def _why_not(steps: Callable[[], Iterator[object]]) -> str:
 
 def _typed_parts(
     service: Service, instance: object, names: Collection[str], *, keeps_more: bool = True
-) -> Iterator[typed.Part]:
+) -> Iterator[typed.TypedPart]:
     databases = (name for name in names if service.attributes[name] is None)
     images = {name: image_of(service, name, getattr(instance, name, None)) for name in databases}
     return typed.parts_of(

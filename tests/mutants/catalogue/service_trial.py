@@ -32,7 +32,7 @@ _ROWS = {
         ("is-taken-out", "forms/trial.py", _JUDGING, "pass", _WIDE),
         ("spares-a-bucket", "forms/trial.py", _JUDGING, "pass", _BUCKET),
         ("spares-a-load", "forms/trial.py", _JUDGING, "pass", _LOAD),
-        ("is-lax", "forms/trial.py", "is_strict=candidate.level >=", "is_strict=0 >=", _STRICT),
+        ("is-lax", "forms/trial.py", "is_strict=live.level >=", "is_strict=0 >=", _STRICT),
         ("of-the-live-one", "forms/trial.py", "_memory_of(spare) is", "None is", _BORG),
     ),
     "a snapshot is the state of its slot, also in its second form": (
@@ -43,11 +43,11 @@ _ROWS = {
         (
             "objects-below-7",
             "forms/trial.py",
-            "asks_for_objects, candidate.level >= OBJECTS_LEVEL",
+            "asks_for_objects, live.level >= OBJECTS_LEVEL",
             "asks_for_objects, True",
             _BELOW_7,
         ),
-        ("zones-below-7", "forms/trial.py", "more=candidate.level >=", "more=7 >=", _CONVERTED),
+        ("zones-below-7", "forms/trial.py", "more=live.level >=", "more=7 >=", _CONVERTED),
     ),
     "a group takes no bucket that one of its voters may be unable to read": (
         ("zone-is-unmarked", "forms/trial.py", "= walk.has_kept_more", "= False", _DECLINED),

@@ -20,7 +20,7 @@ from fractions import Fraction
 from functools import cached_property, partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -253,6 +253,17 @@ def test_locks_come_back_new_and_as_shared_as_they_were():
 
 MISSING = object()
 ADMIN = Node("admin")
+
+
+def test_a_bare_object_is_one_of_its_own_unless_an_imported_module_has_it(monkeypatch):
+    from tests.service.objects import holding as module
+
+    marks = ModuleType("marks")
+    marks.UNSET = object()
+    monkeypatch.setattr(module, "marks", marks, raising=False)
+    other = object()
+    unset, one, again = back_again([marks.UNSET, other, other], module.holder())
+    assert unset is marks.UNSET and one is again and one is not other
 
 
 def test_a_constant_of_a_module_stays_that_object_until_a_command_changes_it(monkeypatch):

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from trex_paxos.service.dumps.showing import escaped, single
-from trex_paxos.service.objects.table import OBJECT, VALUE, Shape, Table
+from trex_paxos.service.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 DEPTH_MAX: Final = 40
 """Objects that lie deeper are listed under ``$deeper``, because readers of JSON recurse."""
@@ -21,7 +21,7 @@ class ObjectView:
     is damaged."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
-        table = Table()
+        table = ObjectTable()
         for piece in pieces:
             table.add(piece)
         self._shapes, self._rows = table.shapes, table.rows

@@ -24,7 +24,7 @@ from trex_paxos.service.forms.pieces import (
 )
 from trex_paxos.service.objects.names import UnlistedError
 from trex_paxos.service.objects.reading import ObjectReader
-from trex_paxos.service.objects.table import OBJECT, Table
+from trex_paxos.service.objects.table import OBJECT, ObjectTable
 from trex_paxos.service.objects.versions import MisreadError
 from trex_paxos.service.pristine import can_change, reached
 
@@ -40,7 +40,7 @@ class StoredObjects:
 
     def __init__(self, *, is_newer: bool) -> None:
         self.is_newer: Final = is_newer
-        self.table = Table()
+        self.table = ObjectTable()
         self.images: Final[dict[str, bytes]] = {}
         self.instance: object = None
         """It may have been made in advance, in place of the table."""
@@ -156,7 +156,7 @@ def _from_objects(service: Service, stored: StoredObjects) -> Steps[object]:
     return instance
 
 
-def _held(service: Service, instance: object, table: Table) -> dict[str, object]:
+def _held(service: Service, instance: object, table: ObjectTable) -> dict[str, object]:
     """The attributes whose objects must stay, because something that stays holds them. That may
     also be an attribute which this version has added."""
     declared, held = service.pristine.declared, set(service.pristine.held)

@@ -45,7 +45,7 @@ from trex_paxos.service.forms.restoring import (
     restoring,
 )
 from trex_paxos.service.forms.spares import collections_put_off, taking_apart
-from trex_paxos.service.judge.portrait import Difference, Portrait, Subject
+from trex_paxos.service.judge.portrait import Difference, Portrait, TrialSide
 from trex_paxos.service.objects.writing import ObjectWriter, UnwritableError
 from trex_paxos.service.values.kinds import Walk
 
@@ -71,7 +71,7 @@ def at_once(steps: Iterator[None], /, *, is_optional: bool = False) -> Iterator[
     return steps
 
 
-class Candidate:
+class LiveState:
     """A live instance of a group at the feature level ``level``, whose state is to be written. Make
     this in the thread that applies, to which the databases belong. Raises ``StateUnwritable``."""
 
@@ -102,18 +102,20 @@ class Candidate:
         """What the state may refer to by name, for the live instance or a restored one."""
         return self.service.pristine.given_in(instance) | self.constants
 
-    def subject(self, instance: object, names: Iterable[str], ranks: Mapping[int, int]) -> Subject:
+    def subject(
+        self, instance: object, names: Iterable[str], ranks: Mapping[int, int]
+    ) -> TrialSide:
         """``instance`` for the judge, with the objects that it has under these given ``names``."""
         given = self.given_in(instance)
         ignored, plain = self.service.pristine.ignored, self.service.object_rules.plain
-        return Subject(instance, ignored, [given.get(name) for name in names], plain, ranks)
+        return TrialSide(instance, ignored, [given.get(name) for name in names], plain, ranks)
 
 
-class Attempt(ABC):
+class FormAttempt(ABC):
     """One form on trial. :meth:`read` and then :meth:`judge` raise ``StateUnwritable``."""
 
-    def __init__(self, candidate: Candidate) -> None:
-        self._candidate = candidate
+    def __init__(self, live: LiveState) -> None:
+        self._live = live
         self._portrait = Portrait()
         self._given: list[str] = []
         self.chunks: Final[deque[bytes]] = deque()
@@ -122,15 +124,13 @@ class Attempt(ABC):
 
     def read(self) -> Iterator[None]:
         """Read the live instance, which must not change until the end."""
-        candidate = self._candidate
+        live = self._live
         ranks = yield from self._write()
-        self._given = list(candidate.given_in(candidate.instance))
+        self._given = list(live.given_in(live.instance))
         try:
-            yield from self._portrait.take(
-                candidate.subject(candidate.instance, self._given, ranks)
-            )
+            yield from self._portrait.take(live.subject(live.instance, self._given, ranks))
         except Exception as error:  # whatever the user's hooks raise
-            raise unwritable(candidate.service, "", "cannot be read", error) from error
+            raise unwritable(live.service, "", "cannot be read", error) from error
 
     def judge(self) -> Iterator[None]:
         """Restore what was read, and compare. The live instance may change meanwhile."""
@@ -154,22 +154,22 @@ class Attempt(ABC):
 
     def _compare(self, made: list[object]) -> Iterator[None]:
         """Adds to ``made`` the objects that certainly belong to the spare alone."""
-        candidate, service = self._candidate, self._candidate.service
+        live, service = self._live, self._live.service
         ranks: Mapping[int, int] = {}
         try:
             loaded = yield from self._decode()
             if isinstance(loaded, StoredObjects):
                 loaded.is_read_once = True
             spare = yield from restoring(service, loaded)
-            if _memory_of(spare) is _memory_of(candidate.instance):
+            if _memory_of(spare) is _memory_of(live.instance):
                 raise Difference(f"all instances of {service.cls.__name__} {_AS_ONE}")
             if isinstance(loaded, StoredObjects):
                 ranks = loaded.numbers
                 made += loaded.shells
             made.append(spare)
             steps = self._portrait.compare(
-                candidate.subject(spare, self._given, ranks),
-                is_strict=candidate.level >= OBJECTS_LEVEL,
+                live.subject(spare, self._given, ranks),
+                is_strict=live.level >= OBJECTS_LEVEL,
             )
             del loaded, spare, ranks  # the judge frees them in steps
             yield from before_all_time(steps)
@@ -186,7 +186,7 @@ class Attempt(ABC):
         self.converted = self._portrait.converted
 
     def _decode(self) -> Steps[Loaded]:
-        service = self._candidate.service
+        service = self._live.service
         pieces = chain.from_iterable(map(named_pieces, self.chunks))
         shared = service.pristine.shared_databases
         return decoding(service, (each for each in pieces if each[0] not in shared), is_newer=False)
@@ -200,53 +200,51 @@ class Attempt(ABC):
         """The chunks for what was taken."""
 
 
-class _TypedAttempt(Attempt):
-    def __init__(self, candidate: Candidate) -> None:
-        super().__init__(candidate)
-        self._parts: deque[typed.Part] = deque()
+class _TypedAttempt(FormAttempt):
+    def __init__(self, live: LiveState) -> None:
+        super().__init__(live)
+        self._parts: deque[typed.TypedPart] = deque()
         self._needs_level_7 = False
 
     def _write(self) -> Steps[Mapping[int, int]]:
-        candidate = self._candidate
-        walk = Walk(is_state=True, keeps_more=candidate.level >= OBJECTS_LEVEL)
-        for part in typed.parts_of(candidate.service, candidate.instance, candidate.images, walk):
+        live = self._live
+        walk = Walk(is_state=True, keeps_more=live.level >= OBJECTS_LEVEL)
+        for part in typed.parts_of(live.service, live.instance, live.images, walk):
             self._parts.append(part)
             yield
         self._needs_level_7 = walk.has_kept_more
         return {}
 
     def _finish(self) -> Iterator[bytes]:
-        candidate = self._candidate
-        is_below_6 = candidate.is_bucket and candidate.level < SERVICES_LEVEL
-        if candidate.is_bucket and not is_below_6:
-            yield piece(LAYOUT, candidate.service.layout.data)
-        if candidate.is_bucket and self._needs_level_7:
+        live = self._live
+        is_below_6 = live.is_bucket and live.level < SERVICES_LEVEL
+        if live.is_bucket and not is_below_6:
+            yield piece(LAYOUT, live.service.layout.data)
+        if live.is_bucket and self._needs_level_7:
             yield piece(NEEDS_LEVEL_7, b"")
-        yield from typed.pieces_of(candidate.service, _drained(self._parts), is_below_6=is_below_6)
+        yield from typed.pieces_of(live.service, _drained(self._parts), is_below_6=is_below_6)
 
 
-class _ObjectAttempt(Attempt):
-    def __init__(self, candidate: Candidate, *, keeps_caches: bool) -> None:
-        super().__init__(candidate)
+class _ObjectAttempt(FormAttempt):
+    def __init__(self, live: LiveState, *, keeps_caches: bool) -> None:
+        super().__init__(live)
         self._keeps_caches = keeps_caches
         self._pieces: deque[bytes] = deque()
         self._why_not_compared = ""
         self.has_met_caches = False
 
     def _write(self) -> Steps[Mapping[int, int]]:
-        candidate = self._candidate
-        given = candidate.given_in(candidate.instance)
-        writer = ObjectWriter(
-            candidate.service.object_rules, given, keeps_caches=self._keeps_caches
-        )
+        live = self._live
+        given = live.given_in(live.instance)
+        writer = ObjectWriter(live.service.object_rules, given, keeps_caches=self._keeps_caches)
         try:
-            for data in writer.pieces(candidate.instance):
+            for data in writer.pieces(live.instance):
                 self._pieces.append(data)
                 yield
         except UnwritableError as error:
             raise StateUnwritable(str(error)) from error
         except Exception as error:  # a set's member may be nested too deep
-            raise unwritable(candidate.service, "", "cannot be written", error) from error
+            raise unwritable(live.service, "", "cannot be written", error) from error
         self.has_met_caches = writer.forms.has_met_caches
         if self._keeps_caches:
             self._why_not_compared = (
@@ -262,14 +260,14 @@ class _ObjectAttempt(Attempt):
         return writer.numbers
 
     def _finish(self) -> Iterator[bytes]:
-        candidate, service = self._candidate, self._candidate.service
+        live, service = self._live, self._live.service
         del self._writer
         yield BasisChunk(service.object_versions, why_not=self._why_not_compared)
-        if candidate.is_bucket:
+        if live.is_bucket:
             yield piece(LAYOUT, service.layout.data)
         for data in _drained(self._pieces):
             yield piece(OBJECTS, data)
-        for name, image in candidate.images.items():
+        for name, image in live.images.items():
             yield from database_pieces(service, name, image)
 
 
@@ -282,26 +280,26 @@ def _drained(items: deque[Any]) -> Iterator[Any]:
         yield items.popleft()
 
 
-def _attempts_for(candidate: Candidate, *, may_fall_back: bool) -> Iterator[Attempt]:
-    is_asked, is_possible = candidate.service.asks_for_objects, candidate.level >= OBJECTS_LEVEL
+def _attempts_for(live: LiveState, *, may_fall_back: bool) -> Iterator[FormAttempt]:
+    is_asked, is_possible = live.service.asks_for_objects, live.level >= OBJECTS_LEVEL
     if not (is_asked and is_possible):
-        yield _TypedAttempt(candidate)
+        yield _TypedAttempt(live)
     if is_possible and (is_asked or may_fall_back):
-        yield (first := _ObjectAttempt(candidate, keeps_caches=False))
+        yield (first := _ObjectAttempt(live, keeps_caches=False))
         if first.has_met_caches:
-            yield _ObjectAttempt(candidate, keeps_caches=True)
+            yield _ObjectAttempt(live, keeps_caches=True)
 
 
 class Trial:
-    """All the attempts for one candidate. Unless it ``may_fall_back``, a typed class gets only its
+    """All the attempts for one state. Unless it ``may_fall_back``, a typed class gets only its
     typed form."""
 
-    def __init__(self, candidate: Candidate, *, may_fall_back: bool = True) -> None:
-        self._candidate = candidate
-        self._attempts = _attempts_for(candidate, may_fall_back=may_fall_back)
-        self._current: Attempt | None = None
+    def __init__(self, live: LiveState, *, may_fall_back: bool = True) -> None:
+        self._live = live
+        self._attempts = _attempts_for(live, may_fall_back=may_fall_back)
+        self._current: FormAttempt | None = None
         self._faults: list[str] = []
-        self.passed: Attempt | None = None
+        self.passed: FormAttempt | None = None
         self.why_not_typed = ""
         """Why the typed form of a class that does not ask for objects has failed, if it has."""
         self.has_failed_late = False
@@ -351,14 +349,14 @@ class Trial:
             raise error
         self._faults.append(str(error).rstrip("."))
         is_typed = isinstance(self._current, _TypedAttempt)
-        if is_typed and not self._candidate.service.asks_for_objects:
+        if is_typed and not self._live.service.asks_for_objects:
             self.why_not_typed = self._faults[-1]
 
     def _why(self) -> str:
-        candidate, last = self._candidate, self._faults[-1]
-        if candidate.level < OBJECTS_LEVEL and candidate.service.asks_for_objects:
-            return f"{candidate.service.cls.__name__} has `{AS_OBJECTS}`. {_RAISE_LEVEL}"
-        if candidate.level < OBJECTS_LEVEL:
+        live, last = self._live, self._faults[-1]
+        if live.level < OBJECTS_LEVEL and live.service.asks_for_objects:
+            return f"{live.service.cls.__name__} has `{AS_OBJECTS}`. {_RAISE_LEVEL}"
+        if live.level < OBJECTS_LEVEL:
             return f"{last}. {_RAISE_LEVEL}"
         if self.why_not_typed in ("", last):
             return last

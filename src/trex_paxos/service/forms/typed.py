@@ -33,7 +33,7 @@ LARGE: Final = (*DICTS, list, set, frozenset, deque)
 """The classes of the attributes that may take several pieces."""
 
 
-class Part(NamedTuple):
+class TypedPart(NamedTuple):
     """A part of an attribute that no command can change any more. Of a large set it is a run of
     packed items, which are yet to be sorted."""
 
@@ -50,7 +50,7 @@ def parts_of(
     images: Mapping[str, bytes],
     walk: Walk,
     names: Collection[str] | None = None,
-) -> Iterator[Part]:
+) -> Iterator[TypedPart]:
     """The parts of the attributes ``names``, or of the whole state. ``images`` are the databases.
     Raises ``StateUnwritable``."""
     if names is None:
@@ -61,7 +61,7 @@ def parts_of(
     for name in names:
         try:
             if name in images:
-                yield Part(name, images[name])
+                yield TypedPart(name, images[name])
             else:
                 yield from _packed(service, instance, name, walk)
         except Unfaithful as fault:
@@ -70,7 +70,7 @@ def parts_of(
             raise unwritable(service, name, "cannot be written", error) from error
 
 
-def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterator[Part]:
+def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterator[TypedPart]:
     codec, value = service.attributes[name], getattr(instance, name)
     assert codec is not None, "a database is not packed"
     cls: Any = type(value)
@@ -81,7 +81,7 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
         is_own = same_factory(value.default_factory, factory, selves)
     is_large = cls in LARGE and len(value) > PIECE_ITEMS
     if not is_own and (not is_large or "typed dict" in (it.sort for it in codec.kind.forms())):
-        yield Part(name, encode_unsorted(*codec.kind.pack([value], walk)))
+        yield TypedPart(name, encode_unsorted(*codec.kind.pack([value], walk)))
         return
     if cls is not frozenset:
         walk.note([value])
@@ -102,7 +102,7 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
                 index, _, rest = fault.path[1:].partition("]")
                 fault.path = f"[{at + int(index)}]{rest}"
             raise
-        yield Part(name, packed if cls in (set, frozenset) else encode_unsorted(packed))
+        yield TypedPart(name, packed if cls in (set, frozenset) else encode_unsorted(packed))
 
 
 def _told(service: Service, instance: object, name: str, fault: Unfaithful, failed: Walk) -> str:
@@ -126,7 +126,7 @@ def _told(service: Service, instance: object, name: str, fault: Unfaithful, fail
 
 
 def pieces_of(
-    service: Service, parts: Iterable[Part], *, is_below_6: bool = False
+    service: Service, parts: Iterable[TypedPart], *, is_below_6: bool = False
 ) -> Iterator[bytes]:
     """The piece for each part. An empty chunk is a chance for the reader to pause. A bucket
     ``is_below_6`` if it moves below that feature level. Raises ``StateUnwritable``."""
@@ -141,7 +141,7 @@ def pieces_of(
             yield whole
 
 
-def in_order(parts: Iterable[Part]) -> Iterator[tuple[str, bytes]]:
+def in_order(parts: Iterable[TypedPart]) -> Iterator[tuple[str, bytes]]:
     """``parts``, with the runs of each large set merged. Empty data is only a chance to pause."""
     for name, group in groupby(parts, key=lambda part: part.name):
         runs = []

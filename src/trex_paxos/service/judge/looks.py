@@ -51,7 +51,7 @@ _ORDER_DEPTH: Final = 6
 _SORTED_AT_ONCE: Final = 20_000
 
 
-class Column(NamedTuple):
+class ValueColumn(NamedTuple):
     """The ``values`` at the place ``step`` of some objects. Each object has one, or as many as
     ``counts`` says. In the step, ``{}`` stands for a value's key in ``keys``, or its index."""
 
@@ -77,7 +77,7 @@ class Look(ABC):
         return None
 
     @abstractmethod
-    def columns(self, objects: list[Any], survey: Any) -> Iterator[Column]:  # noqa: ANN401
+    def columns(self, objects: list[Any], survey: Any) -> Iterator[ValueColumn]:  # noqa: ANN401
         """The values in ``objects``."""
 
 
@@ -87,17 +87,17 @@ class _ByFunctions(Look):
     def __init__(self, getters: Mapping[str, Callable[[Any], object]]) -> None:
         self._getters = getters
 
-    def columns(self, objects: list[Any], survey: None) -> Iterator[Column]:  # noqa: ARG002
+    def columns(self, objects: list[Any], survey: None) -> Iterator[ValueColumn]:  # noqa: ARG002
         for step, getter in self._getters.items():
-            yield Column(step, list(map(getter, objects)))
+            yield ValueColumn(step, list(map(getter, objects)))
 
 
 class _ByCopyProtocol(Look):
-    def columns(self, objects: list[Any], survey: None) -> Iterator[Column]:  # noqa: ARG002
+    def columns(self, objects: list[Any], survey: None) -> Iterator[ValueColumn]:  # noqa: ARG002
         steps = ("", "<arguments>", "<state>", "<items>", "<entries>")
         rows = map(_reduced, objects)
         for step, values in zip(steps, zip(*rows, strict=True), strict=True):
-            yield Column(step, list(values))
+            yield ValueColumn(step, list(values))
 
 
 def _reduced(value: object) -> tuple[object, ...]:
@@ -155,26 +155,26 @@ class _ByMemory(Look):
         factories = map(attrgetter("default_factory"), live if self._base is defaultdict else ())
         return _Survey(names, filled, is_shared, list(map(is_unbound, factories)))
 
-    def columns(self, objects: list[Any], survey: _Survey) -> Iterator[Column]:
+    def columns(self, objects: list[Any], survey: _Survey) -> Iterator[ValueColumn]:
         if self._base is not None:
             yield from self._items(objects, survey)
         for name, slot in self._slots:
-            yield Column(f".{name}", _in_slot(slot, objects))
+            yield ValueColumn(f".{name}", _in_slot(slot, objects))
         dicts = self._dicts(objects)
         if survey.names is None:
-            yield Column(".__dict__", dicts)
+            yield ValueColumn(".__dict__", dicts)
             return
         if survey.has_shared_dicts:  # as after `self.__dict__ = self`
-            yield Column(".__dict__", dicts, is_derived=True, is_followed=False)
+            yield ValueColumn(".__dict__", dicts, is_derived=True, is_followed=False)
         for name in survey.names:
             values = map(dict.get, dicts, repeat(name), repeat(self._default(name)))
-            yield Column(f".{name}", list(values))
+            yield ValueColumn(f".{name}", list(values))
         self._check_no_surplus(dicts, survey.names)
         for name, indexes in survey.filled.items():  # a restored object computes it now
             cached = [None] * len(objects)
             for at in indexes:
                 cached[at] = getattr(objects[at], name)
-            yield Column(f".{name}", cached, is_derived=True)
+            yield ValueColumn(f".{name}", cached, is_derived=True)
 
     def _dicts(self, objects: list[Any]) -> list[dict[str, Any]]:
         return list(map(vars, objects)) if self._cls.__dictoffset__ else []
@@ -192,27 +192,27 @@ class _ByMemory(Look):
                 if value is not default and (type(value) is not type(default) or value != default):
                     raise SurplusError(at, name)
 
-    def _items(self, objects: list[Any], survey: _Survey) -> Iterator[Column]:
+    def _items(self, objects: list[Any], survey: _Survey) -> Iterator[ValueColumn]:
         base = self._base
         if issubclass(base, dict):
             counts, keys, values = _entries(base, objects)
-            yield Column(LENGTH, counts)
-            yield Column("<key {}>", keys, counts)
-            yield Column("[{}]", values, counts, keys)
+            yield ValueColumn(LENGTH, counts)
+            yield ValueColumn("<key {}>", keys, counts)
+            yield ValueColumn("[{}]", values, counts, keys)
         else:
             counts, rows = list(map(base.__len__, objects)), map(base.__iter__, objects)
-            yield Column(LENGTH, counts)
+            yield ValueColumn(LENGTH, counts)
             if base in (set, frozenset):
                 members = self._looks.in_order(list(map(tuple, rows)))
-                yield Column("<member>", list(chain.from_iterable(members)), counts)
+                yield ValueColumn("<member>", list(chain.from_iterable(members)), counts)
             else:
-                yield Column("[{}]", list(chain.from_iterable(rows)), counts)
+                yield ValueColumn("[{}]", list(chain.from_iterable(rows)), counts)
         if base is deque:
-            yield Column(".maxlen", [each.maxlen for each in objects])
+            yield ValueColumn(".maxlen", [each.maxlen for each in objects])
         if base is defaultdict:
             pairs = zip(map(attrgetter("default_factory"), objects), survey.unbound, strict=True)
             factories = [Factory(make) if unbound else make for make, unbound in pairs]
-            yield Column(".default_factory", factories, is_derived=True)
+            yield ValueColumn(".default_factory", factories, is_derived=True)
 
 
 def _in_slot(slot: types.MemberDescriptorType, objects: list[Any]) -> list[Any]:

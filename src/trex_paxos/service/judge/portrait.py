@@ -19,14 +19,14 @@ from typing import Any, Final, NamedTuple
 
 from trex_paxos.service.judge import atoms
 from trex_paxos.service.judge.atoms import class_in_words, described, is_atom, key_in_words
-from trex_paxos.service.judge.looks import LENGTH, Column, Look, Looks, SurplusError, is_value
+from trex_paxos.service.judge.looks import LENGTH, Look, Looks, SurplusError, ValueColumn, is_value
 
 STEP_VALUES: Final = 2000
 """About the largest number of objects, or of values in them, in one step."""
 _PATH_STEPS_MAX: Final = 12
 
 
-class Subject(NamedTuple):
+class TrialSide(NamedTuple):
     """One side of a trial. ``ignored`` are the attributes of ``instance`` that are no state.
     ``given`` are objects that each replica makes for itself, in the same order on both sides: the
     state may refer to them, and the judge does not look into them. See ``Looks`` for the rest."""
@@ -65,7 +65,7 @@ class _Batch(NamedTuple):
 class _Walk:
     """What both walks do alike. Each time that an object is met, it gets the next number."""
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, subject: TrialSide) -> None:
         self.objects: Final = [subject.instance, *subject.given]
         """By number. This also keeps them alive, so that no id is used again."""
         self.numbers: Final = {id(each): at for at, each in list(enumerate(self.objects))[::-1]}
@@ -127,7 +127,7 @@ class _Walk:
             yield
 
 
-def _runs(column: Column) -> Iterator[tuple[int, list[Any]]]:
+def _runs(column: ValueColumn) -> Iterator[tuple[int, list[Any]]]:
     for at in range(0, len(column.values), STEP_VALUES):
         yield at, column.values[at : at + STEP_VALUES]
 
@@ -154,7 +154,7 @@ class Portrait:
         self.converted = ""
         """After a comparison that was not strict: the first place that it has let pass."""
 
-    def take(self, live: Subject) -> Iterator[None]:
+    def take(self, live: TrialSide) -> Iterator[None]:
         """Read the live instance, which must not change until the end."""
         walk = self._walk = _Walk(live)
         for look, _, objects in walk.batches():
@@ -177,11 +177,11 @@ class Portrait:
         walk, self._walk = self._walk, None
         return iter(()) if walk is None else walk.end()
 
-    def compare(self, restored: Subject, *, is_strict: bool = True) -> Iterator[None]:
+    def compare(self, restored: TrialSide, *, is_strict: bool = True) -> Iterator[None]:
         """Raise :class:`Difference` unless ``restored`` is the same. Unless it ``is_strict``, what
         ``atoms.is_converted`` takes is let pass."""
         self._walk = _Walk(restored)
-        comparison = _Comparison(self._walk, is_strict=is_strict)
+        comparison = _RestoredWalk(self._walk, is_strict=is_strict)
         yield from comparison.run(self._batches)
         self.converted = comparison.converted
 
@@ -191,7 +191,7 @@ class _Place(NamedTuple):
     the numbers of the objects that hold that column."""
 
     owners: Sequence[int]
-    column: Column
+    column: ValueColumn
     offset: int
     is_object: list[bool] | None
 
@@ -212,7 +212,7 @@ class _Place(NamedTuple):
         return self.owners[owner], column.step.format(key)
 
 
-class _Comparison:
+class _RestoredWalk:
     def __init__(self, walk: _Walk, *, is_strict: bool) -> None:
         self._walk = walk
         self._title = type(walk.objects[0]).__name__

@@ -70,3 +70,6 @@ def _variables(module: str) -> Iterator[tuple[str, object]]:
         yield name, value
         if issubclass(type(value), type) and value.__module__ == module:
             yield from ((f"{name}.{inner}", each) for inner, each in list(vars(value).items()))
+        elif type(value) is types.ModuleType:  # as in `import marks` and `marks.MISSING`
+            found = list(vars(value).items())
+            yield from ((f"{name}.{inner}", each) for inner, each in found if type(each) is object)

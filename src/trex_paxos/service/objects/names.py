@@ -119,7 +119,11 @@ class Names:
         module, path = self._parts(name)
         if not self.is_listed(module):
             raise self._unlisted(module, path)
-        return _within(self._imported(module), path)
+        first, _, rest = path.partition(".")
+        home = self._imported(module)
+        if type(imported := vars(home).get(first)) is types.ModuleType:
+            return vars(imported).get(rest)
+        return _within(home, path)
 
     def name_of_code(self, function: types.FunctionType) -> str:
         """The name of a lambda or inner function. Raises :class:`UnlistedError`."""

@@ -29,8 +29,8 @@ from trex_paxos.service.objects.classes import (
 from trex_paxos.service.objects.constants import is_constant
 from trex_paxos.service.objects.names import UnlistedError, is_routine
 from trex_paxos.service.objects.rows import TEXTS, Rules
-from trex_paxos.service.objects.table import OBJECT, VALUE, Shape, Table
-from trex_paxos.service.objects.versions import MisreadError, Upgrade, check_without_hooks
+from trex_paxos.service.objects.table import OBJECT, VALUE, ObjectTable, Shape
+from trex_paxos.service.objects.versions import ClassChange, MisreadError, check_without_hooks
 
 STEP_ROWS: Final = 500
 """After this many rows, the thread gets a chance to pause."""
@@ -84,7 +84,7 @@ class ObjectReader:
     def __init__(
         self,
         rules: Rules,
-        table: Table,
+        table: ObjectTable,
         instance: object,
         given: Mapping[str, object],
         *,
@@ -98,7 +98,7 @@ class ObjectReader:
         """After the last step: of each object, by its id."""
         self.shells: Final[list[object]] = []
         """The objects that were made empty, and not by a hook."""
-        self._classes: dict[Shape, tuple[Anatomy, Upgrade]] = {}
+        self._classes: dict[Shape, tuple[Anatomy, ClassChange]] = {}
         self._found: dict[str, Any] = {}
         self._waiting: dict[_Key, list[_Step]] = {}
         self._ready: deque[Callable[[], None]] = deque()
@@ -168,10 +168,9 @@ class ObjectReader:
 
     def _put(self, key: _Key, new: object) -> Any:  # noqa: ANN401
         """Note that an object exists, and do the steps that have waited for it."""
-        old = self._held.get(key, _UNMADE)
-        if key[0] == OBJECT and type(old) is type(new):
-            anatomy_of(type(new)).transplant(new, old)
-            new = old
+        if key in self._held and key[0] == OBJECT and type(self._held[key]) is type(new):
+            anatomy_of(type(new)).transplant(new, self._held[key])
+            new = self._held[key]
         self._made[key[0]][key[1]] = new
         if key in self._waiting:
             is_outermost = not self._ready  # a long chain of such steps must not recurse
@@ -200,13 +199,13 @@ class ObjectReader:
 
     # --- objects that are kept from memory --------------------------------------------------
 
-    def _class_of(self, shape: Shape) -> tuple[Anatomy, Upgrade]:
+    def _class_of(self, shape: Shape) -> tuple[Anatomy, ClassChange]:
         if shape not in self._classes:
             cls = self._find(shape.name)
             if not isinstance(cls, type):
                 raise MisreadError(f"{shape.name} is no class any more")
             anatomy, is_plain = anatomy_of(cls), cls in self._rules.plain
-            upgrade = Upgrade(shape, anatomy, is_plain=is_plain, is_newer=self._is_newer)
+            upgrade = ClassChange(shape, anatomy, is_plain=is_plain, is_newer=self._is_newer)
             self._classes[shape] = anatomy, upgrade
         return self._classes[shape]
 

@@ -122,7 +122,7 @@ class Forms(dict[type, Form]):
             return self._form(Shape("time", "inline", name_of(cls)), _time_parts)
         if issubclass(cls, enum.Enum):
             return self._form(Shape("member", "inline", name_of(cls)), _member_parts)
-        if issubclass(cls, _NAMED):
+        if issubclass(cls, _NAMED) or cls.__name__ == "cython_function_or_method":
             return self._form(Shape("name", "inline"), lambda it: [name_of(it)])
         if cls in (types.FunctionType, types.BuiltinFunctionType, types.MethodType):
             return Form("value", self._routine)

@@ -97,7 +97,7 @@ def encode_piece(shapes: list[Shape], rows: list[Row]) -> bytes:
     return _encode((shapes, msgspec.Raw(encode_row(rows))))
 
 
-class Table:
+class ObjectTable:
     """The decoded rows of a state."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ class MisreadError(Exception):
     """This version of a class would give stored objects another meaning."""
 
 
-class Upgrade:
+class ClassChange:
     """What to do with the rows of ``shape`` for today's class. The writer ``is_newer`` if it may
     have added what this class does not know. Raises :class:`MisreadError`."""
 

@@ -367,5 +367,6 @@ def _fault(part: object, cause: Exception) -> str:
         return f"cannot be kept: {cause.args[0]}"
     return (
         f"is {with_article(type(part))}, which cannot be kept ({type(cause).__name__}: {cause}). "
-        "If it is no state, keep it in an attribute of the service, and name that in `not_state`"
+        "If it is state, keep its data in plain values. If it may be lost at each start, keep it "
+        "in an attribute of the service, and name that in `not_state`"
     )
