@@ -201,20 +201,12 @@ _ROWS = (
         _EQUAL,
     ),
     (
-        "snapshot-is-not-checked",
-        "a snapshot is restored before the journal is cut",
-        "forms/trial.py",
-        "yield from self._current.judge()",
-        "self._current.chunks.extend(self._current._finish())",
-        _LOST,
-    ),
-    (
         "types-are-not-checked",
-        "a snapshot counts only if each value comes back as its class",
+        "an argument is sent only if it arrives as its class",
         "values/kinds.py",
         "if not set(map(type, column)).issubset(self.classes):",
         "if False:",
-        _LOST,
+        _FAITHFUL + "a_subclass_is_refused_as_an_argument_and_reported_as_a_result",
     ),
     (
         "sharing-is-not-checked",

@@ -4,18 +4,13 @@ from tests.mutants.tree import one
 
 _SERVICE, _TEST = "src/trex_paxos/service/", "service/test_properties.py::test_"
 _SUPPORTED = _TEST + "what_is_supported_comes_back_without_an_alarm_or_a_hook"
-_ANY = _TEST + "any_state_comes_back_the_same_or_raises_the_alarm"
 _VERSIONS = _TEST + "a_new_version_reads_the_same_state_or_is_refused"
 _RULES = {
     _SUPPORTED: "what is supported comes back as it was, without an alarm",
-    _ANY: "a snapshot counts only if it is the same state",
     _VERSIONS: "a class that would read a snapshot otherwise is refused",
 }
 
 _ROWS = (
-    ("any-class", "values/kinds.py", "not set(map(type, column)).issubset(self.classes)", _ANY),
-    ("any-sharing", "values/kinds.py", "len(self._ids) < expected", _ANY),
-    ("any-factory", "values/containers.py", "not same_factory(factory, self.factory)", _ANY),
     ("no-hidden", "values/objects.py", "self._needs_more(hidden)", _SUPPORTED),
     (
         "no-fold",
@@ -41,6 +36,14 @@ _ROWS = (
 """Each has a condition that the mutant makes false."""
 
 MUTANTS = tuple(
-    one(f"property-{name}", _RULES[test], _SERVICE + file, f"if {condition}:", "if False:", test)
+    one(
+        f"property-{name}",
+        _RULES[test],
+        _SERVICE + file,
+        f"if {condition}:",
+        "if False:",
+        test,
+        dies_of="StateUnwritable" if test == _SUPPORTED else "",  # the trial's alarm
+    )
     for name, file, condition, test in _ROWS
 )
