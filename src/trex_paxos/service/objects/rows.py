@@ -96,7 +96,7 @@ class Forms(dict[type, Form]):
         cls = type(objects[0])
         if cls not in self._layouts or len(set(map(type, objects))) > 1:
             return None
-        dicts = list(map(vars, objects))
+        dicts: list[Any] = list(map(vars, objects))
         names = tuple(dicts[0])
         shape, defaults = self._layouts[cls].get(names, (None, {}))
         if shape is None or defaults is not None:
