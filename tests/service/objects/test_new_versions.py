@@ -113,6 +113,12 @@ def test_lambdas_that_change_places_keep_their_meaning(version):
     assert shop.held(1 + 2j) == 2
 
 
+def test_flags_that_are_combined_are_no_change_of_their_class(version):
+    code = "self.held = It.A | It.B"
+    flags = "It = enum.Flag('It', 'A B')"
+    assert upgraded(version, flags, flags, code).held.value == 3
+
+
 def with_init(lines):
     return SHOP.replace("self.held = None", lines)
 

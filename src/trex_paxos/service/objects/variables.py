@@ -47,7 +47,7 @@ class SharedVariables:
             Variable(owner, name)
             for owner in (*classes, *loaded)
             for name, value in list(vars(owner).items())
-            if name in used and not name.startswith("__") and _is_data(value, modules)
+            if name in used and not _is_pythons(owner, name) and _is_data(value, modules)
         )
         self._outlines = {
             each: _outline(vars(each.owner)[each.name])
@@ -94,6 +94,12 @@ def _names_in(code: types.CodeType) -> Iterator[str]:
     for each in code.co_consts:
         if isinstance(each, types.CodeType):
             yield from _names_in(each)
+
+
+def _is_pythons(owner: object, name: str) -> bool:
+    """Whether Python keeps this variable, as an enum does with the flags that were combined."""
+    is_of_enum = isinstance(owner, enum.EnumType) and name[0] == name[-1] == "_"
+    return name.startswith("__") or is_of_enum
 
 
 def _is_data(value: object, modules: Collection[str]) -> bool:
