@@ -75,7 +75,7 @@ _GUARDS = {
     ),
     "a snapshot makes a replica load and call only what is listed": (
         ("import", "objects/names.py", "not is_usual and", _NOT_IMPORTED),
-        ("import-for-a-constant", "objects/names.py", _UNLISTED + "return", _NOT_IMPORTED),
+        ("import-for-a-constant", "objects/names.py", _UNLISTED + "first", _NOT_IMPORTED),
         ("import-for-a-lambda", "objects/names.py", _UNLISTED + "if", _NOT_IMPORTED),
         ("any-constant", "objects/reading.py", "not is_constant(found", _NO_WAY),
         ("any-callable", "objects/reading.py", "not isinstance(make, type)", _NO_WAY),
