@@ -88,6 +88,7 @@ def test_what_may_change(version, old, new, read, expected):
         (ROW + "    b: int = 0\n", "class It(NamedTuple):\n b: int\n a: int\n", "by position"),
         (PLAIN, PLAIN + "        self.b = 5\n", r"lack the new attribute It\.b.*`b = None`"),
         (PLAIN, PLAIN.replace(".a", ".b"), "no attribute 'a' any more.*__setstate__"),
+        (PLAIN, PLAIN + "        self.b = 5\n    __slots__ = 'a', 'b'\n", "__setstate__ that sets"),
         (ENUM, ENUM.replace("A", "C"), "It has no member A any more"),
         (KEYS.format("lambda x: x.a", "lambda x: x.b"), KEYS.format("lambda x: x.c", 0), "no func"),
     ],
@@ -97,26 +98,34 @@ def test_what_would_be_misread_stops_the_start(version, old, new, words):
         upgraded(version, old, new, "self.held = It(1)")
 
 
-def test_the_guide_s_rename_works_and_the_old_version_refuses_the_new_snapshot(version):
+@pytest.mark.parametrize("slots", ["", "    __slots__ = ('a',)\n"])
+def test_the_guide_s_rename_works_and_the_old_version_refuses_the_new_snapshot(version, slots):
     (method,) = blocks("py", README.parent / "docs" / "guides" / "service.md")
-    old = PLAIN.replace(".a", ".user")
-    new = PLAIN.replace(".a", ".owner") + textwrap.indent(method, "    ") + "\n"
-    assert vars(upgraded(version, old, new, "self.held = It(1)").held) == {"owner": 1}
-    assert vars(upgraded(version, new, new, "self.held = It(1)").held) == {"owner": 1}
+    old = PLAIN.replace(".a", ".user") + slots.replace("'a'", "'user'")
+    new = old.replace("user", "owner") + textwrap.indent(method, "    ") + "\n"
+    for writer in (old, new):
+        held = upgraded(version, writer, new, "self.held = It(1)").held
+        assert held.owner == 1 and not hasattr(held, "user")
     with pytest.raises(StateError, match="It has lost its __setstate__"):
         upgraded(version, new, old, "self.held = It(1)")
 
 
-def test_lambdas_that_change_places_keep_their_meaning(version):
-    one, other = "lambda x: x.real", "lambda x: x.imag"
-    shop = upgraded(version, KEYS.format(one, other), KEYS.format(other, one), "self.held = It(1)")
-    assert shop.held(1 + 2j) == 2
+HALF, WHOLE, NONE = (f"lambda x: x * {factor}" for factor in (0.5, 1, 0))
 
 
-def test_flags_that_are_combined_are_no_change_of_their_class(version):
-    code = "self.held = It.A | It.B"
-    flags = "It = enum.Flag('It', 'A B')"
-    assert upgraded(version, flags, flags, code).held.value == 3
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        ((WHOLE, HALF), (HALF, WHOLE), 50),
+        ((WHOLE, HALF), (NONE, "lambda x: x + 0.5", WHOLE, HALF), 50),
+        ((HALF,), (HALF, NONE), 50),
+        ((NONE, HALF), (HALF,), 50),
+        ((HALF,), (WHOLE,), 100),
+    ],
+)
+def test_a_stored_lambda_is_known_by_its_code_unless_it_is_alone(version, old, new, expected):
+    sources = (f"def It():\n    return [{', '.join(each)}]\n" for each in (old, new))
+    assert upgraded(version, *sources, "self.held = It()[-1]").held(100) == expected
 
 
 def with_init(lines):

@@ -8,6 +8,7 @@ class lists. The writer applies the same list as the reader. An unlisted module 
 from __future__ import annotations
 
 import builtins
+import dis
 import gc
 import importlib
 import inspect
@@ -59,6 +60,9 @@ USUAL: Final = frozenset(
 )
 _ALIASES: Final[dict[object, str]] = {threading.Lock: "threading:Lock", weakref.ref: "weakref:ref"}
 """These call themselves by other names."""
+_ONLY: Final = " only"
+"""Ends the name of an inner function that has no other of its qualified name beside it."""
+_CONSTANT_STEPS: Final = ("LOAD_CONST", "LOAD_SMALL_INT", "RETURN_CONST")
 _TABLE_MAX: Final = 1000
 """A larger dict in a module is data, and is not searched for functions."""
 _WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "default_factory")
@@ -143,9 +147,12 @@ class Names:
         module, path = self._parts(name)
         if not self.is_listed(module):
             raise self._unlisted(module, path)
-        if path not in self._codes_in(module):
-            raise UnlistedError(f"{module} has no function {path} any more")
-        return self._codes[module][path], vars(sys.modules[module])
+        if (code := _successor(path, self._codes_in(module))) is None:
+            raise UnlistedError(
+                f"{module} has no function {path.partition(' #')[0]} any more that is like the "
+                "stored one. Keep that unchanged until a command has replaced it in the state"
+            )
+        return code, vars(sys.modules[module])
 
     def _name_in(self, module: str, path: str) -> str:
         return f"{'' if module == self._cls.__module__ else module}:{path}"
@@ -252,19 +259,30 @@ def _functions_in(holder: object) -> list[object]:
 
 
 def _by_name(codes: Iterator[types.CodeType]) -> dict[str, types.CodeType]:
-    """A name for each code. Where several have one qualified name, as the lambdas of a function do,
-    each gets a checksum of what it uses. Their order alone would let an edit swap them."""
+    """A name for each code: its qualified name, and a checksum of what it does. The lambdas of one
+    function have the same qualified name, and their order would let an edit swap them."""
     alike: dict[str, list[types.CodeType]] = {}
     for code in sorted(codes, key=_position):
         alike.setdefault(f"{code.co_qualname}({', '.join(code.co_freevars)})", []).append(code)
     named: dict[str, types.CodeType] = {}
     for path, group in alike.items():
         for code in group:
-            name = path if len(group) == 1 else f"{path} {_checksum(code):08x}"
+            name = f"{path} #{_checksum(code):08x}"
             while name in named:
                 name += "+"
-            named[name] = code
+            named[name + _ONLY * (len(group) == 1)] = code
     return named
+
+
+def _successor(path: str, codes: dict[str, types.CodeType]) -> types.CodeType | None:
+    """The code that does the same as the one that was named ``path``. Or, if that was the only one
+    of its qualified name, the one that has taken its place: an edit counts, as for a method."""
+    exact = path.removesuffix(_ONLY)
+    if same := codes.get(exact) or codes.get(exact + _ONLY):
+        return same
+    start = exact.rpartition("#")[0]
+    edited = [code for name, code in codes.items() if name.startswith(start)]
+    return edited[0] if path.endswith(_ONLY) and len(edited) == 1 else None
 
 
 def _position(code: types.CodeType) -> tuple[int, int]:
@@ -273,5 +291,16 @@ def _position(code: types.CodeType) -> tuple[int, int]:
 
 
 def _checksum(code: types.CodeType) -> int:
-    texts = [each for each in code.co_consts if isinstance(each, str)]
-    return crc32(repr((code.co_varnames, code.co_names, texts)).encode())
+    """Of its names, constants and operators, which each version of Python has alike."""
+    found: list[object] = [code.co_varnames, code.co_names]
+    for step in dis.get_instructions(code):
+        is_constant = step.opname in _CONSTANT_STEPS and type(step.argval) in (int, float, str)
+        if isinstance(step.argval, types.CodeType):
+            found.append(_checksum(step.argval))
+        elif is_constant or step.opname in ("COMPARE_OP", "IS_OP", "CONTAINS_OP"):
+            found.append(step.argval)
+        elif step.opname == "BINARY_OP" and step.argrepr != "[]":
+            found.append(step.argrepr)
+        elif step.opname.startswith("UNARY_"):
+            found.append(step.opname)
+    return crc32(repr(found).encode())

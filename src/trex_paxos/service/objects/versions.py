@@ -48,9 +48,11 @@ class ClassChange:
             if anatomy.fields.get(name):
                 self.added[name] = anatomy.fields[name]
             elif not _is_in_class(anatomy, name):
+                advice = f"Give it a default in the body of the class, as in `{name} = None`"
+                if name in anatomy.slots and not anatomy.fields:
+                    advice = "Give the class a __setstate__ that sets it"
                 raise MisreadError(
-                    f"stored objects lack the new attribute {title}.{name}. Give it a default in "
-                    f"the body of the class, as in `{name} = None`"
+                    f"stored objects lack the new attribute {title}.{name}. {advice}"
                 )
         self._unchecked = set(self.added)
 
