@@ -91,8 +91,14 @@ KNOWN = {
     },
     "voters/storage/results.py": None,  # entries of a fixed size, each with a checksum
     "src/trex_paxos/service/meaning.py": None,  # what its own voter wrote
-    "src/trex_paxos/service/schemas.py": "service.",
-    "src/trex_paxos/service/state.py": "service.",
+    "src/trex_paxos/service/forms/pieces.py": "service.",
+    "src/trex_paxos/service/objects/table.py": "objects.",
+    "src/trex_paxos/service/replays/kept_calls.py": "objects.",
+    "src/trex_paxos/service/replays/code.py": None,  # what its own voter wrote
+    "src/trex_paxos/service/values/constraints.py": "service.",
+    "src/trex_paxos/service/values/steps.py": "service.",
+    "src/trex_paxos/service/values/zones.py": "objects.",
+    "src/trex_paxos/service/dumps/showing.py": "dumps.dump",
     "src/trex_paxos/service/sharded.py": "shards.",
     "src/trex_paxos/service/dumps/checking.py": "dumps.load",
     "src/trex_paxos/service/dumps/dumping.py": "dumps.dump",

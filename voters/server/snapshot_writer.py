@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -104,6 +105,25 @@ class SnapshotSchedule:
         return Due.SKIPPABLE if slot % self.every == 0 or spot < large else None
 
 
+class OneReader:
+    """Lets one thread at a time read a captured state. The trial of a service's snapshot makes a
+    copy of the state, and memory is planned for one."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.is_wanted = False
+        """Whether another thread waits, so that the reader should not pause."""
+
+    def __enter__(self) -> None:
+        if not self._lock.acquire(blocking=False):
+            self.is_wanted = True
+            self._lock.acquire()
+            self.is_wanted = False
+
+    def __exit__(self, *_: object) -> None:
+        self._lock.release()
+
+
 class SnapshotWriter:
     """Writes a running voter's captured states as snapshots, one at a time, in a thread. After each
     it deletes all but the newest ``kept`` snapshots and the journal segments that are no longer
@@ -132,6 +152,7 @@ class SnapshotWriter:
         self._task: asyncio.Task[None] | None = None
         self._is_late = False
         """Whether a stopping voter has given up waiting for the thread."""
+        self.reader: Final = OneReader()
         self._may_pause = False
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
@@ -284,7 +305,8 @@ class SnapshotWriter:
         """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept, and why
         it failed."""
         try:
-            self._snapshots.save(capture.slot, self._paced(capture.encode()))
+            with self.reader:
+                self._snapshots.save(capture.slot, self._paced(capture.encode()))
             return self._snapshots.keep(self._kept), None
         except BaseException as error:  # noqa: BLE001 - the disk, or whatever a user's code raises
             return 0, error

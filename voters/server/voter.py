@@ -246,7 +246,7 @@ class Voter(OwnClients):
             self._hashed,
         )
         self._divergence = DivergenceWatch(config, replica, self._report, self._send_to_all)
-        self._hasher = StateHasher(replica, self._report, self._hashed)
+        self._hasher = StateHasher(replica, self._report, self._hashed, self._writer.reader)
         self._tick_timer: asyncio.TimerHandle | None = None
         self._now_s = 0.0
         """When this turn began."""

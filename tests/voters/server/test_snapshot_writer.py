@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import threading
 from unittest.mock import Mock
 
 import pytest
@@ -14,7 +16,12 @@ from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import BLOCK_BYTES_MAX, NOT_FORMED
 from trex_paxos.voters.server import snapshot_writer
 from trex_paxos.voters.server.sliced.state_hasher import StateHasher
-from trex_paxos.voters.server.snapshot_writer import Due, SnapshotSchedule, SnapshotWriter
+from trex_paxos.voters.server.snapshot_writer import (
+    Due,
+    OneReader,
+    SnapshotSchedule,
+    SnapshotWriter,
+)
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 EVERY = 10
@@ -120,12 +127,43 @@ async def test_the_overtaken_snapshot_of_a_stop_is_captured_again(tmp_path):
 
 async def test_an_overtaken_hash_raises_no_alarm_and_causes_no_rest():
     report, on_hashed = Mock(), Mock()
-    hasher = StateHasher(overtaken(1), report, on_hashed)
+    hasher = StateHasher(overtaken(1), report, on_hashed, OneReader())
     for _ in range(2):
         assert hasher.start()
         await hasher._task
     report.state_read.assert_called_once_with("")
     assert [call.args[0] for call in on_hashed.call_args_list] == [2]
+
+
+async def test_a_snapshot_waits_for_a_hash_that_is_being_computed(tmp_path):
+    order, has_begun = [], threading.Event()
+    writer = SnapshotWriter(
+        Snapshots(tmp_path), 9, Mock(), Mock(snapshot_slot=0), 1, Mock(), Mock()
+    )
+
+    def hashed_chunks():
+        has_begun.set()
+        for _ in range(1_000_000):
+            if writer.reader.is_wanted or order:
+                break
+            yield b""
+        order.append("hash")
+
+    def written_chunks():
+        order.append("snapshot")
+        yield b"state"
+
+    def replica(chunks):
+        made = Capture(1, bytes(32), NOT_FORMED, NO_SESSIONS, chunks, None)
+        return Mock(applied=1, capture=lambda: made)
+
+    hasher = StateHasher(replica(hashed_chunks()), Mock(), Mock(), writer.reader)
+    assert hasher.start()
+    hashing = hasher._task
+    assert await asyncio.to_thread(has_begun.wait, 60)
+    writer.add_now(written := replica(written_chunks()), [Mock()])
+    await asyncio.gather(writer.start(written), hashing)
+    assert order == ["hash", "snapshot"]
 
 
 def test_small_values_are_cut_by_their_slots_alone():

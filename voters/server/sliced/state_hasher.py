@@ -15,7 +15,7 @@ from typing import Final
 from trex_paxos.core.machine import StateOvertaken
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.snapshot_writer import PAUSE_RATIO, SLICE_S, why_unwritable
+from trex_paxos.voters.server.snapshot_writer import PAUSE_RATIO, SLICE_S, OneReader, why_unwritable
 from trex_paxos.voters.server.status import StatusReporter
 
 QUIET_S: Final = 2.0
@@ -34,8 +34,13 @@ class StateHasher:
     """Hashes the state of ``replica``, and passes each slot and hash to ``on_hashed``."""
 
     def __init__(
-        self, replica: Replica, report: StatusReporter, on_hashed: Callable[[int, StateHash], None]
+        self,
+        replica: Replica,
+        report: StatusReporter,
+        on_hashed: Callable[[int, StateHash], None],
+        reader: OneReader,
     ) -> None:
+        self._reader = reader
         self._replica = replica
         self._report = report
         self._on_hashed = on_hashed
@@ -98,12 +103,13 @@ class StateHasher:
         began_s = paused_s = time.thread_time()
         why: str | None = ""
         try:
-            for _ in hashed.chunks():
-                if self._is_closed:
-                    break
-                if time.thread_time() > paused_s + SLICE_S:
-                    time.sleep(PAUSE_RATIO * SLICE_S)
-                    paused_s = time.thread_time()
+            with self._reader:
+                for _ in hashed.chunks():
+                    if self._is_closed:
+                        break
+                    if time.thread_time() > paused_s + SLICE_S and not self._reader.is_wanted:
+                        time.sleep(PAUSE_RATIO * SLICE_S)
+                        paused_s = time.thread_time()
         except StateOvertaken:
             why = None
         except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
