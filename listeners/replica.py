@@ -116,8 +116,8 @@ from trex_paxos.listeners.source.network import (
 from trex_paxos.listeners.source.receiver import LED_MS, Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.logs import command_id, log_event, spell_out
-from trex_paxos.runtime.portable import sync_file
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store
@@ -982,13 +982,9 @@ def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
     LOG.error("listener.contradiction", extra={"trex_fields": {"why": str(error), **evidence}})
     if directory is None:
         return
-    draft = directory / f".{EVIDENCE_FILE}"
+    line = msgspec.json.encode(evidence) + b"\n"
     try:
-        with draft.open("wb") as file:
-            file.write(msgspec.json.encode(evidence) + b"\n")
-            file.flush()
-            sync_file(file.fileno())
-        draft.replace(directory / EVIDENCE_FILE)
+        write_whole(directory / EVIDENCE_FILE, [line], mode=0o666)
     except OSError as full:  # it is in the log, and the next start finds the contradiction again
         log(logging.ERROR, "listener.evidence.failed", why=str(full))
 

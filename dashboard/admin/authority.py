@@ -57,8 +57,8 @@ from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.runtime.credentials import etcd_hosts
+from trex_paxos.runtime.durable import make_folder, write_whole
 from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.portable import sync_file
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
@@ -84,24 +84,20 @@ shorter."""
 _HOST: Final = re.compile(r"(?=.{1,253}$)(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 
 
-def write_whole(path: Path, text: str | bytes) -> None:
-    """Atomically write or replace a file that only its owner may read. Raises ``OSError``."""
+def _write_private(path: Path, text: str | bytes) -> None:
+    """Write or replace a file that only its owner may read. Raises ``OSError``."""
     data = text.encode() if isinstance(text, str) else text
-    draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-    fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with os.fdopen(fd, "wb") as file:
-            file.write(data)
-            file.flush()
-            sync_file(file.fileno())
-        draft.replace(path)
-    except BaseException:
-        draft.unlink(missing_ok=True)
-        raise
+    like = None
+    if os.geteuid() == 0 and path.exists():
+        # If root renews the files of a node that runs as another user, it must still read them.
+        before = path.stat()
+        if not why_exposed(before.st_mode, before.st_uid, before.st_uid):
+            like = before
+    write_whole(path, [data], like=like)
 
 
 def _folder(path: Path) -> None:
-    path.mkdir(parents=True, exist_ok=True)
+    make_folder(path)
     path.chmod(0o700)
 
 
@@ -255,12 +251,12 @@ class Authority:
         holder = holder_of(certificate, self._cluster_id)
         issued = self.folder / ISSUED_FOLDER
         _folder(issued)
-        write_whole(issued / f"{holder.serial}.pem", certificate)  # recorded before it can be used
+        _write_private(issued / f"{holder.serial}.pem", certificate)  # recorded before its use
         _folder(folder)
-        write_whole(folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
-        write_whole(folder / KEYS_FILE, keys_text(keys))
-        write_whole(folder / PRIVATE_FILE, _pem(key))
-        write_whole(folder / CERTIFICATE_FILE, certificate)
+        _write_private(folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
+        _write_private(folder / KEYS_FILE, keys_text(keys))
+        _write_private(folder / PRIVATE_FILE, _pem(key))
+        _write_private(folder / CERTIFICATE_FILE, certificate)
         return holder
 
     def renew(
@@ -292,7 +288,7 @@ class Authority:
         """Renew the authority's own certificate with the same key. Issued certificates stay valid,
         and each node gets the new one with its next renewal."""
         self._certificate = _authority_certificate(self._certificate.subject, self._key)
-        write_whole(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
+        _write_private(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
 
     def revoked(self) -> frozenset[str]:
         """The revoked serials that :meth:`save_revoked` stored."""
@@ -303,7 +299,7 @@ class Authority:
 
     def save_revoked(self, serials: frozenset[str]) -> None:
         """Store the revoked serials, so that they can be read without the cluster."""
-        write_whole(self.folder / REVOKED_FILE, revoked_text(serials))
+        _write_private(self.folder / REVOKED_FILE, revoked_text(serials))
 
     def grant_in(self, folder: Path) -> Grant | None:
         """The grant of the certificate in ``folder``; None if it has no readable one."""
@@ -342,7 +338,7 @@ class Authority:
         public = Signer(signing, self._cluster_id, voter).public
         keys = replace(self.keys, public={**self.keys.public, voter: public})
         _folder(folder)
-        write_whole(folder / KEYS_FILE, keys_text(replace(keys, signing=signing)))
+        _write_private(folder / KEYS_FILE, keys_text(replace(keys, signing=signing)))
         self.save_keys(keys)
 
     def spread_keys(self, base: Path) -> None:
@@ -405,12 +401,12 @@ class Authority:
             if not place.exists() or _read(place) != text.encode():
                 due[place] = text
         for place, text in due.items():
-            write_whole(place, text)
+            _write_private(place, text)
         return bool(due)
 
     def save_keys(self, keys: Keys) -> None:
         """Store ``keys`` as the keys to issue from now on. Raises ``OSError``."""
-        write_whole(self.folder / KEYS_FILE, keys_text(keys))
+        _write_private(self.folder / KEYS_FILE, keys_text(keys))
         self.keys = keys
 
 
@@ -459,15 +455,15 @@ def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
     _folder(folder)
     if not (base / ".gitignore").exists():
         (base / ".gitignore").write_text(f"# private keys\n{AUTHORITY_FOLDER}/\n{FOLDER}/\n")
-    write_whole(folder / AUTHORITY_FILE, certificate.public_bytes(Encoding.PEM))
-    write_whole(folder / AUTHORITY_KEY_FILE, _pem(key))
+    _write_private(folder / AUTHORITY_FILE, certificate.public_bytes(Encoding.PEM))
+    _write_private(folder / AUTHORITY_KEY_FILE, _pem(key))
     made = Authority(folder, cluster_id, certificate, key, keys)
     made.save_keys(keys)
     for voter, own in signing.items():
         place = base / FOLDER / voter_name(voter)
         _folder(place.parent)
         _folder(place)
-        write_whole(place / KEYS_FILE, keys_text(replace(keys, signing=own)))
+        _write_private(place / KEYS_FILE, keys_text(replace(keys, signing=own)))
         made.issue(Grant(voter_name(voter), "voter"), place)
     made.issue(Grant("listener", "listener"), base / FOLDER / "listener")
     made.issue(Grant("admin", "admin"), base / FOLDER / "admin")

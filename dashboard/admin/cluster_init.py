@@ -33,9 +33,9 @@ from trex_paxos.core.cluster import (
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, Authority, make_authority
 from trex_paxos.dashboard.admin.ports import PORTS_A_VOTER, PortBlock
+from trex_paxos.runtime.durable import make_folder, move_whole, write_whole
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import Life, format_files
-from trex_paxos.voters.storage.snapshots import write_whole
 
 BASE_PORT: Final = 7400
 """Default first port of a cluster that is not entirely on this machine."""
@@ -275,7 +275,7 @@ def write_cluster(
         if each.exists():
             raise ConfigError(f"{each} exists and is not overwritten. Choose another folder")
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_folder(directory)
         # All or nothing: after a failure it is safe to run the command again.
         with tempfile.TemporaryDirectory(prefix=".init-", dir=directory) as draft:
             issue(make_authority(Path(draft), config))
@@ -283,7 +283,7 @@ def write_cluster(
             if life is not None:
                 write_whole(Path(draft) / LIFE_FILE, life(config))
             for each in made:
-                (Path(draft) / each.name).rename(each)
+                move_whole(Path(draft) / each.name, each)
     except OSError as error:
         raise ConfigError(f"Cannot write {directory}: {error.strerror}") from error
     return path, config

@@ -18,7 +18,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S
-from trex_paxos.runtime.portable import sync_file
+from trex_paxos.runtime.durable import move_whole
 
 CLUSTER_FILE: Final = "cluster.toml"
 DRAFT_FILE: Final = ".trex-dev-starting.toml"
@@ -102,13 +102,9 @@ def kept_folder(folder: Path) -> Iterator[Path]:
 
 def publish(file: Path) -> Path:
     """Give the cluster file its final name, durably: a folder with a draft is erased at a start."""
-    file = file.rename(file.with_name(CLUSTER_FILE))
-    folder = os.open(file.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        sync_file(folder)
-    finally:
-        os.close(folder)
-    return file
+    final = file.with_name(CLUSTER_FILE)
+    move_whole(file, final)
+    return final
 
 
 def _prepare(folder: Path) -> None:

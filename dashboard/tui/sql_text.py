@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from trex_paxos.dashboard.fmt import visible
+from trex_paxos.runtime.durable import write_whole
 
 HISTORY_MAX: Final = 500
 """Maximum number of queries in the history."""
@@ -354,9 +355,7 @@ class History:
         found = [query for line in lines if (query := _query_of(line))]
         self._entries = [*found[-HISTORY_MAX:], *self._entries][-HISTORY_MAX:]
         if len(lines) > 2 * HISTORY_MAX or size > HISTORY_BYTES_MAX:
-            beside = path.with_name(f"{path.name}.{os.getpid()}")
-            self._append(beside, found[-HISTORY_MAX:])
-            beside.replace(path)
+            write_whole(path, map(_line_of, found[-HISTORY_MAX:]))
 
     def add(self, query: str) -> bool:
         """Add ``query`` in memory. Returns whether it is new; the caller should then :meth:`save`
@@ -372,17 +371,17 @@ class History:
         if self._path is None or self.trouble:
             return
         try:
-            self._append(self._path, [query])
+            self._append(self._path, query)
         except OSError as error:
             self._note_failure(error)
 
-    def _append(self, path: Path, queries: list[str]) -> None:
+    def _append(self, path: Path, query: str) -> None:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
         descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
         with open(descriptor, "ab", buffering=0) as file:  # noqa: PTH123 - a descriptor
             os.fchmod(descriptor, 0o600)
-            file.write(b"".join(msgspec.json.encode(query) + b"\n" for query in queries))
+            file.write(_line_of(query))
 
     def _note_failure(self, error: OSError) -> None:
         why = error.strerror or type(error).__name__
@@ -407,6 +406,10 @@ class History:
             return self._entries[self._at]
         self._at = None
         return self._draft
+
+
+def _line_of(query: str) -> bytes:
+    return msgspec.json.encode(query) + b"\n"
 
 
 def _query_of(line: bytes) -> str:

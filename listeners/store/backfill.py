@@ -17,7 +17,7 @@ import logging
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -37,6 +37,7 @@ from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
 from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.logs import log_event
 
 HISTORY_FILE: Final = "history.state"
@@ -254,19 +255,18 @@ class Backfill:
         began_s = time.monotonic()
         self._pace.begin()
         machine = state_chunks(past.metadata)
-        draft = self._file.with_name(f".{HISTORY_FILE}")
-        try:
-            with draft.open("wb") as file:
-                for piece in encode_snapshot(
-                    past.slot, past.chain, past.genesis, past.sessions, machine, past.eras
-                ):
-                    file.write(piece)
-                    self._pace.rest()
-            draft.replace(self._file)  # not synced: a partial file fails its digest
-        except OSError:
-            draft.unlink(missing_ok=True)
+        pieces = encode_snapshot(
+            past.slot, past.chain, past.genesis, past.sessions, machine, past.eras
+        )
+        with suppress(OSError):
+            write_whole(self._file, self._paced(pieces), only_writer=True)
         now_s = time.monotonic()
         self._save_s = now_s + max(SAVE_S, SAVE_RATIO * (now_s - began_s))
+
+    def _paced(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        for piece in pieces:
+            yield piece
+            self._pace.rest()
 
     def _forget(self) -> None:
         with suppress(OSError):  # then the next start finds it unusable

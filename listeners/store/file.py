@@ -37,7 +37,7 @@ from trex_paxos.listeners.store.schema import (
     ring_json,
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
-from trex_paxos.runtime.portable import sync_file
+from trex_paxos.runtime.durable import move_whole
 
 FIRST_FORMAT: Final = 1
 """The format number of a file that the first release can still use: at feature level 1, until the
@@ -514,12 +514,7 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
             connection.execute(RING.insert, (line.decode(),))
         connection.commit()
         connection.execute("CHECKPOINT")
-    beside.rename(path)
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        sync_file(directory)
-    finally:
-        os.close(directory)
+    move_whole(beside, path)
 
 
 # --- errors -----------------------------------------------------------------------------------

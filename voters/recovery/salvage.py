@@ -29,6 +29,7 @@ from trex_paxos.core.seed import SeedTail, encode_seed, machine_of
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
+from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.files import write_file
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import check_machine, replayed
@@ -42,7 +43,6 @@ from trex_paxos.voters.storage.snapshots import (
     decode_named,
     snapshot_name,
     snapshot_slots,
-    write_whole,
 )
 
 CHAINS_MAX: Final = SNAPSHOT_SLOTS

@@ -31,8 +31,8 @@ from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.durable import sync_path, write_whole
 from trex_paxos.runtime.http.binding import HttpOptions, bound
-from trex_paxos.runtime.portable import sync_file
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.sharded import machine_for
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
@@ -213,10 +213,10 @@ def fence(directory: Path, why: str) -> None:
     the one that the cluster knows. Each start raises the boot number, so without the marker a voter
     with a rolled-back disk could rejoin by restarting often enough."""
     try:
-        with (directory / FENCED_FILE).open("w") as file:
-            file.write(why + "\n")
-            file.flush()
-            sync_file(file.fileno())
+        mark = directory / FENCED_FILE
+        mark.touch()  # an empty marker works too, and a full disk may have no room for its text
+        sync_path(directory)
+        write_whole(mark, [f"{why}\n".encode()])
     except OSError as error:
         log(logging.ERROR, "voter.fence.failed", why=str(error))
 

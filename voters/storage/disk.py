@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.durable import sync_path
 from trex_paxos.runtime.portable import IS_LINUX, reserve, sync_data, sync_file
 
 
@@ -68,11 +69,7 @@ class Disk:
 
     def sync_directory(self, directory: Path) -> None:
         """Wait until the names in the directory are on the disk."""
-        fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            sync_file(fd)
-        finally:
-            os.close(fd)
+        sync_path(directory)
 
     def truncate(self, path: Path, size_bytes: int) -> None:
         """Truncate a file and wait until that is on the disk."""

@@ -25,9 +25,9 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
+from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
-from trex_paxos.voters.storage.snapshots import write_whole
 
 RESULTS_FOLDER: Final = "results"
 MEANING_FILE: Final = "meaning"

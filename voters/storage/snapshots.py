@@ -13,9 +13,7 @@ The methods here block on the disk. While an event loop is running, call them in
 
 from __future__ import annotations
 
-import errno
 import hashlib
-import secrets
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -23,10 +21,10 @@ from typing import Final, Self
 
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import SnapshotOffer
+from trex_paxos.runtime.durable import DRAFT_SUFFIX
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 
 SUFFIX: Final = ".snapshot"
-_WRITING: Final = ".writing"
 _DOWNLOAD: Final = ".download"
 _DAMAGED: Final = ".damaged"
 
@@ -54,19 +52,6 @@ def decode_named(data: bytes, slot: int) -> Snapshot:
     return snapshot
 
 
-def write_whole(path: Path, pieces: Iterable[bytes]) -> int:
-    """Atomically create or replace a file that only its owner can read. Returns its size in bytes
-    once it is durable. Raises ``OSError``."""
-    if path.exists() and not path.is_file():
-        raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))
-    draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}{_WRITING}")
-    with naming(path), _Writing(draft, Disk()) as writing:
-        for piece in pieces:
-            writing.add(piece)
-        writing.publish(path)
-    return writing.size_bytes
-
-
 class Snapshots:
     """The snapshot directory of a running voter, which must be its only writer. The constructor
     creates the directory if needed and deletes files that a crash left unfinished. Methods raise
@@ -79,7 +64,7 @@ class Snapshots:
         self._disk = disk or Disk()
         directory.mkdir(parents=True, exist_ok=True)
         for name in self._disk.names(directory):
-            if name.endswith((_WRITING, _DOWNLOAD)):
+            if name.endswith((DRAFT_SUFFIX, _DOWNLOAD)):
                 self._disk.unlink(directory / name)
 
     @property
@@ -125,7 +110,7 @@ class Snapshots:
     def save(self, slot: int, pieces: Iterable[bytes]) -> int:
         """Write the snapshot at ``slot``, and return its size in bytes once it is durable. If this
         raises, no partial file is left."""
-        path = self.directory / f"{slot:016d}{_WRITING}"
+        path = self.directory / f"{slot:016d}{DRAFT_SUFFIX}"
         with naming(path), _Writing(path, self._disk) as writing:
             for piece in pieces:
                 writing.add(piece)

@@ -163,13 +163,13 @@ def load(
     Exit code 1: the file has faults. Each is printed with its path, and nothing is written.
     """
     from trex_paxos.runtime import files
+    from trex_paxos.runtime.durable import write_whole
     from trex_paxos.service import ServiceError
     from trex_paxos.service.definition import load_service
     from trex_paxos.service.dumps.checking import parsed
     from trex_paxos.service.dumps.dumping import DumpError
     from trex_paxos.service.dumps.loading import seed_of
     from trex_paxos.voters.recovery.seed_file import SEED_BYTES_MAX
-    from trex_paxos.voters.storage.snapshots import write_whole
 
     name, out = files.input_name(file), files.output_name(seed)
     if seed.is_file() and not files.is_standard_output(seed):

@@ -137,7 +137,7 @@ def _save(
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.runtime import files
     from trex_paxos.runtime.credentials import Credentials
-    from trex_paxos.voters.storage.snapshots import write_whole
+    from trex_paxos.runtime.durable import write_whole
 
     cluster, base = call.read_cluster()
     name, data = files.output_name(file), b""

@@ -154,11 +154,10 @@ def _edited(given: Path) -> Iterator[dict[str, User]]:
     """The users of a file, which gets them back in one step. It keeps its owner and mode, so that
     its listener can still read it. Other edits wait, so none is lost."""
     import fcntl
-    import tempfile
 
+    from trex_paxos.runtime.durable import write_whole
     from trex_paxos.runtime.files import SETTINGS_BYTES_MAX, is_stream
     from trex_paxos.runtime.http.users import encode_users, read_users
-    from trex_paxos.runtime.portable import sync_file
 
     file = Path(os.path.realpath(given))
     if is_stream(given) or not file.parent.is_dir():
@@ -171,16 +170,6 @@ def _edited(given: Path) -> Iterator[dict[str, User]]:
         yield users
         if len(data := encode_users(users)) > SETTINGS_BYTES_MAX:
             end(REFUSED, f"{given} would be above {SETTINGS_BYTES_MAX >> 20} MiB. Remove users")
-        with tempfile.TemporaryDirectory(prefix=f".{file.name}.", dir=file.parent) as place:
-            draft = Path(place, file.name)
-            with draft.open("wb") as out:
-                if before:
-                    os.fchown(out.fileno(), before.st_uid, before.st_gid)
-                os.fchmod(out.fileno(), before.st_mode & 0o777 if before else 0o600)
-                out.write(data)
-                out.flush()
-                sync_file(out.fileno())
-            draft.replace(file)
-        sync_file(folder)
+        write_whole(file, [data], like=before)
     finally:
         os.close(folder)

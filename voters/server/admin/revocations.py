@@ -15,9 +15,9 @@ from typing import Final, Protocol
 
 from trex_paxos.core.access import revoked_serials, revoked_text
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.segments import JournalError
-from trex_paxos.voters.storage.snapshots import write_whole
 
 REVOKED_FILE: Final = "revoked.json"
 """The file in a voter's directory: a JSON array of serials."""

@@ -1,0 +1,89 @@
+"""Replacing a file so that a crash or a power cut leaves either the old one or all of the new one.
+
+The new content goes into a draft beside the file. The draft is synced and renamed, and then the
+folder is synced: without that, a power cut can bring the old file back. Everything here blocks on
+the disk, and raises ``OSError``.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.runtime.portable import sync_file
+
+DRAFT_SUFFIX: Final = ".writing"
+_NAME_CHARACTERS: Final = 50
+"""How much of a file's name is in that of its draft, which must fit into 255 bytes too."""
+
+
+def write_whole(
+    path: Path,
+    pieces: Iterable[bytes],
+    *,
+    mode: int = 0o600,
+    like: os.stat_result | None = None,
+    only_writer: bool = False,
+    synced: bool = True,
+) -> int:
+    """Create or replace a file in one step. Returns its size in bytes once it is on the disk.
+
+    The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. The
+    ``only_writer`` of a file always uses the same draft, so crashes do not pile drafts up.
+    ``synced=False`` is for a file that is written every few seconds and that no start reads.
+    """
+    if path.exists() and not path.is_file():
+        raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))
+    token = "" if only_writer else f".{os.urandom(4).hex()}"
+    draft = path.with_name(f".{path.name[:_NAME_CHARACTERS]}{token}{DRAFT_SUFFIX}")
+    try:
+        if only_writer:
+            draft.unlink(missing_ok=True)
+        with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+            try:
+                if like is not None:
+                    os.fchown(file.fileno(), like.st_uid, like.st_gid)
+                    os.fchmod(file.fileno(), like.st_mode & 0o777)
+                size_bytes = sum(map(file.write, pieces))
+                file.flush()
+                if synced:
+                    sync_file(file.fileno())
+                draft.replace(path)
+            except BaseException:
+                draft.unlink(missing_ok=True)
+                raise
+        if synced:
+            sync_path(path.parent)
+    except OSError as error:
+        if error.filename is None and error.errno is not None:  # as after a write or a sync
+            error.filename = str(path)
+        raise
+    return size_bytes
+
+
+def move_whole(old: Path, new: Path) -> None:
+    """Rename a complete file or folder that was written in another way, replacing ``new``."""
+    sync_path(old)
+    old.replace(new)
+    sync_path(new.parent)
+
+
+def make_folder(path: Path, mode: int = 0o777) -> None:
+    """Create a folder and its parents, if missing. A power cut could otherwise take away a new
+    folder with all the synced files in it."""
+    missing = [each for each in (path, *path.parents) if not each.exists()]
+    path.mkdir(mode, parents=True, exist_ok=True)
+    for each in missing:
+        sync_path(each.parent)
+
+
+def sync_path(path: Path) -> None:
+    """Wait until a file, or the names in a folder, are on the disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)
