@@ -133,7 +133,7 @@ class Guarded:
         async def sent(message: Message) -> None:
             nonlocal has_begun
             # After the piece was made, so it has nothing newer than the list of revocations.
-            if caller.grant is not None:
+            if caller.proof is not None:
                 check()
             if not refusals:
                 has_begun = True
