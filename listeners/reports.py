@@ -30,6 +30,8 @@ class Reports:
         """The states of the listener's etcd endpoint and HTTP service; 0: it has none."""
         self.is_plain = False
         """Whether the listener serves other machines without TLS."""
+        self.port_certificate_until_s = 0
+        """When the first certificate of its ports ends; 0: they have none."""
         self.etcd_place = "", 0
         """The address and the group of that endpoint."""
         self._lease = 0
@@ -136,6 +138,7 @@ class Reports:
                 etcd_address=self.etcd_place[0],
                 etcd_group=self.etcd_place[1],
                 lease=self._lease,
+                port_certificate_until_s=self.port_certificate_until_s,
             )
         )
         self._reported = True

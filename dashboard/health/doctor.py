@@ -311,6 +311,10 @@ def _answer(voters: Collection[int]) -> str:
 # --- the voters, over TCP and over the stream ---------------------------------------------------
 
 
+_REPLACE_AT_PORT: Final = (
+    "Replace the file that `port.certificate.ends` or `port.certificate.invalid` in its log names. "
+    "It is used without a restart."
+)
 _NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
 START: Final = (
     "Check that its machine is up, and start the voter with {}. The end of its log says why it "
@@ -804,6 +808,12 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
     now_s = evidence.view.now_ms // 1_000
     if evidence.certificate_until_s:
         yield from topics.certificate("here", evidence.certificate_until_s - now_s)
+    for each in evidence.view.listeners.values():
+        until_s = each.report.port_certificate_until_s
+        if until_s and not each.silent:
+            for finding in topics.certificate(f"listener {each.report.name}", until_s - now_s):
+                words = f"{finding.words}, at its HTTP or etcd port"
+                yield msgspec.structs.replace(finding, words=words, advice=_REPLACE_AT_PORT)
     for voter, serials in evidence.missed_revocations.items():
         yield Finding(
             "certificates", "bad", f"voter {voter}",

@@ -237,6 +237,20 @@ groups:
         annotations:
           summary: The certificate of the etcd endpoint of {{ $labels.instance }} ends soon
           description: Run `trex cert renew` where the authority is, and copy the new files. They are used without a restart.
+      - alert: TrexHttpPortCertificateEndsSoon
+        expr: trex_http_port_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate that the HTTP port of {{ $labels.instance }} presents ends soon, or has ended
+          description: Replace the file that `port.certificate.ends` or `port.certificate.invalid` in its log names. It is used without a restart.
+      - alert: TrexEtcdPortCertificateEndsSoon
+        expr: trex_etcd_port_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate that the etcd port of {{ $labels.instance }} presents ends soon, or has ended
+          description: Replace the file that `port.certificate.ends` or `port.certificate.invalid` in its log names. It is used without a restart.
       - alert: TrexCertificateEndsSoon
         expr: trex_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels:

@@ -40,6 +40,9 @@ class HttpSetup(msgspec.Struct, frozen=True):
     site: Site = Site()
     writer: Path | None = None
     ceiling: Path | None = None
+    reports_expiry: bool = False
+    """Whether the end of the port's certificate follows the state in a report. A listener of 0.2.0,
+    which may start a newer child, reads only one number."""
 
 
 @contextmanager
@@ -47,9 +50,9 @@ def service(
     options: HttpOptions, setup: HttpSetup, hear: Callable[[bytes], None] | None = None
 ) -> Iterator[Supervisor]:
     """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
-    caller must run. ``hear`` gets the number of its state. Raises :class:`ConfigError`."""
+    caller must run. ``hear`` gets its reports. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
-        setup = msgspec.structs.replace(setup, site=site)
+        setup = msgspec.structs.replace(setup, site=site, reports_expiry=True)
         arguments = (WRITING_MODULE if options.http else MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds, hear=hear)

@@ -35,7 +35,13 @@ from trex_paxos.listeners.children.etcd_launcher import (
 )
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
 from trex_paxos.listeners.children.ring_vitals import RingFigures
-from trex_paxos.listeners.listener import Listener, report_etcd, report_http, report_plain
+from trex_paxos.listeners.listener import (
+    Listener,
+    report_etcd,
+    report_expiry,
+    report_http,
+    report_plain,
+)
 from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
 from trex_paxos.runtime.logs import log_event
@@ -129,11 +135,14 @@ class Ports:
         the states of both ports into the listener's reports."""
         while True:
             etcd = self._endpoint.vitals if self._endpoint else None
+            http, _, http_until_s = self._of_http[0].partition(b" ")
+            ends_s = int(http_until_s or 0), etcd.port_certificate_until_s if etcd else 0
+            report_expiry(listener, min(filter(None, ends_s), default=0))
             if etcd is not None:
                 state = int(etcd.state_at(time.monotonic()))
                 report_etcd(listener, state, etcd.address, etcd.group)
             if self._service:
-                report_http(listener, int(self._of_http[0] or 0))
+                report_http(listener, int(http or 0))
                 vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=self._rings.newest)
                 self._service.report(encode_vitals(vitals))
             await anyio.sleep(REPORT_S)

@@ -10,6 +10,7 @@ from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store.errors import denied
 from trex_paxos.listeners.etcd.wire.calls import Admit, Visitor
 from trex_paxos.listeners.listener import Listener, replica_of
+from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
 from trex_paxos.runtime.http.logins import Logins
@@ -22,7 +23,7 @@ def admitting(
     is_local: bool,
     hosts: tuple[str, ...] = (),
     users: Logins | None = None,
-    authority: bytes | None = None,
+    authorities: Authorities | None = None,
     is_plain: bool = False,
 ) -> Admit:
     """Admits callers by the revocations that ``listener`` knows. See :class:`Guard`."""
@@ -35,7 +36,7 @@ def admitting(
         hosts=hosts,
         option="--etcd",
         users=users,
-        authority=authority,
+        authorities=authorities,
         is_plain=is_plain,
     )
 

@@ -23,9 +23,8 @@ from typing import Final
 import anyio
 import msgspec
 
-from trex_paxos.core.credentials import AUTHORITY_FILE
 from trex_paxos.core.monitoring.metrics import ETCD
-from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals
+from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, REPORT_S, EtcdState, EtcdVitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, Started, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
@@ -40,6 +39,7 @@ from trex_paxos.listeners.etcd.wire.calls import OpenCall
 from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.listener import DeadlineError, Listener, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.runtime.http.credentials import Tls, port_trouble
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
 from trex_paxos.runtime.portable import raise_limit
@@ -50,22 +50,29 @@ PLACE_S: Final = 60.0
 """Seconds between two looks at its own address."""
 
 
-def _state(endpoint: EtcdEndpoint, writer: FolderWriter) -> EtcdState:
+def _state(endpoint: EtcdEndpoint, writer: FolderWriter, tls: Tls | None) -> EtcdState:
     listener = endpoint.keyspace.listener
     if not listener.ready:
         return EtcdState.STARTS
     if not endpoint.knows_users():
         return EtcdState.BAD_USERS
-    return EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state()
+    state = EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state()
+    if state in ETCD_TROUBLES:
+        return state
+    return port_trouble(tls) or state
 
 
 def _vitals(
-    endpoint: EtcdEndpoint, writer: FolderWriter, calls: Collection[OpenCall], counts: CallCounts
+    endpoint: EtcdEndpoint,
+    writer: FolderWriter,
+    calls: Collection[OpenCall],
+    counts: CallCounts,
+    tls: Tls | None,
 ) -> EtcdVitals:
     history, hub = endpoint.keyspace.history, endpoint.watches
     return EtcdVitals(
         at_s=time.monotonic(),
-        state=_state(endpoint, writer),
+        state=_state(endpoint, writer, tls),
         calls={f"{method},{code.name}": count for (method, code), count in counts.calls.items()},
         durations={method: each.durations for method, each in counts.durations.items()},
         refused={**counts.refused, "watchers": hub.refused},
@@ -75,6 +82,7 @@ def _vitals(
         history_changes=history.events,
         history_bytes=history.size_bytes,
         certificate_until_s=writer.holder.not_after_s if writer.holder else 0,
+        port_certificate_until_s=tls.validity.until_s if tls else 0,
         address=endpoint.members.place.address,
         group=endpoint.members.group,
     )
@@ -142,20 +150,19 @@ async def serve(
         calls: Collection[OpenCall] = ()
 
         async def metrics(*_: object) -> bytes:
-            own = ETCD, _vitals(endpoint, writer, calls, counts)
+            own = ETCD, _vitals(endpoint, writer, calls, counts, tls)
             return exposition(os.getpid(), own, (OF_KEYSPACE, keyspace), (OF_CALLS, counts))
 
         endpoint.handlers["/metrics"] = metrics
         if tls is not None:  # else the clients that wait at the socket would be refused
             await _catch_up(keyspace, over)
-        authority = setup.credentials / AUTHORITY_FILE
         admit = admitting(
             listener,
             setup.host,
             is_local=tls is None and not callers.is_plain(sock),
             hosts=setup.hosts,
             users=users,
-            authority=authority.read_bytes() if callers.client_ca else None,
+            authorities=tls.authorities if tls else None,
             is_plain=callers.is_plain(sock),
         )
         async with serving(
@@ -169,7 +176,7 @@ async def serve(
         ) as board:
             calls, report = board.open, on_start()
             while not over.is_set():
-                report(_vitals(endpoint, writer, calls, counts))
+                report(_vitals(endpoint, writer, calls, counts, tls))
                 with anyio.move_on_after(REPORT_S):
                     await over.wait()
         writer.stop()

@@ -22,7 +22,6 @@ from typing import TypeAlias
 from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
-from trex_paxos.core.credentials import AUTHORITY_FILE
 from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
@@ -32,7 +31,7 @@ from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
 from trex_paxos.runtime.http.binding import proofs
 from trex_paxos.runtime.http.certificates import Ceiling
-from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.http.credentials import Tls, Tokens, port_trouble
 from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
@@ -75,7 +74,7 @@ async def guarded(
         hosts=setup.site.hosts,
         origins=setup.site.origins,
         users=users,
-        authority=(setup.credentials / AUTHORITY_FILE).read_bytes() if callers.client_ca else None,
+        authorities=tls.authorities if tls else None,
         ceiling=Ceiling(setup.ceiling, replica.cluster_id) if setup.ceiling else None,
         is_plain=is_plain,
     )
@@ -88,6 +87,8 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     users = Logins(Path(site.callers.users), "--http") if site.callers.users else None
     listener: Listener | None = None
     writes: Writes | None = None
+    tokens: Tokens | None = None
+    tls: Tls | None = None
     report: Callable[[bytes], None] | None = None
 
     def state() -> int:
@@ -97,13 +98,17 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
             return EtcdState.STARTS
         if users and not users.is_usable():
             return EtcdState.BAD_USERS
+        if trouble := port_trouble(tls, tokens):
+            return trouble
         return writes.state() if writes else EtcdState.ONLY_READS
 
     def take(line: bytes) -> None:
+        http, until_s = state(), tls.validity.until_s if tls else 0
         with suppress(ValueError):  # the listener may still run an older version
-            monitor.vitals = replace(decode_vitals(line), http=state())
+            vitals = decode_vitals(line)
+            monitor.vitals = replace(vitals, http=http, port_certificate_until_s=until_s)
         if report is not None:
-            report(b"%d\n" % state())
+            report(b"%d %d\n" % (http, until_s) if setup.reports_expiry else b"%d\n" % http)
 
     over = asked_to_end(take)
     async with AsyncExitStack() as stack:
@@ -115,10 +120,10 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
             listener = await stack.enter_async_context(
                 open_follower(setup.cluster, setup.credentials, setup.name)
             )
-            held = proofs(site, sock, setup.cluster, setup.credentials)
+            tokens, tls = proofs(site, sock, setup.cluster, setup.credentials)
             if open_writes is not None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
-            served = guarded(listener, setup, sock, *held, monitor, writes, users)
+            served = guarded(listener, setup, sock, tokens, tls, monitor, writes, users)
             await stack.enter_async_context(served)
         started()
         report = reporter()

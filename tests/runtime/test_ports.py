@@ -133,8 +133,9 @@ def test_a_changed_bundle_is_read_again_and_a_bad_one_is_refused(company, tmp_pa
     for bad in ("", "words", joined(company, "root.key")):
         file.write_text(bad)
         with pytest.raises(ConfigError, match="one or more authorities"):
-            tls.refresh()
-        assert trusted() == {"other"}
+            tls_of(client_ca=file)
+        tls.refresh()
+        assert trusted() == set()
 
 
 async def test_tls_12_needs_a_certificate_that_the_operator_has_named(company):

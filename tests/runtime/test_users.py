@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime as dt
 import json
+import math
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
@@ -41,7 +42,8 @@ def certificate(name, signer, uri="", days=1):
 
 
 AUTHORITY = certificate("ca", OURS).public_bytes(Encoding.PEM)
-GUARD = Guard(CLUSTER, frozenset, "host", is_local=False, authority=AUTHORITY)
+VOUCHING = SimpleNamespace(own=AUTHORITY, until_s=lambda _: math.inf)
+GUARD = Guard(CLUSTER, frozenset, "host", is_local=False, authorities=VOUCHING)
 
 
 def verdict(guard, shown=None, token=""):
@@ -81,7 +83,7 @@ def test_only_the_signature_makes_a_certificate_one_of_the_cluster():
     assert verdict(GUARD, certificate("x", OURS, uri_of(ANN, b"x" * 16))) == 403
     assert verdict(GUARD, certificate("x", THEIRS)) == Grant("x", "admin")
     assert verdict(GUARD, certificate("x", THEIRS, days=-1)) == 403
-    assert verdict(replace(GUARD, authority=None), certificate("x", THEIRS)) == 403
+    assert verdict(replace(GUARD, authorities=None), certificate("x", THEIRS)) == 403
 
 
 async def test_with_users_everybody_needs_a_proof(file):

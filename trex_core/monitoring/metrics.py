@@ -63,6 +63,12 @@ _FIRST: Final = (
         "Age of these figures. They get old if the process is stopped or overloaded",
         lambda v, now_s: max(0.0, now_s - v.at_s),
     ),
+    Metric(
+        "trex_http_port_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When the certificate that its HTTP port presents ends, or an intermediate of it",
+        lambda v, _: v.port_certificate_until_s or None,
+    ),
 )
 
 VOTER: Final = (
@@ -506,6 +512,12 @@ ETCD: Final = (
         "gauge",
         "When the certificate with which it writes ends",
         lambda v, _: v.certificate_until_s or None,
+    ),
+    Metric(
+        "trex_etcd_port_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When the certificate that its port presents ends, or an intermediate of it",
+        lambda v, _: v.port_certificate_until_s or None,
     ),
 )
 """The further metrics of a listener with an etcd endpoint, computed from its ``EtcdVitals``."""

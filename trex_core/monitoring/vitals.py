@@ -115,6 +115,8 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     """For each quota of the state: how much is used, and the limit."""
     service: ServiceFigures | None = None
     read_replicas: int = 0
+    port_certificate_until_s: int = 0
+    """When the certificate that its HTTP port presents expires; 0: it has none."""
 
 
 class EtcdState(enum.IntEnum):
@@ -128,6 +130,9 @@ class EtcdState(enum.IntEnum):
     BAD_CREDENTIALS = 6
     CUT_OFF = 7
     BAD_USERS = 8
+    BAD_CERTIFICATE = 9
+    BAD_AUTHORITIES = 10
+    BAD_TOKENS = 11
 
 
 ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
@@ -147,6 +152,18 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
     EtcdState.BAD_USERS: (
         "admits no user, because the file of --users cannot be used",
         "Mend it: `users.refused` in the listener's log says what is wrong.",
+    ),
+    EtcdState.BAD_CERTIFICATE: (
+        "presents a certificate that has expired or is not valid yet, so clients refuse it",
+        "Replace it: `port.certificate.invalid` in the listener's log names the file.",
+    ),
+    EtcdState.BAD_AUTHORITIES: (
+        "admits no certificate of --client-ca, because that file cannot be used",
+        "Mend it: `authorities.refused` in the listener's log says what is wrong.",
+    ),
+    EtcdState.BAD_TOKENS: (
+        "admits no token, because the file of --http-token cannot be used",
+        "Mend it: `tokens.refused` in the listener's log says what is wrong.",
     ),
     EtcdState.CUT_OFF: (
         "cannot write, because it does not reach the leader",
@@ -174,6 +191,8 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     history_bytes: int = 0
     certificate_until_s: int = 0
     """When the certificate with which it writes expires; 0: it has none."""
+    port_certificate_until_s: int = 0
+    """When the certificate that its own port presents expires; 0: it has none."""
     address: str = ""
     group: int = 0
     """With ``address``, for the member lists of the others: see ``ListenerReport``."""
@@ -247,6 +266,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The :class:`EtcdState` of its HTTP service, which sets this; 0: it has none."""
     rings: tuple[RingVitals, ...] = ()
     """Its rings that have nodes."""
+    port_certificate_until_s: int = 0
+    """When the certificate that its HTTP port presents expires; 0: it has none."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals

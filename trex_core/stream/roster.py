@@ -144,6 +144,7 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
         report.service_level_known,
         report.etcd_group,
         report.lease,
+        report.port_certificate_until_s,
     )
 
 

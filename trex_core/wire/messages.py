@@ -622,6 +622,8 @@ class ListenerReport(
     """The newest lease that its process has kept for the member of the same name; 0: none."""
     is_uncompared: bool = False
     """Whether it is a read replica whose state cannot be compared with that of the voters."""
+    port_certificate_until_s: Number = 0
+    """When the first certificate of its HTTP and etcd ports ends; 0: they have none."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):

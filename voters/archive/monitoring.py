@@ -14,6 +14,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.monitoring.vitals import VoterVitals, decode_vitals
 from trex_paxos.runtime.http.auth import Guarded
 from trex_paxos.runtime.http.binding import Site, proofs
+from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.monitor import Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
@@ -39,6 +40,7 @@ class Monitoring:
         self._revoked = revoked
         self._snapshots = paths.snapshots
         self._monitor = Monitor()
+        self._tls: Tls | None = None
 
     def take(self, line: bytes) -> None:
         """Store a line of vitals from the voter. Any thread may call this."""
@@ -53,7 +55,8 @@ class Monitoring:
                     snapshot_bytes=found.st_size,
                     snapshot_ms=found.st_mtime_ns // 1_000_000,
                 )
-            self._monitor.vitals = vitals
+            until_s = self._tls.validity.until_s if self._tls else 0
+            self._monitor.vitals = msgspec.structs.replace(vitals, port_certificate_until_s=until_s)
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
@@ -66,6 +69,7 @@ class Monitoring:
             if site.fd >= 0:
                 sock = socket.socket(fileno=site.fd)
                 tokens, tls = proofs(site, sock, cluster, self._credentials)
+                self._tls = tls
                 guard = Guard(
                     cluster.cluster_id_bytes,
                     self._revoked,

@@ -290,6 +290,7 @@ def bad(**changes):
         bad(etcd_address="a" * 97),
         bad(etcd_group=-1),
         bad(lease=-1),
+        bad(port_certificate_until_s=-1),
         *[
             bad(**{field: value})
             for value in (-1, 1 << 63)

@@ -368,6 +368,15 @@ def test_the_state_of_an_etcd_endpoint_is_shown(state, uptime_s, check, level, w
     assert words in line.words + line.advice
 
 
+@pytest.mark.parametrize(("days", "level"), [(31, "ok"), (29, "warn"), (-1, "bad")])
+def test_the_certificate_of_a_listeners_port_is_judged(days, level):
+    report = ListenerReport("web", 1, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, "1.0")
+    report = msgspec.structs.replace(report, port_certificate_until_s=NOW_MS // 1000 + days * 86400)
+    shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
+    (line,), _ = said(evidence(view=shown), "certificates")
+    assert (line.level, "etcd port" in line.words) == (level, level != "ok")
+
+
 def test_a_listener_is_not_blamed_for_voters_that_have_only_just_started():
     report = ListenerReport("cache-1", 1, 70, 70, 70, 0, True, 0, 0, 0, 0, 50, "1.0", lost=True)
     shown = reduce(view({}), Reported(NOW_MS + 2_600, report))

@@ -7,6 +7,14 @@ AUTH, BINDING, CERTIFICATES, CREDENTIALS, GUARD, LOGINS, USERS = (
     f"src/trex_paxos/runtime/http/{name}.py"
     for name in ("auth", "binding", "certificates", "credentials", "guard", "logins", "users")
 )
+AUTHORITIES, CURRENT, VALIDITY = (
+    f"src/trex_paxos/runtime/http/{name}.py" for name in ("authorities", "current", "validity")
+)
+IN_USE = "runtime/test_authorities.py::test_"
+OPEN = IN_USE + "an_open_or_resumed_connection_needs_its_authority"
+BUNDLE = IN_USE + "no_authority_of_a_bundle_is_skipped_in_silence"
+DATES = IN_USE + "the_dates_of_the_ports_certificate_are_logged_once"
+ENDS = "e2e/security/test_rights_end.py::test_every_end_of_a_right_against_all_that_is_open"
 PORTS_SETUP = "listeners/children/ports.py"
 PORTS = "runtime/test_ports.py::test_"
 PLAIN = PORTS + "other_machines_get_plain_text_only_with_the_option"
@@ -31,7 +39,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("any-password", "a password is compared", LOGINS, " or not hmac.compare_digest(found.scrypt, known.scrypt)", "", TOKEN),
     ("any-password-again", "a proven password is compared", LOGINS, 'hmac.compare_digest(self._proven.get(known, b""), fast)', "known in self._proven", TOKEN),
     ("token-outlasts", "a token ends with its password", USERS, "hmac.new(self.scrypt,", 'hmac.new(b"",', TOKEN),
-    ("read-once", "the file is read again", LOGINS, " or _stamp_of(self._file) != self._stamp", "", TOKEN),
+    ("read-once", "the file is read again", LOGINS, " or stamp_of(self._file) != self._stamp", "", TOKEN),
     ("damaged", "a damaged file admits nobody", LOGINS, "        if not self.is_usable():\n", "        if self.is_usable() is None:\n", DAMAGE),
     ("exposed", "the file is secret", USERS, "if why := why_exposed(", "if why := False and why_exposed(", DAMAGE),
     ("misspelt", "a misspelt limit is refused", USERS, "forbid_unknown_fields=True, omit_defaults", "omit_defaults", DAMAGE),
@@ -51,7 +59,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("plain-page-writes", "no page writes at an insecure port", GUARD, "and not shown.only_reads:", "and not shown.only_reads and not self.is_plain:", PAGES),
     ("plain-host", "a page whose name resolves to an insecure port cannot read", GUARD, "not self._is_private(host):", "False:", PAGES),
     ("foreign-by-guard", "the guard admits a foreign certificate only with --client-ca", GUARD, "is None:\n            return None\n        try:", 'is None:\n            return Foreigner("x", 0)\n        try:', SIGNED),
-    ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context = self._context()\n\n\n", "_trust(self.context, self._client_ca)\n\n\n", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
+    ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context, self.validity = self._load()\n\n\n", "_, self.validity = self._load()\n\n\n", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
     ("foreign-with-role", "a foreign certificate may name no role of the cluster", CERTIFICATES, 'raise ConfigError("the certificate names a role of the cluster, but is of another authority")', 'return Foreigner("x", read.not_valid_after_utc.timestamp())', SIGNED),
     ("foreign-without-tls", "--client-ca is refused where it would protect nothing", PORTS_SETUP, "if client_ca and not has_tls:", "if False:", USELESS),
     ("before-no-login", "without users, the member list needs a certificate", "listeners/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
@@ -59,6 +67,21 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("ceiling-unread", "the limit of the write credentials is read", CERTIFICATES, "        return self._grant\n", "        return None\n", READS + "[users]"),
     ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", PORTS_SETUP, "if (etcd or http_write) and web", "if http_write and web", READS + "[users]"),
     ("ceiling-unasked", "without a new option, HTTP reads what it did", PORTS_SETUP, " and web.callers != Callers():", ":", READS + "[as released]"),
+    ("authority-unasked", "an open connection needs its authority", GUARD, "if time.time() < until_s:", "if True:", OPEN),
+    ("authority-expired", "an authority vouches only until it expires", GUARD, "if time.time() < until_s:", "if until_s:", OPEN),
+    ("intermediate-expired", "every certificate of a chain expires", AUTHORITIES, "until_s = min(until_s, link.not_after_s)", "until_s = link.not_after_s", OPEN),
+    ("authority-read-once", "the authorities are read again", AUTHORITIES, " or stamp != self._stamp", "", OPEN),
+    ("authorities-kept", "an emptied file has no authority", AUTHORITIES, "self._trusted, self._trouble = frozenset(), str(error)", "self._trouble = str(error)", OPEN),
+    ("authority-by-name", "only one with the same key stands in for an authority", AUTHORITIES, "        below.verify_directly_issued_by(new)\n", "", OPEN),
+    ("authority-limited", "new limits of a renewed authority are not passed over", AUTHORITIES, "if all(each in old.extensions for each in limits):", "if True:", OPEN),
+    ("resumed-unknown", "a resumed session without a known chain is refused", AUTHORITIES, "    return best_s\n", "    return best_s if chain else math.inf\n", IN_USE + "a_resumed_session_whose_chain_is_forgotten_is_refused"),
+    ("resumed-forgotten", "a resumed session has the chain of its first handshake", AUTHORITIES, "_verified_chain(session) or earlier", "_verified_chain(session)", OPEN),
+    ("authority-skipped", "no authority of a bundle is skipped", AUTHORITIES, "if _REMAINS.search(", "if False and _REMAINS.search(", BUNDLE),
+    ("mounted-singly", "a file that was replaced behind its mount is refused", CURRENT, "status.st_nlink == 0 and", "False and", IN_USE + "a_file_that_is_mounted_singly_and_was_replaced_is_not_believed"),
+    ("token-exposed", "the file of tokens stays secret", CREDENTIALS, "if why := why_exposed(", "if why := False and why_exposed(", IN_USE + "tokens_that_would_be_refused_at_the_start_admit_nobody"),
+    ("token-stream", "a removed token gets no further change", AUTH, "if caller.proof is not None:", "if caller.grant is not None:", ENDS),
+    ("port-expired", "a port with an expired certificate is not ready", CREDENTIALS, "if tls and not tls.validity.is_valid():", "if False:", DATES),
+    ("port-intermediate", "the intermediates of a port's certificate expire", VALIDITY, "self.until_s = min(", "self.until_s = max(", DATES),
     ("starts-unusable", "a listener does not start with a file that it cannot use", PORTS_SETUP, "        read_users(users)\n", "        pass\n", USELESS),
 ))
 # fmt: on

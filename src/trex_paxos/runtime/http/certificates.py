@@ -14,7 +14,7 @@ from trex_paxos.core.access import NAME_CHARS_MAX, Grant, holder_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.http.credentials import _stamp_of
+from trex_paxos.runtime.http.current import stamp_of
 
 
 class Foreigner(NamedTuple):
@@ -58,7 +58,7 @@ class Ceiling:
 
     def __call__(self) -> Grant | None:
         """The newest that could be read; None if there never were any."""
-        if (stamp := _stamp_of(self._file)) != self._stamp:
+        if (stamp := stamp_of(self._file)) != self._stamp:
             with suppress(OSError, ConfigError):  # the writer logs it
                 self._grant = holder_of(read_regular(self._file)[0], self._cluster_id).grant
                 self._stamp = stamp

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+import logging
 import os
 import ssl
 from pathlib import Path
@@ -10,8 +11,12 @@ from typing import Final
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, why_exposed
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.http.authorities import LOG, Authorities
+from trex_paxos.runtime.http.current import read_current, stamp_of
+from trex_paxos.runtime.http.validity import Validity
+from trex_paxos.runtime.logs import log_event
 
 TOKEN_CHARS_MIN: Final = 16
 TLS12_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
@@ -19,36 +24,48 @@ TLS12_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 
 
 class Tokens:
-    """The tokens in ``file``, one per line. It is read for each request, so edits apply at once."""
+    """The tokens in ``file``, one per line. It is read for each request, so edits apply at once.
+    While it cannot be used, there are none."""
 
     def __init__(self, file: Path) -> None:
         """Raises :class:`ConfigError` if the file is not private or has no valid tokens."""
         self._file = file
+        self._trouble = ""
+        self._read()
+
+    def _read(self) -> list[bytes]:
+        file = self._file
         try:
-            status = file.stat()
-            tokens = self._read()
+            data, status = read_current(file)
         except OSError as error:
             raise ConfigError(f"--http-token {file} cannot be read: {error.strerror}") from error
         if why := why_exposed(status.st_mode, status.st_uid, os.getuid()):
             raise ConfigError(f"--http-token {file} must be secret, but {why}")
+        tokens = [line.strip() for line in data.splitlines() if line.strip()]
         if not tokens or min(map(len, tokens)) < TOKEN_CHARS_MIN:
             raise ConfigError(
                 f"--http-token {file}: write a token of {TOKEN_CHARS_MIN} characters or more on "
                 "each line, such as `openssl rand -hex 32` makes"
             )
+        return tokens
 
-    def _read(self) -> list[bytes]:
-        data, _ = read_regular(self._file)
-        return [line.strip() for line in data.splitlines() if line.strip()]
+    def current(self) -> list[bytes]:
+        """The tokens now."""
+        try:
+            tokens = self._read()
+        except ConfigError as error:
+            if str(error) != self._trouble:
+                log_event(LOG, logging.ERROR, "tokens.refused", {"why": str(error)})
+            self._trouble = str(error)
+            return []
+        self._trouble = ""
+        return tokens
 
     def have(self, authorization: str) -> bool:
         """Whether the ``authorization`` header has a valid token. Compares in constant time."""
         scheme, _, token = authorization.partition(" ")
         given = token.strip().encode("latin-1")  # the bytes that were sent
-        try:
-            known = [hmac.compare_digest(given, each) for each in self._read()]
-        except OSError:
-            return False
+        known = [hmac.compare_digest(given, each) for each in self.current()]
         return scheme.lower() == "bearer" and any(known)
 
 
@@ -73,14 +90,16 @@ class Tls:
         self.has_tls12: Final = is_named or certificate is not None
         self._credentials = credentials
         self._certificate = certificate
-        self._client_ca = Path(client_ca) if client_ca else None
-        self._stamps: tuple[tuple[int, ...], ...] = ()
-        self.context = self._context()
-        """The context for new connections. :meth:`refresh` may replace it."""
+        self.authorities: Authorities | None = None
+        if client_ca:
+            own = (credentials.folder / AUTHORITY_FILE).read_bytes()
+            self.authorities = Authorities(Path(client_ca), own)
+        self._loaded = self._sources()
+        self.context, self.validity = self._load()
+        """The context for new connections, and its dates. :meth:`refresh` may replace them."""
 
-    def _context(self) -> ssl.SSLContext:
-        """Never that of ``credentials``, so nothing here changes what nodes accept."""
-        self._stamps = self._file_stamps()  # first, so that a fault is reported only once
+    def _load(self) -> tuple[ssl.SSLContext, Validity]:
+        """Never the context of ``credentials``, so nothing here changes what nodes accept."""
         context, folder = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self._credentials.folder
         versions = ssl.TLSVersion
         context.minimum_version = versions.TLSv1_2 if self.has_tls12 else versions.TLSv1_3
@@ -90,47 +109,44 @@ class Tls:
         context.verify_mode = ssl.CERT_OPTIONAL
         file = self._certificate or folder / CERTIFICATE_FILE
         try:
-            read_regular(file)  # OpenSSL would read a pipe or a device without end
+            pem, _ = read_current(file)  # OpenSSL would read a pipe or a device without end
             key = None if self._certificate else folder / PRIVATE_FILE
             context.load_cert_chain(file, key, password="")  # never ask at the terminal
-        except OSError as error:
+            validity = Validity(pem, file, self.option)
+        except (OSError, ValueError) as error:
+            why = getattr(error, "strerror", None) or error
             raise ConfigError(
-                f"{self.option}-certificate {file}: {error.strerror or error}. It must hold a "
+                f"{self.option}-certificate {file}: {why}. It must hold a "
                 "certificate, those that lead to its authority, and its private key without a "
                 "password, as PEM"
             ) from error
         context.load_verify_locations(folder / AUTHORITY_FILE)
-        if self._client_ca is not None:
-            _trust(context, self._client_ca)
-        return context
+        _, trusted = self._loaded
+        if trusted:
+            context.load_verify_locations(cadata=b"".join(trusted))
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in etcd, no root is needed
+        return context, validity
 
-    def _file_stamps(self) -> tuple[tuple[int, ...], ...]:
-        return tuple(_stamp_of(each) for each in (self._certificate, self._client_ca) if each)
+    def _sources(self) -> tuple[tuple[int, ...], frozenset[bytes]]:
+        """The stamp of the port's certificate, and the other authorities."""
+        stamp = stamp_of(self._certificate) if self._certificate else ()
+        return stamp, self.authorities.trusted() if self.authorities else frozenset()
 
     def refresh(self) -> None:
         """Load renewed certificates. Raises :class:`ConfigError`, and then keeps the old ones."""
-        if self._credentials.refresh() or self._file_stamps() != self._stamps:
+        sources = self._sources()
+        if self._credentials.refresh() or sources != self._loaded:
+            self._loaded = sources  # first, so that a fault is reported only once
             # A context cannot forget an authority, or a certificate with another kind of key.
-            self.context = self._context()
+            self.context, self.validity = self._load()
 
 
-def _trust(context: ssl.SSLContext, file: Path) -> None:
-    """Accept what the authorities in ``file`` have issued. Raises :class:`ConfigError`."""
-    try:
-        text = read_regular(file)[0].decode("ascii", "ignore")  # a bundle may have comments
-        context.load_verify_locations(cadata=text)
-    except (OSError, ValueError) as error:
-        raise ConfigError(
-            f"--client-ca {file}: {getattr(error, 'strerror', None) or error}. It must hold the "
-            "certificates of one or more authorities, as PEM"
-        ) from error
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in etcd, no root is needed
-
-
-def _stamp_of(file: Path) -> tuple[int, ...]:
-    """Numbers that change when ``file`` is written or replaced, even if its date is preserved."""
-    try:
-        status = file.stat()
-    except OSError:
-        return ()
-    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+def port_trouble(tls: Tls | None, tokens: Tokens | None = None) -> EtcdState | None:
+    """The state of a port that shuts callers out because of one of these files."""
+    if tls and not tls.validity.is_valid():
+        return EtcdState.BAD_CERTIFICATE
+    if tls and tls.authorities and not tls.authorities.trusted():
+        return EtcdState.BAD_AUTHORITIES
+    if tokens and not tokens.current():
+        return EtcdState.BAD_TOKENS
+    return None

@@ -31,6 +31,7 @@ from urllib.parse import urlsplit
 
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.certificates import Foreigner, foreigner_of
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
@@ -92,9 +93,8 @@ class Guard:
     option: str = "--http"
     """The option that has opened the port. The names of its other options begin with it."""
     users: Logins | None = None
-    authority: bytes | None = None
-    """With ``--client-ca``: the certificate of the cluster's own authority. TLS then also passes
-    certificates of other authorities, and those can claim any grant."""
+    authorities: Authorities | None = None
+    """Those of ``--client-ca``. TLS passes their certificates, which can claim any grant."""
     ceiling: Callable[[], Grant | None] | None = None
     """Returns the rights of the write credentials, if they are to limit what all callers read."""
     is_plain: bool = False
@@ -140,7 +140,7 @@ class Guard:
     def _caller(self, shown: Presented) -> Admitted:
         foreigner = None
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
-            foreigner = self._foreigner(certificate)
+            foreigner = self._foreigner(certificate, shown.session)
             if foreigner is None:
                 grant = self._grant(certificate)
                 return Admitted(f"{grant.role} {grant.name}", grant, "certificate")
@@ -175,18 +175,28 @@ class Guard:
             why = "your certificate needs exactly one common name, which is that of a user"
         raise RefusedError(403, "forbidden", why)
 
-    def _foreigner(self, certificate: bytes) -> Foreigner | None:
+    def _foreigner(self, certificate: bytes, session: ssl.SSLObject) -> Foreigner | None:
         """The holder of a certificate of ``--client-ca``; None for one of the cluster."""
-        if self.authority is None:
+        if self.authorities is None:
             return None
         try:
-            foreigner = foreigner_of(certificate, self.authority, self.cluster_id)
+            foreigner = foreigner_of(certificate, self.authorities.own, self.cluster_id)
         except ConfigError as error:
             raise RefusedError(403, "forbidden", str(error)) from error
-        if foreigner and time.time() >= foreigner.not_after_s:
+        if foreigner is None:
+            return None
+        if time.time() >= foreigner.not_after_s:
             why = "your certificate has expired. Connect with a new one"
             raise RefusedError(403, "forbidden", why, {"connection": "close"})
-        return foreigner
+        until_s = self.authorities.until_s(session)
+        if time.time() < until_s:
+            return foreigner
+        if not self.authorities.trusted():
+            why = "this listener cannot use its file of authorities. Its log says why. Try another"
+            raise RefusedError(503, "unavailable", why)
+        fate = "has expired" if until_s else "is no longer in --client-ca"
+        why = f"the authority of your certificate {fate}. Connect with a new certificate"
+        raise RefusedError(403, "forbidden", why, {"connection": "close"})
 
     def check_page(self, shown: Presented) -> None:
         """Raise :class:`RefusedError` if the request comes from a web page of another site, or is a

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from trex_paxos.core.access import NAME_CHARS_MAX, Grant
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.http.credentials import _stamp_of
+from trex_paxos.runtime.http.current import stamp_of
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.refusals import RefusalLog
 from trex_paxos.runtime.http.users import SALT_BYTES, Password, hashed, read_users
@@ -51,7 +51,7 @@ class Logins:
 
     def is_usable(self) -> bool:
         """Whether the file can be used now."""
-        if self._trouble or _stamp_of(self._file) != self._stamp:
+        if self._trouble or stamp_of(self._file) != self._stamp:
             self._read()
         return not self._trouble
 
@@ -113,7 +113,7 @@ class Logins:
             raise RefusedError(503, "unavailable", why)
 
     def _read(self) -> None:
-        self._stamp = _stamp_of(self._file)
+        self._stamp = stamp_of(self._file)
         try:
             users = read_users(self._file)
         except ConfigError as error:

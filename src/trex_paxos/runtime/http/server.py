@@ -60,12 +60,19 @@ class _RenewedAcceptor(Acceptor):
         if self._tls is not None:
             self._tls.refresh()
             self._use_context()
+            self._tls.validity.log()
 
     def _use_context(self) -> None:
         if self._tls is not None:
             self._context = self._tls.context
             if self._alpn:
                 self._context.set_alpn_protocols(self._alpn)
+
+    def connected(self, transport: asyncio.BaseTransport) -> None:
+        """Note the client's certificates, even if it sends no request: it may resume later."""
+        session = transport.get_extra_info("ssl_object")
+        if session and self._tls and self._tls.authorities:
+            self._tls.authorities.chain_of(session)
 
     def handshake_failed(self, error: OSError, address: str) -> None:
         """Log it, unless the caller has only left, as a load balancer's check does."""

@@ -20,7 +20,7 @@ import msgspec
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import why_exposed
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.http.current import read_current
 
 SALT_BYTES: Final = 16
 UserRole: TypeAlias = Literal["reader", "writer", "admin"]
@@ -83,11 +83,12 @@ def _user(name: str, entry: dict[str, object]) -> User:
 def read_users(file: Path) -> dict[str, User]:
     """The users in ``file``, by name. Raises :class:`ConfigError`."""
     try:
-        data, status = read_regular(file)
+        data, status = read_current(file)
     except OSError as error:
-        raise ConfigError(
-            f"--users {file} cannot be read: {error.strerror}. `trex user add` makes such a file"
-        ) from error
+        why = f"--users {file} cannot be read: {error.strerror}"
+        if isinstance(error, FileNotFoundError):
+            why += ". `trex user add` makes such a file"
+        raise ConfigError(why) from error
     if why := why_exposed(status.st_mode, status.st_uid, os.getuid() or status.st_uid):
         raise ConfigError(f"--users {file} must be secret, but {why}")
     try:  # msgspec's decoder would take the last of two equal names

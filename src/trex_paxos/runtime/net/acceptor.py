@@ -80,6 +80,9 @@ class Acceptor:
             why = str(error) or "there is no memory left"
             log_event(LOG, logging.WARNING, "connection.accept.failed", {"why": why})
 
+    def connected(self, transport: asyncio.BaseTransport) -> None:
+        """Called when a new connection has got its protocol. May be overridden."""
+
     def handshake_failed(self, error: OSError, address: str) -> None:
         """Called when a new connection from ``address`` has ended before it got a protocol. May be
         overridden."""
@@ -125,7 +128,7 @@ class Acceptor:
         with suppress(OSError):  # it has been reset already
             address = "" if sock.family == socket.AF_UNIX else sock.getpeername()[0]
         try:
-            await self._loop.connect_accepted_socket(
+            transport, _ = await self._loop.connect_accepted_socket(
                 self._factory,
                 sock,
                 ssl=self._context,
@@ -135,6 +138,8 @@ class Acceptor:
         except OSError as error:
             if sock in self.new:
                 self.handshake_failed(error, address)
+        else:
+            self.connected(transport)
         finally:
             self.new.pop(sock, None)
 

@@ -1,0 +1,35 @@
+"""Files that a running port reads again when they change: users, tokens and certificates."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+from trex_paxos.runtime.files import read_regular
+
+
+def stamp_of(file: Path) -> tuple[int, ...]:
+    """Numbers that change when ``file`` is written or replaced, even if its date is preserved."""
+    try:
+        status = file.stat()
+    except OSError:
+        return ()
+    return status.st_ino, status.st_nlink, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+
+def read_current(file: Path) -> tuple[bytes, os.stat_result]:
+    """As :func:`read_regular`, but it also raises ``OSError`` for content that is out of date.
+
+    A mount of a single file goes on showing the old one after another was renamed into its place.
+    The old one then has no name in any folder.
+    """
+    data, status = read_regular(file)
+    # The second look tells that from a rename while the file was being read.
+    if status.st_nlink == 0 and os.path.samestat(status, file.stat()):
+        raise OSError(
+            errno.ESTALE,
+            "it is mounted as a single file, and was replaced or deleted outside, so this process "
+            "sees only its old content. Restart the container, and mount the file's folder instead",
+        )
+    return data, status
