@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import ipaddress
 import os
 import ssl
@@ -212,3 +213,13 @@ def test_a_file_that_is_mounted_singly_and_was_replaced_is_not_believed(tmp_path
             tls.refresh()
     for event in ("users", "tokens", "authorities"):
         assert "mount the file's folder" in logged(caplog, f"{event}.refused")[0]["why"]
+
+
+def test_trex_user_says_why_it_cannot_replace_a_mount(tmp_path, monkeypatch):
+    def busy(*_, **__):
+        raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
+
+    trex_user(tmp_path / "users", "add ann --role reader")
+    monkeypatch.setattr(os, "replace", busy)
+    ran = trex_user(tmp_path / "users", "remove ann")
+    assert (ran.exit_code, "Mount its folder" in ran.stderr) == (1, True)

@@ -153,6 +153,7 @@ def _row(name: str, user: User) -> dict[str, object]:
 def _edited(given: Path) -> Iterator[dict[str, User]]:
     """The users of a file, which gets them back in one step. It keeps its owner and mode, so that
     its listener can still read it. Other edits wait, so none is lost."""
+    import errno
     import fcntl
 
     from trex_paxos.runtime.durable import write_whole
@@ -171,5 +172,13 @@ def _edited(given: Path) -> Iterator[dict[str, User]]:
         if len(data := encode_users(users)) > SETTINGS_BYTES_MAX:
             end(REFUSED, f"{given} would be above {SETTINGS_BYTES_MAX >> 20} MiB. Remove users")
         write_whole(file, [data], like=before)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        end(
+            REFUSED,
+            f"{given} is mounted as a single file, so it cannot be replaced. Nothing was changed. "
+            "Mount its folder instead",
+        )
     finally:
         os.close(folder)

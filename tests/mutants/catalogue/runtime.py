@@ -68,7 +68,7 @@ MUTANTS = (
         "http-revoked-reads-on",
         "a response has nothing that was written after its certificate was revoked",
         AUTH,
-        "if caller.grant is not None:",
+        "if caller.proof is not None:",
         "if False:",
         "listeners/http/test_service.py::test_a_revocation_ends_streams_and_polls_before_they_show_more",
     ),
