@@ -113,6 +113,7 @@ KNOWN = {
     "trex_core/seed_format.py": "seed.",
     "src/trex_paxos/runtime/http/certificates.py": "ports.foreigner_of",
     "src/trex_paxos/runtime/http/users.py": "ports.read_users",
+    "src/trex_paxos/runtime/http/validity.py": None,  # the certificate that the operator has named
     "trex_core/snapshot.py": "snapshot.",
     "trex_core/chain.py": "journal.survey",
     "trex_core/access/grants.py": "access.",
