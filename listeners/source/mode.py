@@ -5,6 +5,9 @@ delivers the leader's messages. After LOST_S without them, unicast is chosen. Mu
 again once it has arrived without a break for STEADY_S, or for longer if it failed soon after the
 last switch. If unicast delivers nothing, multicast is chosen as soon as it arrives.
 
+Unicast is also chosen if the leader does not hear this listener's multicast (see ``echo``). What
+arrives here cannot show that this has ended, so multicast is tried again only after STEADY_S_MAX.
+
 Pure: the caller reports what arrives, and passes the time.
 """
 
@@ -34,6 +37,9 @@ class ModeSelector:
         self.why = ""
         """Why unicast is chosen, as text for users; "" if ``mode`` requires it, or if it is not
         chosen."""
+        self.is_unheard = False
+        """Whether unicast is chosen because the leader does not hear this listener's multicast."""
+        self._unheard_s = now_s
         self._is_free = mode == "auto"
         self._steady_s = STEADY_S
         self._again_s: float | None = None
@@ -70,11 +76,21 @@ class ModeSelector:
         self._heard_s = now_s
         self._has_heard = True
 
+    def unheard(self, now_s: float) -> None:
+        """Record that the leader does not hear this listener's multicast."""
+        if self._is_free:
+            self.unicast = self.is_unheard = True
+            self.why = "the leader does not hear this listener's multicast"
+            self._unheard_s = now_s
+
     def look(self, now_s: float, *, joined: bool, fed: bool) -> None:
         """Update the choice. ``joined`` is whether the multicast group is joined, ``fed`` whether
         the stream is arriving by unicast."""
         if not self._is_free:
             return
+        if self.is_unheard and now_s < self._unheard_s + STEADY_S_MAX:
+            return
+        self.is_unheard = False
         lost = not joined or now_s >= self.lost_s
         if not self.unicast and lost:
             self.unicast = True

@@ -61,6 +61,7 @@ from trex_paxos.core.wire.messages import (
     message_tag,
 )
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupConnection, values_good
+from trex_paxos.listeners.source.echo import ReportEcho
 from trex_paxos.listeners.source.multicast import (
     CARRIED,
     REPAIR,
@@ -278,6 +279,7 @@ class Source:
         """Undecoded datagrams, each with its origin."""
         # The random incarnation identifies our own datagrams, which the group loops back to us.
         self.instance = VOTER_ID_MAX + 1 + secrets.randbelow((1 << 63) - VOTER_ID_MAX - 1)
+        self._echo = ReportEcho(self.instance)
         self._identity = Identity(self._cluster_id, incarnation=self.instance)
         ring = credentials.keys.stream
         if ring is None:
@@ -433,7 +435,7 @@ class Source:
         self.trust.use(self.trust.voters)  # keys.toml may name other voters
 
     async def follow(self, revoked: Revoked) -> None:
-        """Receive the stream by unicast whenever multicast does not arrive, until cancelled."""
+        """Receive the stream by unicast whenever multicast does not work, until cancelled."""
         if self._has_unicast:
             await self._following.run(revoked)
 
@@ -597,10 +599,12 @@ class Source:
             self._verify_heartbeat(sender, message, body)
         if message.leading and not twice:
             self._following.crowd = digest.listeners.known
+            if self._echo.is_missing(message, self._loop.time()) and self._following.feed is None:
+                self._following.unheard()
         if origin == STREAM:
             led = 0 <= digest.quorum_age_ms < LED_MS
             self._following.heard(leader=message.leading or not led)
-        elif not twice:
+        elif not twice or self._following.has_multicast:  # which is usually the faster way
             self._following.fed()
         return not twice
 
@@ -637,6 +641,8 @@ class Source:
 
     def report(self, report: ListenerReport) -> None:
         """Send a report to voters and other listeners. Best effort: send errors are counted."""
+        if self._following.feed is None:
+            self._echo.sent(self._loop.time())
         self._send(outgoing(report), "reports_sent")
 
     def _send(self, message: RepairRequest | ListenerReport, counter: str) -> None:

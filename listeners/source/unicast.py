@@ -95,7 +95,7 @@ class UnicastSubscriber:
             if others := len(self.feed.path) - 1:
                 way += f" (listeners on the way from the voter: {others})"
         else:
-            way = "catch-up only"
+            way = "multicast" if self._mode.is_unheard and self.has_multicast else "catch-up only"
             why.append(self._trouble or "looking for somebody to follow")
         reasons = "; ".join(filter(None, why))
         return f"{way}: {reasons}" if reasons else way
@@ -107,7 +107,12 @@ class UnicastSubscriber:
         own = self._follow.instance
         if self.feed is not None:
             return (own, *self.feed.path)
-        return (own,) if self._mode.arrives(self._loop.time()) else None
+        return (own,) if self.has_multicast else None
+
+    @property
+    def has_multicast(self) -> bool:
+        """Whether multicast is arriving, whichever way is chosen."""
+        return self._mode.arrives(self._loop.time())
 
     @property
     def place(self) -> Upstream:
@@ -119,6 +124,11 @@ class UnicastSubscriber:
         self._mode.heard(self._loop.time(), leader=leader)
         if self._mode.unicast and self.feed is None and not self._is_unicast():
             self._waker.wake()
+
+    def unheard(self) -> None:
+        """Record that the leader does not hear this listener's multicast."""
+        self._mode.unheard(self._loop.time())
+        self._waker.wake()
 
     def fed(self) -> None:
         """Record a voter's heartbeat that came by unicast."""
@@ -156,7 +166,8 @@ class UnicastSubscriber:
         self._moved()
         if self.way != self._logged_way:
             self._logged_way = self.way
-            log_event(LOG, logging.INFO, "listener.stream.changed", {"way": self._logged_way})
+            level = logging.WARNING if self._mode.is_unheard else logging.INFO
+            log_event(LOG, level, "listener.stream.changed", {"way": self._logged_way})
 
     async def _receive(self, feed: FollowerFeed) -> bool:
         """Receive from ``feed`` for as long as unicast is chosen. Returns whether it delivered a

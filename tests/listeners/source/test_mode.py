@@ -104,3 +104,16 @@ def test_what_the_cluster_file_says_is_not_changed(mode):
         for joined in (False, True):
             assert life.go(100, leader=arrives, joined=joined, fed=False) is None
     assert life.choice.why == ""
+
+
+def test_a_listener_that_is_not_heard_stays_with_unicast_although_multicast_arrives():
+    life = Life()
+    life.go(5, leader=True)
+    life.choice.unheard(life.now_s)
+    assert life.go(5, leader=True, fed=False) is None, "it has yet to find an upstream node"
+    assert life.choice.why == "the leader does not hear this listener's multicast"
+    assert life.go(STEADY_S_MAX, leader=True) == pytest.approx(STEADY_S_MAX - 5, abs=3 * STEP_S)
+    assert (life.choice.unicast, life.choice.why) == (False, "")
+    only = Life("multicast")
+    only.choice.unheard(only.now_s)
+    assert not only.choice.unicast

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 import tests.listeners.backbone
 import trex_paxos.core.stream.learner
 import trex_paxos.core.stream.roster
+import trex_paxos.listeners.source.echo
 import trex_paxos.listeners.source.mode
 import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.unicast
@@ -183,6 +184,23 @@ async def test_multicast_that_stops_is_replaced_and_used_again_when_it_is_back(m
             range(2, last + 1)
         )
         assert listener.counters["dropped_replay"] <= 2, "but for the last it knew that both come"
+
+
+@pytest.mark.slow
+async def test_a_listener_whose_multicast_is_not_heard_reports_by_unicast(monkeypatch):
+    monkeypatch.setattr(trex_paxos.listeners.source.echo, "REPORTS_MIN", 1)
+    monkeypatch.setattr(trex_paxos.listeners.source.echo, "UNHEARD_S", 0)
+    monkeypatch.setattr(
+        trex_paxos.listeners.source.receiver.MulticastGroup, "send", lambda *_: None
+    )
+    async with carrying(mode="auto") as backbone, following(backbone) as listener:
+        await until(backbone, lambda: backbone.reports)
+        source = source_of(listener)
+        await until(backbone, lambda: "does not hear this listener" in listener.status.stream)
+        await until(backbone, lambda: listener.status.stream.startswith("unicast through voter"))
+        fed_s = source._following._fed_s
+        await until(backbone, lambda: source._following._fed_s > fed_s)  # by copies of multicasts
+        await listener.wait_applied(write(backbone), DEADLINE_S)
 
 
 # --- relays ---------------------------------------------------------------------------------
