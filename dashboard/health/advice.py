@@ -17,7 +17,7 @@ import msgspec
 
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import rules, topics
 from trex_paxos.dashboard.health.rules import (
@@ -178,8 +178,17 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
         certificate_left_s=rules.certificate_left_s(digest),
         learns=digest.role == rules.LEARNER,
         knows_eras=bool(digest.voters),
+        waits=_waits(voter, digest),
         others=tuple(_seen_causes(view, voter)),
     )
+
+
+def _waits(voter: VoterView, digest: VoterDigest) -> Waits:
+    """What ``voter`` waits for. An older version does not report that, but its heartbeats show for
+    how long it has committed nothing."""
+    if digest.waits.commit_ms or voter.stuck_ms is None or voter.heard_ms is None:
+        return digest.waits
+    return msgspec.structs.replace(digest.waits, commit_ms=voter.heard_ms - voter.stuck_ms)
 
 
 def _hears(view: View, digest: VoterDigest) -> dict[int, int]:
@@ -498,6 +507,7 @@ def _doing(view: View) -> str:
 
 _LEVELS_OF: Final[dict[str, Level]] = {
     "disk_full": "bad",
+    "disk_stalled": "bad",
     "rolled_back": "bad",
     "certificate_ended": "bad",
     "voter_starting": "note",

@@ -18,8 +18,8 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
-from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Status, VoterDigest
+from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, STALL_MS
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
 
 LINK_MS: Final = 500
@@ -34,6 +34,8 @@ QUORUM_LATE_MS: Final = 400
 LEADERS_OFTEN: Final = 4
 """This many new leaders within ``topics.ELECTIONS_MS`` are too many. One is a normal event, and two
 can be a failed start."""
+SMALL_BYTES: Final = 256
+"""A proposal of up to this size is hardly larger than a heartbeat."""
 START_S: Final = 1
 """Up to this uptime a voter may not have measured its free disk space yet."""
 
@@ -69,7 +71,8 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     it lacks if that is too many, else 0. ``certificate_left_s`` is None if unknown. ``revoked``:
     its certificate is known to be revoked. ``learns``: it runs, but its disk has no vote.
     ``knows_eras``: its version supports replacing voters. ``differs``: it reports that its results
-    or state differ from another's. ``others`` are further causes that the caller has found.
+    or state differ from another's. ``waits`` is what it waits for. ``others`` are further causes
+    that the caller has found.
     """
 
     voter: int
@@ -89,6 +92,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     learns: bool = False
     knows_eras: bool = False
     differs: bool = False
+    waits: Waits = Waits()
     others: tuple[Cause, ...] = ()
 
 
@@ -203,6 +207,9 @@ class _Judge:
         self.knows_eras = any(each.knows_eras for each in known)
         self.leader, self.ballot = self._leader()
         self.has_majority = self._has_majority()
+        led = self.known[self.leader].waits if self.leader else Waits()
+        self.missing = {each.voter: each for each in led.votes}
+        """The voters that answer the leader's heartbeats, but not its proposals."""
         self.causes = {each.voter: tuple(self._causes(each)) for each in known}
         fit = {each.voter for each in self.speaking if not tuple(_own_causes(each))}
         ids = self.known.keys()
@@ -215,7 +222,7 @@ class _Judge:
         }
         """The voters that each voter reaches. Under True: links known to work in both directions.
         Under False: links not known to be broken."""
-        self.fit = frozenset(fit)
+        self.fit = frozenset(fit - self.missing.keys())
         """The voters that accept writes from any leader that reaches them."""
         self.alive = frozenset(each for each in ids if self._alive(self.known[each]))
         self.may_run = self._may_run()
@@ -325,6 +332,8 @@ class _Judge:
                 )
         elif voter.voter != self.leader:
             yield from self._cut_off(voter)
+            if voter.voter in self.missing and not _is_disk_stalled(voter):
+                yield _not_accepting(self.missing[voter.voter], self.leader)
             if voter.promised > self.ballot:
                 yield Cause(
                     "promised_higher",
@@ -482,22 +491,33 @@ class _Judge:
         if self.majority > 1 and not 0 <= leader.quorum_age_ms <= QUORUM_LATE_MS:
             since = _since(leader.quorum_age_ms)
             return False, f"voter {self.leader} leads, but no majority has answered it{since}"
+        if leader.waits.commit_ms > STALL_MS:
+            return False, (
+                f"voter {self.leader} leads, but has committed none of its proposals"
+                f"{_since(leader.waits.commit_ms)}"
+            )
         takes = {
-            each: self.known[each].has_room
+            each: self._accepts(self.known[each])
             for each in self.linked[False][self.leader] & self.alive
             if self.known[each].promised <= self.ballot
         }
-        able = sum(has_space is not False for has_space in takes.values())
+        able = sum(accepts is not False for accepts in takes.values())
         if able < self.majority:
             return False, f"only {_voters(able)} can accept writes, and {need}"
         sure = sum(
-            has_space is True and each in self.linked[True][self.leader]
-            for each, has_space in takes.items()
+            accepts is True and each in self.linked[True][self.leader]
+            for each, accepts in takes.items()
         )
         if sure >= self.majority:
             return True, ""
         known = "is known" if sure == 1 else "are known"
         return None, f"only {_voters(sure)} {known} to accept writes, and {need}"
+
+    def _accepts(self, voter: Known) -> bool | None:
+        """Whether ``voter`` accepts the leader's proposals; None: not known, or not all of them."""
+        if _is_disk_stalled(voter):
+            return False
+        return None if voter.voter in self.missing else voter.has_room
 
 
 _NETWORK: Final = "Check its network, its firewall and its peer_port (UDP)."
@@ -553,6 +573,14 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
             "has just started and has not reported its free disk space yet",
             "Wait a few seconds.",
         )
+    if _is_disk_stalled(voter):
+        yield Cause(
+            "disk_stalled",
+            "disk stalled",
+            f"accepts no writes: its disk has not finished a sync{_since(voter.waits.sync_ms)}",
+            "The disk is stuck or very slow. Check it, what else writes to it, and the kernel's "
+            "log. The voter continues by itself when the sync ends.",
+        )
     if voter.behind:
         yield Cause(
             "voter_behind",
@@ -564,6 +592,27 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
     if _has_ended(voter):
         yield _certificate_ended(voter)
     yield from voter.others
+
+
+def _is_disk_stalled(voter: Known) -> bool:
+    return voter.waits.sync_ms > STALL_MS
+
+
+def _not_accepting(missing: MissingVote, leader: int) -> Cause:
+    advice = "It is probably overloaded, or its disk is slow. Check its load, its disk and its log."
+    if missing.size_bytes > SMALL_BYTES:
+        advice = (
+            f"The path from voter {leader} probably loses large packets. Check the MTU of both "
+            "machines, and the tunnels and firewalls between them (peer_port, UDP and TCP). "
+            "Otherwise check its load and its disk."
+        )
+    return Cause(
+        "voter_not_accepting",
+        "misses proposals",
+        f"answers heartbeats, but has not answered a proposal of {fmt.size(missing.size_bytes)}"
+        f"{_since(missing.wait_ms)}",
+        advice,
+    )
 
 
 def _certificate_ended(voter: Known) -> Cause:
@@ -646,6 +695,7 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
         and not status.eras.now.has(status.voter, status.incarnation),
         knows_eras=status.eras is not None,
         differs=differs(status),
+        waits=status.waits,
     )
 
 

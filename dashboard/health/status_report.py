@@ -227,6 +227,7 @@ def status_json(
                 "seat": plain(each.seat),
                 "divergence": plain(each.divergence),
                 "compared": plain(each.compared),
+                "waits": plain(each.waits),
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

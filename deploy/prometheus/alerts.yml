@@ -11,6 +11,22 @@ groups:
         annotations:
           summary: Writes fail, because fewer than a majority of the voters are ready
           description: '{{ $value }} voters are ready. Start all voters that can be started, then run `trex status`.'
+      - alert: TrexNothingCommitted
+        expr: trex_commit_wait_seconds > 2
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: Writes fail, because the leader {{ $labels.instance }} commits none of its proposals
+          description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+      - alert: TrexVoterMissesProposals
+        expr: count by (voter) (trex_vote_wait_seconds)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Voter {{ $labels.voter }} answers heartbeats, but not the proposals of the leader
+          description: The cluster has lost a part of its reserve. `trex status` names the likely cause.
       - alert: TrexNotScraped
         expr: absent(up{job="trex-voters"})
         for: 5m

@@ -3,6 +3,37 @@ rule_files:
   - alerts.yml
 evaluation_interval: 10s
 tests:
+  - name: heartbeats pass, and proposals do not
+    interval: 10s
+    input_series:
+      - series: trex_commit_wait_seconds{job="trex-voters", instance="v1"}
+        values: 0 0.5 3 0 10+10x10
+      - series: trex_vote_wait_seconds{job="trex-voters", instance="v1", voter="2"}
+        values: _ _ 3 stale 10+10x10
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: TrexNothingCommitted
+      - eval_time: 1m
+        alertname: TrexNothingCommitted
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: trex-voters
+              instance: v1
+            exp_annotations:
+              summary: Writes fail, because the leader v1 commits none of its proposals
+              description: Heartbeats pass, so a path may lose large packets, or disks may be stuck. `trex status` names the likely cause.
+      - eval_time: 90s
+        alertname: TrexVoterMissesProposals
+      - eval_time: 2m
+        alertname: TrexVoterMissesProposals
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              voter: "2"
+            exp_annotations:
+              summary: Voter 2 answers heartbeats, but not the proposals of the leader
+              description: The cluster has lost a part of its reserve. `trex status` names the likely cause.
   - name: two of three voters end
     interval: 10s
     input_series:

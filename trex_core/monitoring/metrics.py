@@ -121,6 +121,26 @@ VOTER: Final = (
         lambda v, _: v.commits,
     ),
     Metric(
+        "trex_commit_wait_seconds",
+        "gauge",
+        "Time for which it has led with open proposals, and committed none",
+        lambda v, _: v.status.waits.commit_ms / 1000,
+    ),
+    Metric(
+        "trex_vote_wait_seconds",
+        "gauge",
+        "At the leader: time for which a voter has answered heartbeats, but not a proposal; "
+        "missing up to 2 s",
+        lambda v, _: {str(each.voter): each.wait_ms / 1000 for each in v.status.waits.votes},
+        "voter",
+    ),
+    Metric(
+        "trex_journal_fsync_wait_seconds",
+        "gauge",
+        "Time for which a vote has waited for the sync that is running",
+        lambda v, _: v.status.waits.sync_ms / 1000,
+    ),
+    Metric(
         "trex_journal_fsync_seconds",
         "histogram",
         "Time to write and sync a batch of the journal",

@@ -28,6 +28,9 @@ DEAD_MS: Final = 30_000
 QUORUM_MS: Final = 2_000
 """A voter has a quorum if a majority has answered its leader within this time. This is longer than
 a typical election."""
+STALL_MS: Final = 2_000
+"""A commit, a sync or a vote that has been waited for longer than this is stalled. Even on a busy
+cluster they take far less."""
 BEHIND_SLOTS: Final = 1_000
 """A voter or listener that lacks more slots than this is behind. Such a voter cannot step in when
 another one fails."""
@@ -314,12 +317,20 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     elif age_ms > QUORUM_MS:
         why = f"no leader has had a majority for {age_ms / 1000:.1f} s, as far as it knows"
     yield Check("quorum", why)
+    waits = status.waits
+    why = (
+        f"it leads, but has committed none of its proposals for {waits.commit_ms / 1000:.1f} s. "
+        "`trex status` names the likely cause"
+    )
+    yield Check("commits", why if waits.commit_ms > STALL_MS else "")
     no_vote = f"its disk has no vote. Next: `trex voters replace {status.voter}`"
     yield Check("vote", "" if vitals.votes else no_vote)
     behind = f"it lacks {vitals.lacks:,} slots of the log, and fetches them"
     yield Check("log", behind if vitals.lacks > BEHIND_SLOTS else "")
     full = f"its disk is full: {status.free_bytes >> 20} MiB are free. It accepts no writes"
-    yield Check("disk", full if status.free_bytes < vitals.free_bytes_min else "")
+    stalled = f"its disk has not finished a sync for {waits.sync_ms / 1000:.1f} s"
+    why = stalled if waits.sync_ms > STALL_MS else ""
+    yield Check("disk", full if status.free_bytes < vitals.free_bytes_min else why)
     why = "its certificate was revoked. Renew it" if vitals.revoked else ""
     ended = status.certificate_until_s <= status.time_ms // 1000
     yield Check("certificate", "its certificate has ended. Renew it" if ended else why)

@@ -685,6 +685,25 @@ class ServiceFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
     buckets: bytes = b""
 
 
+class MissingVote(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A leader's report that ``voter`` has answered its heartbeats for ``wait_ms``, but not a
+    proposal of ``size_bytes``, although that was repeated."""
+
+    voter: Number
+    wait_ms: Number
+    size_bytes: Number
+
+
+class Waits(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a voter waits for. ``commit_ms`` is how long it has led with open proposals and fixed
+    none, and ``sync_ms`` how long a vote has waited for one sync of its journal. ``votes`` are
+    those that have been missing for longer than ``vitals.STALL_MS``. Older versions report none."""
+
+    commit_ms: Number = 0
+    sync_ms: Number = 0
+    votes: tuple[MissingVote, ...] = ()
+
+
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's status, sent in its stream heartbeat.
 
@@ -747,6 +766,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Why its last snapshot failed, shortened; "" if it did not."""
     service: ServiceFigures | None = None
     """In some tips of a leader with a service. Successive ones rotate through all methods."""
+    waits: Waits = Waits()
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1255,6 +1275,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """None from older versions, and from a voter that has no other to compare with."""
     service_warnings: tuple[str, ...] = ()
     """What it has found in the service's class since its start, such as the use of a clock."""
+    waits: Waits = Waits()
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

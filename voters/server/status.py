@@ -39,6 +39,7 @@ from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.service_figures import ServiceReporter
+from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.storage.journal import Journal
 
 TRANSITIONS_PER_TIP: Final = 8
@@ -135,6 +136,7 @@ class StatusReporter:
         self.counters: Final[dict[str, int]] = {}
         self.heard_s: Final[dict[int, float]] = {}
         """The time of the last message from each other voter, by the event loop's clock."""
+        self.stalls: Final = StallWatch(cluster.timing.tick_ms)
         self.free_bytes = 0
         self.snapshot_slot = snapshot_slot
         """The slot of the newest durable snapshot; 0: none."""
@@ -293,6 +295,7 @@ class StatusReporter:
             used=self._replica.used,
             machine=name_of(self._replica.machine),
             service_warnings=self._replica.service_warnings,
+            waits=self.stalls.waits,
         )
 
     def vitals(
@@ -387,4 +390,5 @@ class StatusReporter:
             snapshot_error=one_line(self.snapshot_error, ERROR_BYTES_MAX),
             service=service.page(self.state_size, now_s) if service else None,
             used=self._replica.used,
+            waits=self.stalls.waits,
         )

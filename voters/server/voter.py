@@ -512,10 +512,11 @@ class Voter(OwnClients):
         if self._synced_ready:
             self._synced_ready = False
             self._release(self._journal.completed())
-        heard_s = self._report.heard_s
+        heard_s, stalls = self._report.heard_s, self._report.stalls
         is_full = self._applier.is_full
         for event in self._transport.drain(DATAGRAMS_PER_TURN):
             heard_s[event.sender] = now_s
+            stalls.heard(event.sender, event.message)
             if is_full and type(event.message) is Accept:
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends it
                 continue
@@ -528,6 +529,8 @@ class Voter(OwnClients):
             self._events.append(Tick(self._batcher.is_busy(now_s)))
             self._batcher.flush()
             self._publisher.expire(now_s)
+            for to, accept in stalls.tick(self.state, self._held[0][0] if self._held else 0):
+                self._transport.send(to, accept)
         self._fold_all()
         only_votes = only_votes and not (self._changes or self._clients.dirty)
         if self._leadership is None and type(self.state.role) is Follower:
@@ -687,6 +690,8 @@ class Voter(OwnClients):
 
     def _send(self, to: int, message: PeerMessage) -> None:
         self._transport.send(to, message)
+        if type(message) is Accept:
+            self._report.stalls.sent(to, message)
 
     def _to_myself(self, send: Send) -> Receive:
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)

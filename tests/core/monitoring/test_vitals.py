@@ -14,6 +14,7 @@ from trex_paxos.core.monitoring.vitals import (
     HEARD_MS,
     QUORUM_MS,
     SILENT_MS,
+    STALL_MS,
     EtcdState,
     EtcdVitals,
     Histogram,
@@ -26,7 +27,15 @@ from trex_paxos.core.monitoring.vitals import (
     is_alive,
     is_ready,
 )
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Divergence, PeerView, Status
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    Ballot,
+    Divergence,
+    MissingVote,
+    PeerView,
+    Status,
+    Waits,
+)
 from trex_paxos.runtime.http.monitor import Monitor
 
 NOW_S = 1_000.0
@@ -50,6 +59,10 @@ LISTENER_A = ListenerVitals(
     store_error=None, certificate_until_s=61, time_ms=60_000,
     counters={"repair_requested": 2, "gap_closed_by_stream": 1},
 )  # fmt: skip
+
+
+def waiting(waits: Waits) -> VoterVitals:
+    return replace(VOTER_2, status=replace(STATUS, waits=waits))
 
 
 def failed(vitals, after_ms=0) -> list[str]:
@@ -78,6 +91,9 @@ def failed(vitals, after_ms=0) -> list[str]:
             ["state"],
         ),
         (replace(VOTER_2, free_bytes_min=10), 0, ["disk"]),
+        (waiting(Waits(STALL_MS, STALL_MS)), 0, []),
+        (waiting(Waits(commit_ms=STALL_MS + 1)), 0, ["commits"]),
+        (waiting(Waits(sync_ms=STALL_MS + 1)), 0, ["disk"]),
         (replace(VOTER_2, status=replace(STATUS, certificate_until_s=60)), 0, ["certificate"]),
         (LISTENER_A, 0, []),
         (LISTENER_A, SILENT_MS + 1, ["reports"]),
@@ -125,6 +141,13 @@ def test_durations_are_counted_by_their_upper_ends():
 
 def values(metrics, vitals):
     return {metric.name: metric.of(vitals, NOW_S + 0.5) for metric in metrics}
+
+
+def test_the_metrics_of_what_a_voter_waits_for():
+    found = values(VOTER, waiting(Waits(3_000, 500, (MissingVote(3, 2_500, 9),))))
+    assert found["trex_commit_wait_seconds"] == 3
+    assert found["trex_journal_fsync_wait_seconds"] == 0.5
+    assert found["trex_vote_wait_seconds"] == {"3": 2.5}
 
 
 def test_the_metrics_of_a_voter():

@@ -173,7 +173,7 @@ def one_unheard_here(world: World) -> None:
         (lagging_voter, {"degraded"}, 3, 1),
         (deaf_voter, {"degraded"}, 3, 1),
         (unheard_by_leader, {"degraded"}, 3, 1),
-        (hanging, {"degraded"}, 3, None),
+        (hanging, {"no quorum"}, 3, 0),
         (no_answer_yet, {"degraded", "no quorum"}, None, None),
         (higher_promise, {"degraded", "no quorum"}, None, 0),
         (silent_matrix, {"degraded", "no quorum"}, None, 0),

@@ -1,0 +1,121 @@
+"""Stalls: for how long a voter has waited for a commit, for its disk, and for the others' votes.
+
+Heartbeats are small and need no disk, so they can pass while no proposal does. A follower that
+misses proposals does not even fall behind, because it fetches the slots once the others have fixed
+them. So a leader keeps the largest proposal that a follower has not answered, and repeats it until
+the follower does. This is safe: any network may repeat a message. A follower that has fixed these
+slots meanwhile answers with a refusal, which shows just as well that the proposal has arrived.
+
+Times are counted in ticks, so that a pause of this voter is not blamed on another.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from trex_paxos.core.monitoring.vitals import STALL_MS
+from trex_paxos.core.paxos.state import Leader, State
+from trex_paxos.core.wire.messages import (
+    Accept,
+    Accepted,
+    MissingVote,
+    PeerMessage,
+    Refused,
+    Waits,
+)
+
+REPEAT_MS: Final = STALL_MS // 5
+"""Interval between the repeats of a proposal. A few lost packets must not look like a stall."""
+ANSWERS_MS: Final = 500
+"""A follower answers heartbeats if it has answered one within this time."""
+
+
+@dataclass(slots=True)
+class _Unanswered:
+    """A proposal, and the ticks for which its receiver has answered only heartbeats."""
+
+    accept: Accept
+    size_bytes: int
+    ticks: int = 0
+
+
+class _Standstill:
+    """Counts the ticks for which the same thing has been waited for."""
+
+    def __init__(self) -> None:
+        self.ticks = 0
+        self._awaited = 0
+
+    def tick(self, awaited: int) -> None:
+        """``awaited`` is the number of a slot or a batch; 0: nothing is waited for."""
+        is_same = awaited != 0 and awaited == self._awaited
+        self.ticks = self.ticks + 1 if is_same else 0
+        self._awaited = awaited
+
+
+class StallWatch:
+    """Measures the :class:`Waits` of one voter, whose ticks last ``tick_ms``."""
+
+    def __init__(self, tick_ms: int) -> None:
+        self._tick_ms = tick_ms
+        self._repeat_ticks = max(1, REPEAT_MS // tick_ms)
+        self._commit = _Standstill()
+        self._sync = _Standstill()
+        self._unanswered: dict[int, _Unanswered] = {}
+
+    def sent(self, to: int, accept: Accept) -> None:
+        """Record that ``accept`` was sent to voter ``to``."""
+        size_bytes = sum(map(len, accept.values))
+        kept = self._unanswered.get(to)
+        if kept is None or kept.accept.ballot != accept.ballot:
+            self._unanswered[to] = _Unanswered(accept, size_bytes)
+        elif size_bytes > kept.size_bytes:
+            kept.accept, kept.size_bytes = accept, size_bytes
+
+    def heard(self, sender: int, message: PeerMessage) -> None:
+        """Record a message of voter ``sender``."""
+        kept = self._unanswered.get(sender)
+        if kept is None:
+            return
+        accept = kept.accept
+        last = accept.first + len(accept.values) - 1
+        has_voted = type(message) is Accepted and message.first <= last <= message.last
+        has_fixed = type(message) is Refused and message.fixed >= accept.first
+        if has_voted or has_fixed:
+            del self._unanswered[sender]
+
+    def tick(self, state: State, batch: int) -> list[tuple[int, Accept]]:
+        """Count a tick. ``batch`` is the oldest batch of the journal for which a vote waits (0:
+        none). Returns the proposals to send again, each with its receiver."""
+        role = state.role
+        self._sync.tick(batch)
+        if not isinstance(role, Leader):
+            self._commit.tick(0)
+            self._unanswered.clear()
+            return []
+        self._commit.tick(role.flights[0].first if role.flights else 0)
+        # A voter that is down, cut off or without free space is reported as that.
+        able = {
+            ack.voter
+            for ack in role.acks
+            if ack.has_room and (state.tick - ack.tick) * self._tick_ms <= ANSWERS_MS
+        }
+        repeats = []
+        for voter, kept in self._unanswered.items():
+            is_due = voter in able and kept.accept.ballot == role.ballot
+            kept.ticks = kept.ticks + 1 if is_due else 0
+            if is_due and kept.ticks % self._repeat_ticks == 0:
+                repeats.append((voter, kept.accept))
+        return repeats
+
+    @property
+    def waits(self) -> Waits:
+        """What this voter waits for now."""
+        tick_ms = self._tick_ms
+        missing = tuple(
+            MissingVote(voter, kept.ticks * tick_ms, kept.size_bytes)
+            for voter, kept in sorted(self._unanswered.items())
+            if kept.ticks * tick_ms > STALL_MS
+        )
+        return Waits(self._commit.ticks * tick_ms, self._sync.ticks * tick_ms, missing)
