@@ -284,6 +284,8 @@ class ListenerReplica:
         self.cluster_id: Final = cluster.cluster_id_bytes
         self.led_s = -math.inf
         """When the cluster was last known to have a leader, by ``time.monotonic``."""
+        self.commit_wait_ms = 0
+        """For how long the leader has committed none of its proposals, by its last heartbeat."""
         self.counters: Final[Counter[str]] = Counter()
         """Event counts since the start, by name."""
         self.reports: Final = options.reports
@@ -552,6 +554,7 @@ class ListenerReplica:
         if message.leading:
             self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)
             self.led_s = time.monotonic()
+            self.commit_wait_ms = digest.waits.commit_ms
         elif digest.role == "follower" and digest.quorum_age_ms >= 0:
             self.led_s = max(self.led_s, time.monotonic() - digest.quorum_age_ms / 1000)
         if message.leading or (digest.machine and message.tip_slot):  # others may be on a new disk

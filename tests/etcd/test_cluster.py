@@ -12,7 +12,8 @@ import typer
 
 from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.test_leases import error_of
-from trex_paxos.core.monitoring.vitals import EtcdState
+from trex_paxos.core.monitoring.vitals import STALL_MS, EtcdState
+from trex_paxos.core.wire.messages import Waits
 from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.listeners.etcd.api import probes
 from trex_paxos.listeners.etcd.rpc import Code
@@ -21,6 +22,7 @@ from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.voters.driver import dispatcher
+from trex_paxos.voters.server.stalls import StallWatch
 
 
 @pytest.fixture
@@ -90,6 +92,20 @@ async def test_the_pages_and_the_status_with_and_without_a_leader(here, monkeypa
         assert (await empty.call("Status")).version == "3.6.5"
     status = await here.call("Status")
     assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
+
+
+async def test_an_endpoint_whose_leader_commits_nothing_is_not_healthy(here, monkeypatch):
+    monkeypatch.setattr(keyspace, "LEADERLESS_S", PATIENT_S)
+    monkeypatch.setattr(StallWatch, "waits", Waits(commit_ms=STALL_MS + 1))
+    with anyio.fail_after(PATIENT_S):
+        while not here.keyspace.is_stalled:
+            await here.put(b"a")  # until the next heartbeat
+    url = f"http://{await here.serve()}"
+    async with httpx.AsyncClient(base_url=url, trust_env=False, timeout=PATIENT_S) as web:
+        for page in ("/health", "/readyz"):
+            response = await web.get(page)
+            assert response.status_code == 503 and "commits none of its proposals" in response.text
+        assert (await web.get("/health?serializable=true")).status_code == 200
 
 
 @pytest.mark.slow

@@ -88,6 +88,8 @@ class _Probes:
 
     async def _look(self, *, needs_leader: bool) -> str:
         keyspace = self._keyspace
+        if needs_leader and keyspace.is_stalled:
+            return "the leader commits none of its proposals: `trex status` names the likely cause"
         try:
             async with asyncio.timeout(None if keyspace.has_leader else HEALTH_S):
                 await (keyspace.linearizable() if needs_leader else keyspace.serializable())

@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import KvDelete, KvDone, KvRevoke, KvTxn, Level4
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.core.monitoring.vitals import NO_METADATA
+from trex_paxos.core.monitoring.vitals import NO_METADATA, STALL_MS
 from trex_paxos.core.wire.messages import Kind, Submit
 from trex_paxos.listeners.etcd.rpc import Code, Proto, Readable, RpcCaller, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store import errors
@@ -108,6 +108,11 @@ class Keyspace:
     def has_leader(self) -> bool:
         """Whether there was a sign of a leader in the last LEADERLESS_S seconds."""
         return time.monotonic() - max(self._replica.led_s, self._answered_s) < LEADERLESS_S
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether there is a leader, but it commits none of its proposals."""
+        return self.has_leader and self._replica.commit_wait_ms > STALL_MS
 
     def may_have_leader(self) -> bool:
         """As :attr:`has_leader`, but true while the endpoint is too new to have heard one. A client
