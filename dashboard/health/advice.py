@@ -301,7 +301,7 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
     if state in ("no leader", "no quorum"):
         first = [each for each in ours if each.code in _WRITES_FAIL]
         text = "; ".join(each.short or f"{state}: {each.words}" for each in first)
-        more = _in_short(each for each in ours if each not in first)
+        more = _in_short(each for each in ours if each not in first and each.code != "stuck")
         text = f"{text or f'{state}: {judged.why}'}. Nothing is lost{more}"
         return Verdict("bad", state, text, judged.leader, 0)
     if ours or state == "degraded":
@@ -480,7 +480,8 @@ def _about_cluster(view: View, judged: Health) -> Iterator[Finding]:
     for cut in judged.cuts:
         yield Finding("voters", "warn", "cluster", cut, rules.REPAIR_CUT, "link_cut")
     if leader is not None and leader.stuck_ms is not None and heard_now(view, leader):
-        stuck_ms = view.now_ms - leader.stuck_ms
+        reported_ms = leader.digest.waits.commit_ms if leader.digest else 0
+        stuck_ms = max(view.now_ms - leader.stuck_ms, reported_ms)  # it may predate the watching
         if stuck_ms > STUCK_MS:
             yield Finding(
                 "leader", "bad", "cluster",

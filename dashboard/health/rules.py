@@ -608,7 +608,7 @@ def _not_accepting(missing: MissingVote, leader: int) -> Cause:
         )
     return Cause(
         "voter_not_accepting",
-        "misses proposals",
+        "no answer to proposals",
         f"answers heartbeats, but has not answered a proposal of {fmt.size(missing.size_bytes)}"
         f"{_since(missing.wait_ms)}",
         advice,
