@@ -16,7 +16,7 @@ from typing import Final
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.stream.read_batching import ReadBatching
-from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
+from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX
 from trex_paxos.listeners.source.network import NotYetSourceError, SourceError
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.sockets import (
@@ -88,7 +88,7 @@ class Port:
         try:
             for _ in range(self._batching.limit(now_s, most)):
                 # One byte more than allowed, so that an oversized datagram fails its length check.
-                datagrams.append(self.socket.recv(DATAGRAM_BYTES_MAX + 1))  # noqa: PERF401 - raises
+                datagrams.append(self.socket.recv(RECEIVED_BYTES_MAX + 1))  # noqa: PERF401 - raises
         except (BlockingIOError, InterruptedError):
             pass
         except OSError:

@@ -14,7 +14,7 @@ from tests.credentials import on_stream
 from tests.voters.here import SOON_S
 from trex_paxos.core.wire.crypto import PeerOpener, ReplayWindow
 from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body
-from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX, StreamRun
+from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX, StreamRun
 
 DATAGRAMS = 20_000
 EXAMPLES = 300
@@ -24,7 +24,7 @@ LOOKED_AT_MIN = 200
 LIKELY = 2_000
 """Datagrams of one kind: among them each defect of its kind shows."""
 
-place = some.integers(0, DATAGRAM_BYTES_MAX)
+place = some.integers(0, RECEIVED_BYTES_MAX)
 edits = some.lists(
     some.one_of(
         some.tuples(some.just("flip"), place, some.integers(1, 255)),
@@ -52,7 +52,7 @@ def edited(data: bytes, others: list[bytes], changes: list[tuple]) -> bytes:
                 data = data[:at] + new + data[at:]
             case "splice", int(other):
                 data = data[:at] + others[other % len(others)][at:]
-    return data[: DATAGRAM_BYTES_MAX + 1]
+    return data[: RECEIVED_BYTES_MAX + 1]
 
 
 def drawn() -> list[tuple[int, list[tuple]]]:

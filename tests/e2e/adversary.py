@@ -290,7 +290,7 @@ class Adversary:
         sealer.counter = self.draw.randrange(1 << 40)
         port = self.draw.choice([self.config.stream.port, self.config.stream.repair_port])
         parts = self.draw.randrange(2, PEER_DATAGRAMS_MAX + 1)
-        for data in sealer.datagrams(bytes(1320 * parts - 8))[:1]:
+        for data in sealer.datagrams(bytes(1152 * parts - 8))[:1]:
             self.sender.sendto(data, (self.config.stream.group, port))
 
     def peer(self) -> None:

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from tests.simulator.world import World
 
+IPV6_AND_UDP_BYTES = 48
+
 
 class Node(Protocol):
     """Anything that has an address and may be down or paused."""
@@ -59,6 +61,12 @@ class Network:
         self.world.counts["held_back_by_a_clogged_path"] += 1
         return until - self.world.now
 
+    def _is_too_large(self, source: int, target: int, data: bytes) -> bool:
+        options = self.world.options
+        if self.world.now < options.mtu_from_us or (options.mtu_one_way and target < source):
+            return False
+        return len(data) + IPV6_AND_UDP_BYTES > options.mtu
+
     def _delay(self) -> int:
         return self.delay_min_us + int(self.world.random() * self.delay_span_us)
 
@@ -74,6 +82,9 @@ class Network:
         world = self.world
         random = world.random
         if self.cut and (source, target.address) in self.cut:
+            return
+        if world.options.mtu and self._is_too_large(source, target.address, data):
+            world.counts["datagrams_too_large"] += 1
             return
         loss = self.loss if loss is None else loss
         if self.lossy:

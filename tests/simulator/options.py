@@ -67,6 +67,11 @@ class Options(msgspec.Struct, frozen=True):
     corruption: float = 0.0
     stream_loss: float = 0.0
     connection_failure: float = 0.0
+    mtu: int = 0
+    """From ``mtu_from_us`` on, datagrams that need a larger IPv6 packet are lost, even after the
+    faults have ended; 0: never. With ``mtu_one_way``, only on their way to a higher address."""
+    mtu_from_us: int = 0
+    mtu_one_way: bool = False
     sync_min_us: int = 200
     sync_span_us: int = 2_000
     fixed_held_us: int = 0

@@ -4,7 +4,8 @@ A joined value is an ordinary run of one slot, and a signed tip must prove it li
 (``proof``). But the chain covers only the whole value, so it cannot show which part is forged.
 Therefore the parts are the leaves of a hash tree, and each carries its path to the root. Only parts
 with the same root are joined. A forged part leads to another root, so it never mixes with the
-genuine ones. Every node splits a value in the same way, so any node can repair any part.
+genuine ones. Every node splits a value in the same way, so any node can repair any part. Only
+version 0.2.0 makes larger parts: a listener that gets both kinds requests the whole value again.
 
 No I/O and no clock.
 """
@@ -24,8 +25,10 @@ from trex_paxos.core.wire.messages import RepairRequest, StreamPart, StreamRun
 STREAM_VALUE_BYTES_MAX: Final = 72 << 10
 """The largest encoded value on the stream: 64 KiB of a user's data, and 8 KiB for keys, conditions
 and the envelope. Listeners fetch larger values by catch-up."""
-PART_BYTES: Final = 960
+PART_BYTES: Final = 864
 """Bytes of the value in each part but the last."""
+RECEIVED_PART_BYTES_MAX: Final = 960
+"""The same in version 0.2.0, whose parts are accepted too."""
 PARTS_MAX: Final = -(-STREAM_VALUE_BYTES_MAX // PART_BYTES)
 """Maximum number of parts of one value."""
 NODE_BYTES: Final = 16
@@ -87,7 +90,7 @@ def well_formed(part: StreamPart) -> bool:
     return (
         0 <= part.index < part.count
         and 1 < part.count <= PARTS_MAX
-        and 0 < len(part.data) <= PART_BYTES
+        and 0 < len(part.data) <= RECEIVED_PART_BYTES_MAX
         and len(part.path) == (part.count - 1).bit_length() * NODE_BYTES
     )
 

@@ -37,7 +37,7 @@ REPAIR_DATAGRAMS_PER_TURN: Final = 8
 """Maximum number of repair datagrams sent per turn of the loop."""
 _DROPPED_MAX: Final = 256
 """Number of dropped slots after which the lists are compacted."""
-RUN_OVERHEAD_BYTES: Final = 232
+RUN_OVERHEAD_BYTES: Final = 192
 """An upper bound on the size of an encoded StreamRun without its values."""
 VALUE_OVERHEAD_BYTES: Final = 5
 RUN_VALUES_BYTES_MAX: Final = DATAGRAM_BODY_BYTES_MAX - RUN_OVERHEAD_BYTES

@@ -38,6 +38,7 @@ import msgspec
 from trex_paxos.core.wire.messages import (
     DATAGRAM_BYTES_MAX,
     PEER_DATAGRAMS_MAX,
+    RECEIVED_BYTES_MAX,
     TCP_BODY_BYTES_MAX,
     CatchupMessage,
     ClientReply,
@@ -57,6 +58,7 @@ of one sender and key."""
 HEADER_BYTES: Final = _HEADER.size
 CLUSTER_ID_BYTES: Final = 16
 DATAGRAM_BODY_BYTES_MAX: Final = DATAGRAM_BYTES_MAX - HEADER_BYTES
+RECEIVED_BODY_BYTES_MAX: Final = RECEIVED_BYTES_MAX - HEADER_BYTES
 PEER_UDP_BODY_BYTES_MAX: Final = DATAGRAM_BODY_BYTES_MAX * PEER_DATAGRAMS_MAX
 _REST: Final = struct.Struct(">II16x")
 """The end of a header without a tag: length and checksum."""
@@ -256,7 +258,7 @@ def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
     (
         _, _, of, _, sender, epoch, incarnation, boot, salt, counter, part, parts, receiver, length,
         mark, tag,
-    ) = _fields(data, cluster_id, DATAGRAM_BODY_BYTES_MAX)  # fmt: skip
+    ) = _fields(data, cluster_id, RECEIVED_BODY_BYTES_MAX)  # fmt: skip
     if len(data) != HEADER_BYTES + length:
         raise FrameError("length")
     if of != channel:

@@ -34,8 +34,13 @@ VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX + 128 + 512
 """Largest encoded :class:`Value`, in bytes: a command, its envelope and the name of a caller."""
 NAMES_LEVEL: Final = 6
 """The feature level from which on a value may name a caller, and listeners show who wrote."""
-DATAGRAM_BYTES_MAX: Final = 1400
-"""Largest UDP payload sent, in bytes: below every common path MTU."""
+PACKET_BYTES_MAX: Final = 1280
+"""Largest IP packet sent, in bytes. It is the smallest MTU that IPv6 allows, so nothing depends on
+fragments or on ICMP, which many networks drop."""
+DATAGRAM_BYTES_MAX: Final = PACKET_BYTES_MAX - 40 - 8
+"""Largest UDP payload sent, in bytes: a packet without the headers of IPv6 and UDP."""
+RECEIVED_BYTES_MAX: Final = 1400
+"""Largest UDP payload accepted, in bytes. Versions up to 0.2.0 send this much."""
 PEER_DATAGRAMS_MAX: Final = 8
 """A voter-to-voter message that needs more datagrams than this travels over TCP."""
 RUN_SLOTS_MAX: Final = 512
@@ -919,7 +924,7 @@ class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
     keepalive."""
 
     datagrams: Annotated[
-        tuple[Annotated[bytes, msgspec.Meta(max_length=DATAGRAM_BYTES_MAX)], ...],
+        tuple[Annotated[bytes, msgspec.Meta(max_length=RECEIVED_BYTES_MAX)], ...],
         msgspec.Meta(max_length=CARRIED_MAX),
     ]
 

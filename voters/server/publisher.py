@@ -85,11 +85,26 @@ CHANGE_TIP_MS: Final = 100
 """A voter whose role has changed sends a tip at once, but no sooner than this after its last."""
 ELECTION_TRANSITIONS: Final = 3
 """The role changes of a voter that wins an election: it polls, stands and leads."""
+LISTENER_ROW_BYTES: Final = 160
+"""The space in a tip for a usual listener's report. Older role changes give way to it."""
 QUIET_TICKS: Final = 2
 """After this many ticks without new slots the leader sends an extra tip, so that a listener soon
 notices if the last datagram was lost."""
 PUMP_AGAIN_S: Final = 0.001
 """Delay before sending continues after a full burst, or after repairs reached their rate limit."""
+
+
+def _shortened(digest: VoterDigest, free_bytes: int) -> VoterDigest | None:
+    """``digest`` without its least important part, if ``free_bytes`` in its tip are too few."""
+    if free_bytes < LISTENER_ROW_BYTES and len(digest.transitions) > ELECTION_TRANSITIONS:
+        return replace(digest, transitions=digest.transitions[1:])
+    if free_bytes >= 0:
+        return None
+    if digest.service:
+        return replace(digest, service=None)
+    if digest.transitions:
+        return replace(digest, transitions=digest.transitions[1:])
+    return replace(digest, agreed=None) if digest.agreed else None
 
 
 class Publisher:
@@ -184,8 +199,7 @@ class Publisher:
         listeners: Callable[[int], ListenerDigest] | None = None,
     ) -> None:
         """Multicast the tip, the stream's heartbeat, in one datagram. ``listeners(bytes_max)``
-        fills the space that ``digest`` leaves. If that space is too small, the oldest transitions
-        are dropped from ``digest``, and before the last few the figures of its service."""
+        fills the space that ``digest`` leaves, which is shortened if necessary."""
         self.announce = False
         mark = self._signer.mark
         last = self._cache.last
@@ -207,11 +221,8 @@ class Publisher:
         )
         body = encode_body(tip)
         size_max = DATAGRAM_BODY_BYTES_MAX - DIGEST_BYTES
-        while len(body) > size_max and (digest.transitions or digest.service):
-            if digest.service and len(digest.transitions) <= ELECTION_TRANSITIONS:
-                digest = replace(digest, service=None)
-            else:
-                digest = replace(digest, transitions=digest.transitions[1:])
+        while (shorter := _shortened(digest, size_max - len(body))) is not None:
+            digest = shorter
             body = encode_body(replace(tip, digest=digest))
         if listeners is not None:
             left = DATAGRAM_BODY_BYTES_MAX - len(body)

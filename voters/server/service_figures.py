@@ -16,7 +16,7 @@ from trex_paxos.service.sharded import Holdings
 
 PAGE_S: Final = 0.2
 """Minimum time between two tips with a page, in seconds. The others have more listeners."""
-PAGE_METHODS: Final = 5
+PAGE_METHODS: Final = 3
 NAME_BYTES_MAX: Final = 48
 """Maximum length of a method's name in a page."""
 

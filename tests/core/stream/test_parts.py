@@ -23,6 +23,8 @@ from trex_paxos.core.stream.parts import (
     well_formed,
 )
 from trex_paxos.core.stream.repair_cache import RUN_VALUES_BYTES_MAX, PartPiece
+from trex_paxos.core.stream.roster import NAME_BYTES_MAX
+from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX, decode_stream, encode_body
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
@@ -38,7 +40,7 @@ from trex_paxos.core.wire.messages import (
 
 MOST = (1 << 63) - 1
 BEFORE = b"b" * 32
-TIP = SignedTip(MOST, b"t" * 32, Ballot(MOST, MOST, MOST), VOTER_ID_MAX, b"s" * 64)
+TIP = SignedTip(MOST, b"t" * 32, marked((1 << 32) - 1), VOTER_ID_MAX, b"s" * 64)
 VALUE = random.Random(0).randbytes(4 * PART_BYTES - 1)
 
 
@@ -84,6 +86,29 @@ def test_every_number_of_parts_fits_datagrams_and_is_joined_in_any_order(count):
         assert one.joiner.parts == 0
 
 
+def test_a_part_fits_with_the_leaders_ballot_that_older_voters_sign():
+    slot = (1 << 32) - 1
+    ballot = Ballot(slot, MOST, VOTER_ID_MAX)
+    part = replace(split(bytes(STREAM_VALUE_BYTES_MAX), slot)[0], ballot=ballot, tip_slot=slot)
+    assert len(encode_body(part)) <= DATAGRAM_BODY_BYTES_MAX
+
+
+def test_the_fullest_run_fits_a_datagram():
+    run = run_of(bytes(RUN_VALUES_BYTES_MAX - 5), MOST)
+    run = replace(run, ballot=Ballot(MOST, MOST, MOST))
+    assert len(encode_body(run)) <= DATAGRAM_BODY_BYTES_MAX
+
+
+def test_the_larger_parts_of_an_older_node_are_joined_and_never_mixed_with_ours(monkeypatch):
+    ours = split()
+    monkeypatch.setattr(parts, "PART_BYTES", 960)
+    theirs = split()
+    assert len(ours) == len(theirs) and all(map(well_formed, theirs))
+    one = Joining(*ours[:-1], theirs[-1])
+    assert held_parts(one.request()) == {}
+    assert one.add(*theirs[:-1]) == [run_of()]
+
+
 def test_whatever_is_too_large_for_a_run_has_several_parts():
     assert RUN_VALUES_BYTES_MAX - 5 >= PART_BYTES
 
@@ -103,7 +128,7 @@ def test_64_kib_with_the_longest_key_qualify():
         {"count": PARTS_MAX + 1, "path": bytes(7 * parts.NODE_BYTES)},
         {"count": 5},
         {"data": b""},
-        {"data": bytes(PART_BYTES + 1)},
+        {"data": bytes(parts.RECEIVED_PART_BYTES_MAX + 1)},
         {"path": bytes(2 * parts.NODE_BYTES - 1)},
     ],
     ids=str,
@@ -190,7 +215,7 @@ def test_the_largest_request_fits_a_datagram():
     first = MOST - REPAIR_SLOTS_MAX
     part = split(bytes(STREAM_VALUE_BYTES_MAX))[-1]
     one = Joining(*(replace(part, slot=slot) for slot in range(first, MOST)))
-    request = one.joiner.narrowed(RepairRequest("n" * 512, MOST, first, MOST))
+    request = one.joiner.narrowed(RepairRequest("n" * NAME_BYTES_MAX, MOST, first, MOST))
     assert request.last == first + HELD_SLOTS_MAX - 1
     assert held_parts(request)[request.last] == 1 << PARTS_MAX - 1
     assert len(encode_body(request)) <= DATAGRAM_BODY_BYTES_MAX

@@ -152,7 +152,7 @@ def test_what_may_wait_and_what_one_request_may_ask_is_bounded(monkeypatch):
 
 
 def test_the_cap_is_kept_and_made_up_for_with_time():
-    one = Filled(*[1000] * 200, rate=10_000)
+    one = Filled(*[900] * 200, rate=10_000)
     one.shelf.request(1, 200)
     now = 100.0
     one.shelf.repair(now, one.tell)

@@ -51,13 +51,13 @@ def peer_pair(identity=VOTER, secret=SECRET):
 
 
 @pytest.mark.parametrize("pair", [stream_pair, peer_pair])
-@pytest.mark.parametrize("size", [0, 1, 1320, 1321, 10_000])
+@pytest.mark.parametrize("size", [0, 1, 1152, 1153, 9_000])
 def test_what_is_sealed_opens_in_datagrams_that_fit(pair, size):
     sealer, opener = pair()
     body = random.Random(size).randbytes(size)
     together, got = frames.Reassembler(), None
     for data in sealer.datagrams(body):
-        assert len(data) <= DATAGRAM_BYTES_MAX
+        assert len(data) <= DATAGRAM_BYTES_MAX == 1232, "IPv6 and UDP leave this much of 1,280"
         got = together.add(opener.open(data))
     assert got == body
 
@@ -89,11 +89,11 @@ def test_every_flipped_bit_and_every_cut_is_refused(pair):
 
 def test_what_is_longer_than_a_datagram_may_be_is_refused_though_its_seal_is_right(monkeypatch):
     sealer, opener = stream_pair()
-    size = frames.DATAGRAM_BODY_BYTES_MAX
-    (longest,) = sealer.datagrams(bytes(size))
+    size = 1320  # as version 0.2.0 sends
     monkeypatch.setattr("trex_paxos.core.wire.crypto.DATAGRAM_BODY_BYTES_MAX", size + 1)
+    (longest,) = sealer.datagrams(bytes(size))
     (longer,) = sealer.datagrams(bytes(size + 1))
-    assert (len(longest), len(longer)) == (DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1)
+    assert (len(longest), len(longer)) == (1400, 1401)
     assert opener.open(longest).body == bytes(size)
     with pytest.raises(FrameError, match="length"):
         opener.open(longer)

@@ -115,7 +115,7 @@ def test_each_reason_of_a_sealed_frame_is_named() -> None:
         wire.Channel.STREAM, IDENTITY.sender, IDENTITY.incarnation, IDENTITY.boot, 9, 1, 0, 1,
         b"body" + b"t" * wire.TAG_BYTES, 7, 3,
     )  # fmt: skip
-    long = bytes(wire.DATAGRAM_BODY_BYTES_MAX + 1)
+    long = bytes(wire.RECEIVED_BODY_BYTES_MAX + 1)
     cases = [
         ("short", data[:79]),
         ("magic", b"XX" + data[2:]),
@@ -225,7 +225,7 @@ def test_deep_nesting_is_a_frame_error() -> None:
         wire.decode_peer(b"\x91" * 100_000)
 
 
-@pytest.mark.parametrize("size", [0, 1, 1320, 1321, 5000, wire.PEER_UDP_BODY_BYTES_MAX])
+@pytest.mark.parametrize("size", [0, 1, 1152, 1153, 5000, wire.PEER_UDP_BODY_BYTES_MAX])
 def test_fragments_fit_a_datagram_and_come_together_in_any_order(size: int) -> None:
     body = random.Random(size).randbytes(size)
     datagrams = fragments(IDENTITY, wire.Channel.PEER, body, counter=100)

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, put
-from tests.releases import SECOND, check_out, environment_of
+from tests.releases import SECOND, THIRD, check_out, environment_of
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.core.wire.messages import StreamRun, StreamTip
 from trex_paxos.dashboard.local import LocalCluster
@@ -28,9 +28,11 @@ SIZES = (10, 1200, 4000, 64 << 10, 100_000) * 4
 
 
 @pytest.fixture(scope="module")
-def older(tmp_path_factory):
-    """The environment that runs the programs of the last release without parts."""
-    return environment_of(check_out(SECOND, tmp_path_factory.mktemp("release")))
+def older(request, tmp_path_factory):
+    """The environment that runs the programs of an earlier release: by default, the last one
+    without parts."""
+    commit = getattr(request, "param", SECOND)
+    return environment_of(check_out(commit, tmp_path_factory.mktemp("release")))
 
 
 async def form_with_older_voters(cluster, older):
@@ -105,6 +107,9 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
 
 
 @pytest.mark.parametrize("older_voters", [(), (1,), (1, 2, 3)], ids=("none", "one", "all"))
+@pytest.mark.parametrize(
+    "older", [SECOND, pytest.param(THIRD, marks=pytest.mark.long)], indirect=True
+)
 async def test_listeners_of_both_versions_follow_quietly(tmp_path, older, older_voters):
     with LocalCluster(tmp_path, voters=3) as cluster:
         if not older_voters:

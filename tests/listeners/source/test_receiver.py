@@ -230,7 +230,7 @@ async def test_each_bad_datagram_is_dropped_and_counted_by_reason(heard):
         "part": [backbone.sealed(voter, bytes(200 * DATAGRAM_BODY_BYTES_MAX))[3]],
         "body": [
             *backbone.sealed(voter, b"\xc1"),
-            *backbone.sealed(voter, b"\x91" * 1300),
+            *backbone.sealed(voter, b"\x91" * 1100),
             framed((1, 2, 3)),
             framed(RepairRequest("x", 1, 1, 1)),
             changed(first=0),

@@ -8,6 +8,7 @@ import socket
 import subprocess
 from collections import Counter
 from contextlib import AsyncExitStack, ExitStack
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -31,6 +32,7 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
+    PROMISE_PAIRS_MAX,
     Accept,
     Accepted,
     Ballot,
@@ -40,6 +42,7 @@ from trex_paxos.core.wire.messages import (
     Heartbeat,
     ListenerReport,
     Pairs,
+    Promise,
     RepairRequest,
     SealTold,
     Seat,
@@ -158,10 +161,26 @@ def udp_to(cluster, voter, *datagrams):
             sock.sendto(data, (entry.host, entry.peer_port))
 
 
+async def test_the_largest_promise_needs_no_fragments(peers):
+    most = (1 << 63) - 1
+    pairs = (Pairs(most, most, Ballot(most, most, 1)),) * PROMISE_PAIRS_MAX
+    promise = Promise(BALLOT, 1, 0, pairs)
+    with own_network():
+        ip("link set lo mtu 1280")
+        one, two = await peers(1), await peers(2)
+        await met(one, two)
+        one.transport.send(2, promise)
+        await two.until(lambda: two.heard)
+        names, counts = Path("/proc/thread-self/net/snmp").read_text().splitlines()[:2]
+    assert two.heard == [Receive(1, 101, 1, promise)]
+    assert len(encode_body(promise)) > 1280
+    assert counts.split()[names.split().index("FragCreates")] == "0"
+
+
 @pytest.mark.parametrize(
     "message",
     [BEAT, accept(100), accept(DATAGRAM_BODY_BYTES_MAX), accept(9_000)],
-    ids=["small", "one datagram", "two datagrams", "seven datagrams"],
+    ids=["small", "one datagram", "two datagrams", "eight datagrams"],
 )
 async def test_a_message_travels_by_datagram_with_its_senders_identity(peers, message):
     one, two = await peers(1), await peers(2)

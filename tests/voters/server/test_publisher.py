@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from trex_paxos.core.machine import service_machine
 from trex_paxos.core.monitoring.fingerprints import HASHES_SENT
 from trex_paxos.core.stream import repair_cache
 from trex_paxos.core.stream.parts import STREAM_VALUE_BYTES_MAX, PartJoiner
@@ -33,6 +34,7 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
     encode_value,
 )
+from trex_paxos.service.definition import NAME_CHARS_MAX
 from trex_paxos.voters.server import publisher
 from trex_paxos.voters.server.publisher import Publisher
 from trex_paxos.voters.server.status import ERROR_BYTES_MAX, WHY_CHARS_MAX
@@ -102,7 +104,7 @@ def test_a_small_run_is_one_datagram_with_the_chain_before_it_and_the_tip():
     assert drain(stream) == [StreamRun(BALLOT, 1, GENESIS, run.values, 2, run.chains[-1])]
 
 
-@pytest.mark.parametrize("size", [1, 100, 500, 900, 1050])
+@pytest.mark.parametrize("size", [1, 100, 500, 800, 900])
 def test_a_run_is_cut_so_that_each_datagram_stands_alone(size):
     stream = Stream()
     run = stream.fix(*[size] * 40)
@@ -184,7 +186,7 @@ def test_parts_are_paced_and_signed_once(monkeypatch):
     while stream.publisher.waiting:
         stream.publisher.pump(1.0)
         counts.append(len(stream.sent()))
-    assert (counts, signed) == ([30, 30, 14], [1, 2])
+    assert (counts, signed) == ([30, 30, 21], [1, 2])
 
 
 @pytest.mark.parametrize(
@@ -304,13 +306,41 @@ def test_a_tip_is_one_datagram_whatever_is_to_be_told(transitions):
         assert len(told.transitions) >= min(transitions, 1)
 
 
+def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
+    stream = Stream()
+    digest = replace(
+        worst_digest(),
+        mark=1 << 31,
+        tip_signature=bytes(64),
+        certificate_until_s=MOST,
+        voters=(0xFFFF,) * 7,
+        used=(1 << 31,) * 6,
+        machine=service_machine("n" * NAME_CHARS_MAX),
+    )
+    stream.publisher.tip(WORST_BALLOT, True, digest, lambda most: some_roster().digest(0, most))
+    (tip,) = stream.sent()
+    told = replace(tip.digest, listeners=digest.listeners)
+    assert told == replace(digest, transitions=(), agreed=None)
+
+
+def test_old_role_changes_never_crowd_out_the_listeners():
+    stream, roster = Stream(), Roster()
+    roster.heard(ListenerReport("n" * 60, MOST, 7, 7, 7, 0, True, 0, 0, 0, 0, 9, "1.0"), 0)
+    for chars in range(WHY_CHARS_MAX + 1):
+        changes = tuple(Transition(at, 9, "leader", BALLOT, 1, 9, "y" * chars) for at in range(8))
+        digest = replace(DIGEST, transitions=changes)
+        stream.publisher.tip(BALLOT, True, digest, lambda most: roster.digest(0, most))
+        (tip,) = stream.sent()
+        assert tip.digest.listeners.rows and tip.digest.transitions[-3:] == changes[-3:]
+
+
 def test_listeners_get_the_space_that_is_left_and_take_turns():
     stream, roster = Stream(), some_roster()
     shown = set()
     for _ in range(60):
         stream.publisher.tip(BALLOT, True, DIGEST, lambda most: roster.digest(0, most))
         (tip,) = stream.sent()
-        assert len(tip.digest.listeners.rows) >= 3
+        assert len(tip.digest.listeners.rows) >= 2
         shown |= {(seen.report.name, seen.report.instance) for seen in tip.digest.listeners.rows}
     assert len(shown) == 80
 
@@ -328,7 +358,7 @@ def test_who_does_not_lead_streams_nothing_but_can_repair():
 
 def test_a_burst_is_paced():
     stream = Stream(burst=5)
-    stream.fix(*[1000] * 12)
+    stream.fix(*[900] * 12)
     counts = []
     while True:
         more = stream.publisher.pump(1.0)
@@ -386,7 +416,7 @@ def test_the_same_range_asked_by_many_waits_once():
 
 def test_repairs_have_a_cap_of_their_own_and_commits_do_not_share_it():
     stream = Stream(bytes_per_s=20_000)
-    stream.fix(*[1000] * 100)
+    stream.fix(*[900] * 100)
     drain(stream)
     sent = repaired = 0
     now_s = 100.0
@@ -397,7 +427,7 @@ def test_repairs_have_a_cap_of_their_own_and_commits_do_not_share_it():
         stream.publisher.pump(now_s)
         for message in stream.sent():
             if message.repair:
-                repaired += 1000
+                repaired += 900
             else:
                 sent += 1
     assert sent == 200, "each commit left at once"
@@ -406,7 +436,7 @@ def test_repairs_have_a_cap_of_their_own_and_commits_do_not_share_it():
     assert stream.counted["repair.capped"] > 0
 
 
-@pytest.mark.parametrize("size", [1, 100, 1000])
+@pytest.mark.parametrize("size", [1, 100, 900])
 def test_the_cap_counts_whole_datagrams_however_small(size):
     stream = Stream(bytes_per_s=20_000)
     stream.fix(*[size] * 500)
@@ -499,21 +529,21 @@ def test_a_request_waits_neither_for_long_nor_at_a_leader(waited_s, leading, rep
 
 
 def test_memory_is_bounded_and_the_oldest_goes(monkeypatch):
-    monkeypatch.setattr(publisher, "RECENT_BYTES_MAX", 100_000)
+    monkeypatch.setattr(publisher, "RECENT_BYTES_MAX", 90_000)
     stream = Stream()
     for _ in range(300):
-        stream.fix(1000)
+        stream.fix(900)
         drain(stream)
-    assert stream.publisher._cache._bytes <= 100_000
+    assert stream.publisher._cache._bytes <= 90_000
     assert sum(map(bool, stream.publisher._cache._values)) < 100
     stream.ask(1, 300)
     assert {m.first for m in drain(stream)} == set(range(stream.publisher._cache.first, 301))
 
 
 def test_a_run_larger_than_all_memory_harms_nobody(monkeypatch):
-    monkeypatch.setattr(publisher, "RECENT_BYTES_MAX", 5_000)
+    monkeypatch.setattr(publisher, "RECENT_BYTES_MAX", 4_500)
     stream = Stream()
-    stream.fix(*[1000] * 20)
+    stream.fix(*[900] * 20)
     assert [m.first for m in drain(stream)] == [17, 18, 19, 20]
     assert left_out(stream) == 16
     stream.ask(1, 3)

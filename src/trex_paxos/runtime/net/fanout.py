@@ -35,7 +35,7 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import (
     CARRIED_MAX,
-    DATAGRAM_BYTES_MAX,
+    RECEIVED_BYTES_MAX,
     VOTERS_MAX,
     AskOther,
     Carried,
@@ -73,7 +73,7 @@ _BODY_BYTES_MAX: Final = 1 << 16
 _READ_BYTES: Final = 1 << 16
 _random = random.SystemRandom()
 
-assert CARRIED_MAX * (DATAGRAM_BYTES_MAX + 16) < _BODY_BYTES_MAX, "a Carried fits"
+assert CARRIED_MAX * (RECEIVED_BYTES_MAX + 16) < _BODY_BYTES_MAX, "a Carried fits"
 assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives renews in time"
 
 

@@ -19,6 +19,7 @@ from typing import Final
 
 from trex_paxos.core.addresses import is_address, is_ipv6, is_loopback, is_network
 from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
+from trex_paxos.core.wire.messages import PACKET_BYTES_MAX
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.forks import keep_from_children
 from trex_paxos.runtime.portable import IS_LINUX
@@ -32,6 +33,8 @@ _NO_MULTICAST: Final = "::1"
 JOIN_AGAIN_S: Final = 5.0
 """Seconds without a datagram after which the stream's group is joined again."""
 _MISSING: Final = (errno.ENODEV, errno.EADDRNOTAVAIL, errno.ENXIO)
+SEGMENT_BYTES_MAX: Final = PACKET_BYTES_MAX - 40 - 20
+"""Largest TCP segment, in bytes: a packet without the headers of IPv6 and TCP."""
 INTERFACES_MAX: Final = 1024
 """Maximum number of this machine's addresses that are examined."""
 _SIOCGIFCONF: Final = 0x8912
@@ -166,6 +169,10 @@ def server_socket(address: str, port: int, waiting_max: int) -> socket.socket:
     sock = socket_for(address, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # TCP learns of a narrow path by ICMP, and hangs where that is dropped. The connections
+        # inherit this limit and announce it, so it holds in both directions.
+        with suppress(OSError):  # macOS refuses it before there is a connection
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES_MAX)
         sock.bind((address, port))
         sock.listen(waiting_max)
         sock.setblocking(False)
