@@ -144,7 +144,7 @@ class Publisher:
         self._ballot = NO_BALLOT
         self.announce = False
         """Whether the tip should be multicast now: a value was left out of the stream, or was sent
-        in parts, which listeners of older versions drop."""
+        in many parts, which listeners of older versions drop."""
 
     # --- fixed slots ------------------------------------------------------------------------
 
@@ -313,7 +313,8 @@ class Publisher:
             return
         self._send(self._datagram(part, part.slot, repair=False))
         self._part = self._cache.part(part.slot, part.index + 1)
-        if self._part is None and not self._queue:
+        # Values of about 1 kB are common, and a tip for each would slow their commits.
+        if self._part is None and not self._queue and part.split.count > 2:
             self.announce = True
 
     def _leave_out(self, slot: int, counter: str) -> None:

@@ -161,6 +161,12 @@ def udp_to(cluster, voter, *datagrams):
             sock.sendto(data, (entry.host, entry.peer_port))
 
 
+def fragments_made():
+    """By IPv4, in the network of this thread."""
+    names, counts = Path("/proc/thread-self/net/snmp").read_text().splitlines()[:2]
+    return int(counts.split()[names.split().index("FragCreates")])
+
+
 async def test_the_largest_promise_needs_no_fragments(peers):
     most = (1 << 63) - 1
     pairs = (Pairs(most, most, Ballot(most, most, 1)),) * PROMISE_PAIRS_MAX
@@ -171,10 +177,9 @@ async def test_the_largest_promise_needs_no_fragments(peers):
         await met(one, two)
         one.transport.send(2, promise)
         await two.until(lambda: two.heard)
-        names, counts = Path("/proc/thread-self/net/snmp").read_text().splitlines()[:2]
+        assert fragments_made() == 0
     assert two.heard == [Receive(1, 101, 1, promise)]
     assert len(encode_body(promise)) > 1280
-    assert counts.split()[names.split().index("FragCreates")] == "0"
 
 
 @pytest.mark.parametrize(

@@ -177,6 +177,12 @@ def test_a_tip_amid_parts_does_not_make_them_look_lost():
     assert stream.sent()[-1] == StreamTip(BALLOT, True, 1, run.chains[0], DIGEST)
 
 
+def test_a_value_of_1_kib_costs_no_tip():
+    stream = Stream()
+    stream.fix(1024)
+    assert len(drain(stream)) == 2 and not stream.publisher.announce
+
+
 def test_parts_are_paced_and_signed_once(monkeypatch):
     signed = []
     sign = Signer.tip
