@@ -922,6 +922,7 @@ async def open_listener_replica(
                     history_bytes=limits.history_bytes,
                     memory_bytes=limits.memory_bytes,
                     fills=isinstance(network, Remembering),
+                    replaces_damaged=True,
                 ),
                 directory / STORE_FILE,
                 cluster.cluster_id_bytes,

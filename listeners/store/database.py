@@ -15,6 +15,7 @@ The store guarantees:
    ``voters`` keeps its rows; it may lack the voters of the gap.
 5. A disk that is full, read-only or unavailable stops nothing: the listener continues in memory,
    queries read what was stored, and ``writer`` resumes when the disk accepts data.
+6. A running listener's store is only a copy. If it is damaged, ``file`` sets it aside.
 """
 
 from __future__ import annotations
@@ -209,6 +210,7 @@ class Store:
         history_slots: int | None = None,
         history_bytes: int | None = None,
         fills: bool = False,
+        replaces_damaged: bool = False,
     ) -> Store:
         """Open or create the store at ``path``, for listener ``name`` of the cluster
         ``cluster_id``.
@@ -218,14 +220,22 @@ class Store:
         number of cores that one statement may use. ``history_slots`` is the minimum number of slots
         that ``commits`` and ``history`` keep, and ``history_bytes`` about the most that they take
         of the file (None: no limit). ``fills`` means that a backfill calls :meth:`fill` for the
-        slots that a jump skips.
+        slots that a jump skips. With ``replaces_damaged``, a damaged file is set aside and is no
+        error. That is wrong if no cluster is left to fill a new one.
 
         Raises :class:`StoreError` if the file belongs to another cluster or listener, has a newer
         format, is in use, is damaged, or is not a store. If the disk is full, read-only or
         unavailable, the store is opened as far as possible and :attr:`refusal` gives the reason.
         The next transaction tries again.
         """
-        file = StoreFile(path.absolute(), cluster_id, name, memory_bytes, threads)
+        file = StoreFile(
+            path.absolute(),
+            cluster_id,
+            name,
+            memory_bytes,
+            threads,
+            replaces_damaged=replaces_damaged,
+        )
         store = cls(file, voters, history_slots, history_bytes, fills=fills)
         with file.claiming():
             with suppress(StoreDiskError):

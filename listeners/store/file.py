@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import logging
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -38,6 +39,7 @@ from trex_paxos.listeners.store.schema import (
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
 from trex_paxos.runtime.durable import move_whole
+from trex_paxos.runtime.logs import log_event
 
 FIRST_FORMAT: Final = 1
 """The format number of a file that the first release can still use: at feature level 1, until the
@@ -61,6 +63,10 @@ LET_GO_S: Final = 2.0
 """How long reopening the file waits for users' connections to be closed, in seconds."""
 OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
 """The errors that mean a lack of memory. They may be temporary, so they are no ``StoreError``."""
+DAMAGED_SUFFIX: Final = ".damaged"
+"""Added to the name of a store that is set aside. Only the last such store is kept."""
+
+_log = logging.getLogger("trex.listener")
 
 Connection: TypeAlias = duckdb.DuckDBPyConnection
 
@@ -83,6 +89,11 @@ class StoreDiskError(StoreError):
         self.by_hand: Final = by_hand
 
 
+class StoreDamagedError(StoreError):
+    """The disk works, but the file or its write-ahead log holds something that DuckDB or this
+    program cannot have written."""
+
+
 class StoreMovedError(StoreError):
     """The file is at another slot than before: it was replaced, or could not be read until now."""
 
@@ -94,10 +105,19 @@ class StoreFile:
     After a failed transaction, DuckDB's memory cannot be trusted: rows of a failed commit have been
     seen to stay, and rollbacks never to end. The file can be trusted. So the caller must
     :meth:`open` it again before the next transaction; see :meth:`needs_opening`.
+
+    With ``replaces_damaged``, a damaged file is set aside and the store continues without it.
     """
 
     def __init__(
-        self, path: Path, cluster_id: bytes, name: str, memory_bytes: int | None, threads: int
+        self,
+        path: Path,
+        cluster_id: bytes,
+        name: str,
+        memory_bytes: int | None,
+        threads: int,
+        *,
+        replaces_damaged: bool = False,
     ) -> None:
         self.path: Final = path
         self.refusal: StoreDiskError | None = None
@@ -118,6 +138,11 @@ class StoreFile:
         self._name: Final = name
         self._threads: Final = threads
         self._wal: Final = path.with_name(path.name + ".wal")
+        self._replaces_damaged: Final = replaces_damaged
+        self._aside: Final = path.with_name(path.name + DAMAGED_SUFFIX)
+        self._wal_aside: Final = path.with_name(f"{self._aside.name}.wal")
+        self._damage = ""
+        """The damage that a transaction has met. Opening reads too little of the file to see it."""
         self._limit_bytes = 0
         """DuckDB's memory limit at present."""
         self._root: Connection | None = None
@@ -182,32 +207,82 @@ class StoreFile:
         with self._gate:
             if not self._gate.wait_for(lambda: self._lent == 0, LET_GO_S):
                 raise MemoryError("a query still uses the memory of the store")
-            self._shut()
             try:
                 with translating_errors(self.path):
-                    self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                    try:
-                        with translating_errors(self.path):
-                            self._lock.take()
-                            if not self.path.exists():
-                                _make(self.path, self._cluster_id, self._name)
-                            self._inode = _inode_of(self.path)
-                            self._root = self._attach()
-                        self.refusal = None
-                    except StoreDiskError as error:  # it may be readable all the same
-                        if self._lock.is_taken_by_another or not self.path.exists():
-                            raise
-                        self.refusal = error
-                        self._root = self._attach("READ_ONLY")
-                    self._writer = self._cursor()
-                    self._identify()
-                    self._prepare()
-                    read()
-                    self._lower_limit()
+                    if self._damage:
+                        self._set_aside(self._damage)
+                    self._open_or_replace(read)
             except StoreDiskError as error:
                 self.refusal = error
                 raise
             self._failed = False
+
+    def _open_or_replace(self, read: Callable[[], None]) -> None:
+        try:
+            self._open(read)
+        except StoreDamagedError as damage:
+            if not self._replaces_damaged:
+                raise
+            if self.refusal is not None:  # the file is judged once the disk works again
+                raise self.refusal from damage
+            why = str(damage).removesuffix(f" {MOVE_AWAY}")
+            if not self._opens_without_log(read, why):
+                self._set_aside(why)
+                self._open(read)
+
+    def _open(self, read: Callable[[], None]) -> None:
+        self._shut()
+        self.refusal = None
+        with translating_errors(self.path):
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            try:
+                with translating_errors(self.path):
+                    self._lock.take()
+                    if not self.path.exists():
+                        _make(self.path, self._cluster_id, self._name)
+                    self._inode = _inode_of(self.path)
+                    self._root = self._attach()
+            except StoreDiskError as error:  # it may be readable all the same
+                if self._lock.is_taken_by_another or not self.path.exists():
+                    raise
+                self.refusal = error
+                self._root = self._attach("READ_ONLY")
+            self._writer = self._cursor()
+            self._identify()
+            self._prepare()
+            read()
+            self._lower_limit()
+
+    def _opens_without_log(self, read: Callable[[], None], why: str) -> bool:
+        """Try the file as of its last checkpoint. That keeps the older history, and shows whose
+        store it is. If it cannot be used, the write-ahead log is put back."""
+        if not self._wal.exists():
+            return False
+        self._shut()
+        move_whole(self._wal, self._wal_aside)
+        try:
+            self._open(read)
+        except BaseException as error:
+            self._shut()
+            move_whole(self._wal_aside, self._wal)
+            if isinstance(error, StoreDamagedError):
+                return False
+            raise
+        _report_damage(why, self._wal_aside, "the slots since the store's last checkpoint")
+        return True
+
+    def _set_aside(self, why: str) -> None:
+        """Rename the file and its write-ahead log, so that a new store is created."""
+        self._shut()
+        self._lock.take()
+        if self.path.exists():
+            move_whole(self.path, self._aside)
+            _report_damage(why, self._aside, "the whole store")
+        if self._wal.exists():
+            move_whole(self._wal, self._wal_aside)
+        else:
+            self._wal_aside.unlink(missing_ok=True)  # it is of an earlier store
+        self._damage = ""
 
     def needs_opening(self) -> bool:
         """Whether :meth:`open` must be called before the next transaction."""
@@ -218,7 +293,8 @@ class StoreFile:
         return self._writer.execute(sql, parameters).fetchall()
 
     def transact(self, statements: Iterable[Statement]) -> None:
-        """Run ``statements`` in one transaction. Raises DuckDB's errors."""
+        """Run ``statements`` in one transaction. Raises DuckDB's errors, and
+        :class:`StoreDiskError` if it meets damage that the next :meth:`open` will remove."""
         try:
             unsaved_bytes = _size_of(self._wal)
             self._raise_limit(unsaved_bytes)
@@ -230,9 +306,13 @@ class StoreFile:
                 self._raise_limit(unsaved_bytes)
                 self._writer.execute(statement.sql, statement.parameters)
             self._writer.commit()
-        except BaseException:
+        except BaseException as error:
             with self._gate:
                 self._failed = True
+            text = str(error).partition("\n")[0]
+            if self._replaces_damaged and any(words in text for words in _BAD_BLOCK):
+                self._damage = f"{self.path} is damaged ({text})."
+                raise StoreDiskError(f"{self._damage} It is being replaced") from error
             raise
         self._lower_limit()
 
@@ -314,7 +394,7 @@ class StoreFile:
             raise StoreError(f"{self.path} is a DuckDB file, but no store of TRex. {MOVE_AWAY}")
         rows = self.rows("SELECT format, cluster_id, name FROM internal.identity")
         if len(rows) != 1:
-            raise StoreError(f"{self.path} is damaged: it names no listener. {MOVE_AWAY}")
+            raise StoreDamagedError(f"{self.path} is damaged: it names no listener. {MOVE_AWAY}")
         row = rows[0]
         self.format = row[0] % FILLING_FORMAT
         if self.format == FIRST_FORMAT and ("main", "voters") in found:
@@ -541,6 +621,17 @@ _REFUSALS: Final = tuple(
 """The system's messages for a disk that is full, read-only or unavailable. DuckDB passes them on as
 text."""
 _BY_HAND: Final = (os.strerror(errno.EACCES), os.strerror(errno.EPERM))
+_BAD_BLOCK: Final = ("Corrupt database file", "Could not read enough bytes")
+"""DuckDB's messages for a block with a wrong checksum, and for one beyond the end of the file."""
+
+
+def _report_damage(why: str, aside: Path, what: str) -> None:
+    lost = (
+        f"{what}. The listener fetches the state from the cluster again, and history as far back "
+        "as the voters' logs reach. Older history that was only there is lost"
+    )
+    fields: dict[str, object] = {"why": why, "moved_to": str(aside), "lost": lost}
+    log_event(_log, logging.WARNING, "listener.store.damaged", fields)
 
 
 @contextmanager
@@ -571,4 +662,6 @@ def _explained(path: Path, text: str, whole: str) -> StoreError:
             f"{path} was written by a newer DuckDB than {duckdb.__version__}, which is installed "
             f"here. Upgrade it (pip install --upgrade duckdb). Or m{MOVE_AWAY[1:]}"
         )
-    return StoreError(f"{path} is damaged or no store of TRex ({text}). {MOVE_AWAY}")
+    if any(os.strerror(number) in text for number in errno.errorcode):  # such as too many files
+        return StoreError(f"{path} cannot be used ({text}). Remove that cause, and start again.")
+    return StoreDamagedError(f"{path} is damaged or no store of TRex ({text}). {MOVE_AWAY}")

@@ -27,7 +27,7 @@ from trex_paxos.core.wire.messages import (
     Genesis,
 )
 from trex_paxos.listeners.machines import MetadataOnly, followed_by
-from trex_paxos.listeners.store.file import FORMAT, MOVE_AWAY, StoreError, StoreFile
+from trex_paxos.listeners.store.file import FORMAT, MOVE_AWAY, StoreDamagedError, StoreFile
 from trex_paxos.listeners.store.schema import HAS_MACHINE
 
 _genesis_decoder: Final = msgspec.msgpack.Decoder(Genesis)
@@ -81,10 +81,10 @@ class StoredPosition(NamedTuple):
 
 
 def load_cursor(file: StoreFile) -> StoredPosition:
-    """The stored position. Raises :class:`StoreError` if the file has none."""
+    """The stored position. Raises :class:`StoreDamagedError` if the file has none."""
     rows = file.rows("SELECT slot, chain, genesis, metadata_slot FROM internal.cursor")
     if len(rows) != 1:
-        raise StoreError(f"{file.path} is damaged: it does not say its slot. {MOVE_AWAY}")
+        raise StoreDamagedError(f"{file.path} is damaged: it does not say its slot. {MOVE_AWAY}")
     return StoredPosition(*rows[0])
 
 

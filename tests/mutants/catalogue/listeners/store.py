@@ -160,7 +160,7 @@ MUTANTS = (
         "store-without-its-own-lock",
         "a second listener stays out when DuckDB's lock is lost",
         FILE,
-        "                            self._lock.take()\n",
+        "                    self._lock.take()\n",
         "",
         "listeners/store/test_database.py::test_a_store_in_use_is_refused",
     ),
