@@ -8,7 +8,6 @@ waits for the cluster.
 from __future__ import annotations
 
 import asyncio
-import signal
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -29,6 +28,7 @@ from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import Did, Event, View, reduce
 from trex_paxos.dashboard.tui import actions
+from trex_paxos.dashboard.tui.ending import ending_with_terminal
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane
@@ -459,9 +459,8 @@ def run(
     app = DashApp(open_feed, admin=admin, act=act, theme=theme)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         loop = runner.get_loop()
-        for number in (signal.SIGTERM, signal.SIGHUP):  # exit cleanly, to restore the terminal
-            loop.add_signal_handler(number, app.exit)
-        app.run(loop=loop)
+        with ending_with_terminal(lambda: loop.call_soon_threadsafe(app.exit)):
+            app.run(loop=loop)
     error = app.failure
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]

@@ -62,6 +62,8 @@ from trex_paxos.listeners.source.receiver import Keep
 from trex_paxos.listeners.store.schema import describe_value
 from trex_paxos.runtime.process import product_version
 
+HISTORY_SIZE: Final = "256MiB"
+"""The limit of history in the store, which is often in memory (tmpfs) and may grow for weeks."""
 PENDING_MAX: Final = 8_192
 """Maximum number of queued events. Above it, every second event of each kind is dropped."""
 PENDING_BYTES_MAX: Final = 8 << 20
@@ -526,7 +528,7 @@ async def open_feed(
         directory=directory,
         keep=keep,
         observer=tap or inbox,
-        options=ListenerOptions(helps=False),
+        options=ListenerOptions(helps=False, history=HISTORY_SIZE),
     )
     async with following(opened, inbox) as (listener, tasks):
         recorder: Recorder | None = None

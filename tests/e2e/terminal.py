@@ -136,6 +136,15 @@ class Terminal:
         os.close(self._ours)
         os.close(self._theirs)
 
+    def hang_up(self) -> None:
+        """Close the terminal. It is not the program's controlling one, so no SIGHUP is sent."""
+        with open(os.devnull) as nothing:  # noqa: PTH123
+            os.dup2(nothing.fileno(), self._ours)
+
+    def stall(self) -> None:
+        """Take no more output, as when the network of an SSH session is down."""
+        termios.tcflow(self._theirs, termios.TCOOFF)
+
     def press(self, keys: str) -> None:
         os.write(self._ours, keys.encode())
 
