@@ -38,7 +38,7 @@ from trex_paxos.core.wire.messages import (
     Status,
 )
 from trex_paxos.runtime.aio.daemon_threads import call_aside
-from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError, addresses_of
@@ -116,7 +116,7 @@ class _Link(asyncio.BufferedProtocol):
         self._abort = self._transport.abort
         keep_alive(transport)
         if (sock := transport.get_extra_info("socket")) is not None:
-            keep_from_children(sock.fileno())
+            keep_socket_from_children(sock)
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002
         return self._read

@@ -19,7 +19,7 @@ from trex_paxos.core.access import Holder, voter_of, why_not_voter
 from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity
-from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError, resolved
@@ -292,7 +292,7 @@ class PeerLink(asyncio.Protocol):
         self._writable = True
         keep_alive(transport, PEER_GONE_S)
         if (sock := transport.get_extra_info("socket")) is not None:
-            keep_from_children(sock.fileno())  # so that the peer sees this process end
+            keep_socket_from_children(sock)  # so that the peer sees this process end
         self.greet()
         self._flush()
 

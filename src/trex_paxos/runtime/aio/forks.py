@@ -11,16 +11,28 @@ import os
 import select
 import socket
 import weakref
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, Protocol
+
+
+class Numbered(Protocol):
+    """A socket, or an event loop's stand-in for one."""
+
+    def fileno(self) -> int:
+        """Its descriptor; -1 once it is closed."""
+        ...
+
 
 _here = os.getpid()
 """The cached id of this process. With a system call filter, each ``getpid`` costs a microsecond."""
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 """The descriptors passed to :func:`keep_from_children`, each with the identity of its file at that
 time, because descriptor numbers are reused."""
+_owners: Final[dict[int, Callable[[], Numbered | None]]] = {}
+"""The objects behind the network sockets among them. macOS gives every TCP or UDP socket the inode
+0, so there only the object knows whether the number is still its own."""
 _passed: Final[ContextVar[Collection[int]]] = ContextVar("passed", default=())
 _NOTICE_BYTES_MAX: Final = 4096
 
@@ -36,10 +48,20 @@ def why_not_here(what: str, process: int) -> str:
 
 
 def keep_from_children(descriptor: int) -> None:
-    """In every process forked from now on, replace ``descriptor``, a socket, pipe or locked file,
-    with a closed connection. This process keeps using it."""
+    """In every process forked from now on, replace ``descriptor``, a pipe, Unix socket or locked
+    file, with a closed connection. This process keeps using it."""
     with suppress(OSError):  # it was closed a moment ago
         _sockets[descriptor] = _file(descriptor)
+
+
+def keep_socket_from_children(sock: Numbered) -> None:
+    """As :func:`keep_from_children`, for a network socket, until it is closed."""
+    descriptor = sock.fileno()
+    if isinstance(sock, socket.socket):
+        _owners[descriptor] = weakref.ref(sock)  # so that a socket that is dropped gets closed
+    else:
+        _owners[descriptor] = lambda: sock
+    keep_from_children(descriptor)
 
 
 def pass_to_children(descriptors: Collection[int]) -> None:
@@ -78,6 +100,16 @@ def _file(descriptor: int) -> tuple[int, int]:
     return (status.st_dev, status.st_ino)
 
 
+def _is_still_ours(descriptor: int, file: tuple[int, int]) -> bool:
+    if _file(descriptor) != file:
+        return False
+    _, inode = file
+    if inode or descriptor not in _owners:
+        return True
+    owner = _owners[descriptor]()
+    return owner is not None and owner.fileno() == descriptor
+
+
 def _begin_child() -> None:
     global _here  # noqa: PLW0603 - it belongs to the process
     _here = os.getpid()
@@ -88,9 +120,10 @@ def _begin_child() -> None:
     with closed:
         for descriptor, file in _sockets.items():
             with suppress(OSError):  # it was closed
-                if _file(descriptor) == file and descriptor not in _passed.get():
+                if _is_still_ours(descriptor, file) and descriptor not in _passed.get():
                     os.dup2(closed.fileno(), descriptor, inheritable=False)
     _sockets.clear()
+    _owners.clear()
 
 
 os.register_at_fork(after_in_child=_begin_child)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import anyio
 
 from trex_paxos.core.stream.token_bucket import TokenBucket
-from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.logs import log_event
 
 ACCEPT_AGAIN_S: Final = 0.1
@@ -38,7 +38,7 @@ async def accept(listening: socket.socket) -> socket.socket:
         except BlockingIOError:
             await anyio.wait_readable(listening)
         else:
-            keep_from_children(sock.fileno())
+            keep_socket_from_children(sock)
             sock.setblocking(False)
             return sock
 

@@ -21,7 +21,7 @@ from trex_paxos.core.addresses import is_address, is_ipv6, is_loopback, is_netwo
 from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
 from trex_paxos.core.wire.messages import PACKET_BYTES_MAX
 from trex_paxos.runtime.aio.daemon_threads import call_aside
-from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.portable import IS_LINUX
 
 ANY_INTERFACE: Final = "0.0.0.0"
@@ -158,7 +158,7 @@ def socket_for(address: str, kind: socket.SocketKind = socket.SOCK_DGRAM) -> soc
     family. A forked child does not get it."""
     made = _Datagrams if kind == socket.SOCK_DGRAM else socket.socket
     sock = made(socket.AF_INET6 if is_ipv6(address) else socket.AF_INET, kind)
-    keep_from_children(sock.fileno())
+    keep_socket_from_children(sock)
     if is_ipv6(address):  # whatever the machine's default is
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     return sock
