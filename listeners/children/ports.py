@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdVitals, encode_vitals
-from trex_paxos.listeners.children.child import NICE
 from trex_paxos.listeners.children.etcd_launcher import (
     CREDENTIALS,
     MODULE,
@@ -114,7 +113,6 @@ class Ports:
             report_plain(listener)
         async with anyio.create_task_group() as tasks:
             if self._endpoint and self._serve_here:
-                os.nice(NICE)  # as the child would: etcd's clients give way to a voter
                 tasks.start_soon(serve_here, self._serve_here, self._endpoint)
             elif self._endpoint:
                 tasks.start_soon(keep_running, self._endpoint.supervisor, listener)

@@ -16,7 +16,6 @@ from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners import ListenerOptions, SqlUnavailableError, StoreError, open_listener
 from trex_paxos.listeners.__main__ import app
-from trex_paxos.listeners.children.child import NICE
 from trex_paxos.listeners.etcd.store.history import KeyHistory
 from trex_paxos.listeners.sql.unix_socket import query_socket
 from trex_paxos.runtime.process import missing
@@ -65,7 +64,7 @@ def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports
         query_socket(folder / "sql.sock", "SELECT 1")
     assert pid == listener.pid and "duckdb.cpython" not in Path(f"/proc/{pid}/maps").read_text()
     assert not Path(f"/proc/{pid}/task/{pid}/children").read_text()
-    assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + NICE)
+    assert os.getpriority(os.PRIO_PROCESS, pid) == os.nice(0), "it also follows the log"
     for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
         assert resource.prlimit(pid, kind) == (resource.getrlimit(kind)[1],) * 2
     assert listener.terminate(SOON_S) == 0 and "Traceback" not in listener.output
