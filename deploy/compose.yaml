@@ -23,7 +23,8 @@ x-node: &node
       - CMD
       - python
       - -c
-      - from urllib.request import urlopen; urlopen('http://127.0.0.1:9080/readyz')
+      # Without a proxy: Docker may put http_proxy into every container.
+      - import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:9080/readyz')
     interval: 5s
     start_period: 60s
 

@@ -32,6 +32,7 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import TrexError, connect
 
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 PHASES = (
     ("all well", 30),
@@ -76,7 +77,7 @@ class Prometheus:
         groups = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"]
         for rule in (each for group in groups for each in group["rules"]):
             asked = urllib.parse.urlencode({"query": rule["expr"]})
-            with urllib.request.urlopen(f"{self._url}/query?{asked}") as answer:
+            with DIRECT.open(f"{self._url}/query?{asked}") as answer:
                 about = json.load(answer)["data"]["result"]
             if about:
                 found[rule["alert"]] = [each["metric"] for each in about]
@@ -91,7 +92,7 @@ class Prometheus:
         """The values of ``expression``, second by second."""
         asked = {"query": expression, "start": begin_s, "end": end_s, "step": 1}
         where = f"{self._url}/query_range?{urllib.parse.urlencode(asked)}"
-        with urllib.request.urlopen(where) as answer:
+        with DIRECT.open(where) as answer:
             found: list[dict[str, Any]] = json.load(answer)["data"]["result"]
         return found
 

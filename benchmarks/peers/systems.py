@@ -220,7 +220,8 @@ class Etcd(_Processes):
         """Which server leads."""
         for server in self._running:
             url = f"http://127.0.0.1:{self._ports[10 + server]}/metrics"
-            with urllib.request.urlopen(url, timeout=5) as answer:
+            direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with direct.open(url, timeout=5) as answer:
                 if b"\netcd_server_is_leader 1\n" in answer.read():
                     return server
         raise LookupError("etcd has no leader")

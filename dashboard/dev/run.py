@@ -329,7 +329,7 @@ def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) ->
     commands = (
         f"{trex} {'config put colour green' if service is None else _call(service)}",
         f"{trex} sql --read linearizable 'SELECT {sql}'",
-        f"curl -sS -w '\\n' 'http://{cluster.http}/v1/{path}'{body}",
+        f"curl -sS --noproxy '*' -w '\\n' 'http://{cluster.http}/v1/{path}'{body}",
         f"etcdctl --endpoints {cluster.etcd} {'get colour' if service is None else 'member list'}",
     )
     end = f"The data stays in {cluster.directory}." if is_kept else "All its data is then deleted."

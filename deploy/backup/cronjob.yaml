@@ -7,7 +7,8 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 10Gi}
+    # 169 backups of the largest state, 256 MiB, take 43 GiB. On less, fewer are kept.
+    requests: {storage: 50Gi}
 ---
 apiVersion: batch/v1
 kind: CronJob

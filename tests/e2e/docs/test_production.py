@@ -13,8 +13,10 @@ import shlex
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import kubernetes_validate
@@ -28,6 +30,7 @@ from tests.linear.hosts import Hosts, why_not
 from tests.network import own_network
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
+from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.version import VERSION
 
@@ -122,6 +125,62 @@ def test_only_a_verified_backup_replaces_others_even_if_the_clock_was_set_back(v
     assert done.returncode == (0 if verified else 3)
     left = [path.read_text() for path in sorted(folder.glob("trex-*"))]
     assert left == ["new\n" if verified else "old\n", "old\n"]
+
+
+FULL = """#!/bin/sh
+[ "$2" = save ] || exit 0
+if [ "$(ls -A "${3%/*}" | wc -l)" -ge "$FILES" ]; then
+  echo "trex: $WHO: No space left on device" >&2
+  exit 3
+fi
+echo new > "$3"
+"""
+"""A ``trex`` whose volume holds so many files."""
+
+
+@pytest.mark.parametrize(
+    ("files", "is_ours", "code", "left"),
+    [
+        (6, True, 0, "1 2 3 4 5 new"),
+        (5, True, 0, "2 3 4 5 new"),
+        (3, True, 0, "4 5 new"),
+        (1, True, 3, "5"),
+        (1, False, 3, "1 2 3 4 5"),
+    ],
+)
+def test_on_a_full_volume_the_oldest_backups_make_space(files, is_ours, code, left, tmp_path):
+    trex, folder = tmp_path / "trex", tmp_path / "all backups"
+    trex.write_text(FULL)
+    trex.chmod(0o755)
+    folder.mkdir()
+    for day in "12345":
+        (folder / f"trex-2001010{day}T000000Z.backup").write_text(day)
+    (folder / ".unchecked.0a1b2c3d.writing").write_text("of a run that was killed")
+    who = f"{folder}/unchecked cannot be written" if is_ours else "voter 1 wrote no snapshot"
+    environment = {"PATH": f"{tmp_path}:{PATH}", "FILES": str(files), "WHO": who}
+    done = finished([BACKUP / "trex-backup", folder, "168"], env=environment)
+    assert done.returncode == code
+    assert [path.read_text().strip() for path in sorted(folder.iterdir())] == left.split()
+
+
+def test_the_volume_holds_a_week_of_the_largest_state():
+    container = CRONJOB["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]
+    gibibytes = int(CLAIM["spec"]["resources"]["requests"]["storage"].removesuffix("Gi"))
+    assert gibibytes << 30 > (int(container["command"][-1]) + 1) * STATE_BYTES_MAX
+
+
+def test_the_health_check_ignores_a_proxy():
+    class Ready(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200 if self.path == "/readyz" else 502)  # a proxy gets a whole URL
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Ready) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        address = f"127.0.0.1:{server.server_port}"
+        code = SERVICES["voter-1"]["healthcheck"]["test"][-1].replace("127.0.0.1:9080", address)
+        done = finished([sys.executable, "-c", code], env={"http_proxy": f"http://{address}"})
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 class Project:
