@@ -397,12 +397,7 @@ def _prepare(recording: Recording, directory: Path) -> None:
         metadata = state_from(held.machine)
     except (SnapshotError, ValueError, msgspec.MsgspecError) as error:
         raise RecordingError(f"{recording.path} is damaged: its first state: {error}") from error
-    store = Store.open(
-        directory / STORE_FILE,
-        header.cluster.cluster_id_bytes,
-        header.listener,
-        replaces_damaged=True,
-    )
+    store = Store.open(directory / STORE_FILE, header.cluster.cluster_id_bytes, header.listener)
     try:
         store.reset(held.slot, held.chain, held.genesis, held.sessions, metadata, held.eras)
     finally:

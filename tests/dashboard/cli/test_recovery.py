@@ -113,6 +113,9 @@ def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monk
     store.reset(9, b"c" * 32, GENESIS, sessions, held.state, None, "service:Accounts")
     store.close()
     assert "is no backup: the cluster runs the service Accounts" in save("here").err
+    (tmp_path / "here" / STORE_FILE).write_bytes(b"perhaps the last copy")
+    assert "is damaged" in save("here").err
+    assert (tmp_path / "here" / STORE_FILE).read_bytes() == b"perhaps the last copy"
     assert out.read_bytes() == b"".join(encode_seed([voters], tail))
 
 
