@@ -143,6 +143,13 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} cannot write a snapshot
           description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
+      - alert: TrexLeasesLate
+        expr: increase(trex_leases_late_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Leases end late at voter {{ $labels.instance }}
+          description: A dead holder keeps its lock for longer. As the leader, this voter was paused, overloaded or without a majority. Check the load of its machine.
   - name: trex-listeners
     rules:
       - alert: TrexListenerDown

@@ -234,6 +234,21 @@ tests:
             exp_annotations:
               summary: Voter v1 cannot write a snapshot
               description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
+  - name: leases end late for a while
+    interval: 1m
+    input_series:
+      - series: trex_leases_late_total{instance="v1"}
+        values: 0 0 3x10
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexLeasesLate
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: v1}
+            exp_annotations:
+              summary: Leases end late at voter v1
+              description: A dead holder keeps its lock for longer. As the leader, this voter was paused, overloaded or without a majority. Check the load of its machine.
+      - eval_time: 10m
+        alertname: TrexLeasesLate
   - name: an etcd endpoint is down, and another fails and refuses calls
     interval: 1m
     input_series:

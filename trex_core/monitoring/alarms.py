@@ -36,6 +36,15 @@ STOP_ADVICE: Final = (
     "now. Then start the voter, and run `trex snapshot --voter {0}`. If that fails too, `trex "
     "status` says what to repair"
 )
+LATE_LEASE_WORDS: Final = (
+    "has let leases last more than 1.5 times their time plus a second, so a dead holder keeps its "
+    "lock for longer"
+)
+LATE_LEASE_ADVICE: Final = (
+    "As the leader it was paused, overloaded or without a majority, and holders may have been "
+    "unable to renew. Check the load of its machine, and whether a client floods it. See "
+    "docs/protocol.md, Leases."
+)
 _BACKUP: Final = (
     "First back up every side, before you restart or replace any voter: `trex snapshot save FILE "
     "--voter N` for each voter. If one cannot write a snapshot, stop it, and run `trex-voter "

@@ -238,6 +238,18 @@ VOTER: Final = (
     ),
     Metric("trex_listeners", "gauge", "Listeners that report", lambda v, _: v.listeners),
     Metric(
+        "trex_lease_uncounted_seconds_total",
+        "counter",
+        "Time that it did [not count](protocol.md#leases) for some lease while it led",
+        lambda v, _: v.status.counters.get("lease.uncounted_ms", 0) / 1000,
+    ),
+    Metric(
+        "trex_leases_late_total",
+        "counter",
+        "Leases that lasted more than 1.5 times their time plus a second without a renewal",
+        lambda v, _: v.status.counters.get("lease.late", 0),
+    ),
+    Metric(
         "trex_reject_total",
         "counter",
         "Requests and connections of clients that were refused",

@@ -1281,6 +1281,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     service_warnings: tuple[str, ...] = ()
     """What it has found in the service's class since its start, such as the use of a clock."""
     waits: Waits = Waits()
+    late_leases: int = 0
+    """How many leases have lasted much longer than their time in the last 5 minutes, as it led."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

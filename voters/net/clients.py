@@ -177,6 +177,8 @@ class ClientConnection(FrameConnection):
         """Whether the client has said that it sends no command to the wrong machine."""
         self.held_by: Inbox[Any] | None = None
         """The full inbox that paused reading from this client; None if reading is not paused."""
+        self.released_s = 0.0
+        """The loop time at which reading was last resumed."""
 
     def on_frames(self, frames: list[Frame]) -> None:
         """Decode one request from each frame, and queue them."""
@@ -241,8 +243,15 @@ class ClientConnection(FrameConnection):
     def release(self) -> None:
         """Resume reading."""
         self.held_by = None
+        self.released_s = self.server.loop.time()
         if self.open and not self.transport.is_closing():
             self.transport.resume_reading()
+
+    def may_have_unread(self, since_s: float) -> bool:
+        """Whether requests that arrived before the loop time ``since_s`` may still be unread:
+        reading was paused since, or it goes on and has stopped within a frame."""
+        was_paused = self.held_by is not None or self.released_s >= since_s
+        return was_paused or (self.unfinished > 0 and self.since >= since_s)
 
 
 class ClientServer(FrameServer):
@@ -389,6 +398,14 @@ class ClientServer(FrameServer):
             self.on_alone()
         elif commands < arrived or not self._batch_is_open():
             self._on_input()
+
+    def unread(self, since_s: float) -> set[ClientConnection]:
+        """The clients of which :meth:`ClientConnection.may_have_unread` holds."""
+        return {
+            client
+            for client in self.connections
+            if isinstance(client, ClientConnection) and client.may_have_unread(since_s)
+        }
 
     def enqueue(self, client: ClientConnection, request: ClientRequest) -> None:
         """Queue a request that ``divert`` has kept back."""

@@ -16,8 +16,10 @@ from __future__ import annotations
 
 import logging
 import time
+import weakref
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from itertools import chain
 from typing import Final, TypeAlias
 
 import msgspec
@@ -37,6 +39,7 @@ from trex_paxos.core.wire.messages import (
     Answer,
     Await,
     AwaitEnd,
+    ClientRequest,
     Kind,
     LeaseQuery,
     Outcome,
@@ -67,6 +70,9 @@ ROUNDS_IN_FLIGHT_MAX: Final = 2
 """Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
 """Maximum number of lease expiries proposed at once."""
+READ_TICKS: Final = 2
+"""What was in the sockets this many ticks ago has been read: the event loop polls them between its
+timers. One tick is too few, because a timer that is overdue may run before the next poll."""
 ROOM_ACK_HEARTBEATS: Final = 4
 """A voter counts as having free disk space only if it answered within this many heartbeats."""
 COMMIT_SAMPLES: Final = 512
@@ -151,9 +157,11 @@ class Leadership:
         self._took = took
         self._ring_reads = ring_reads
         self._lease_round = 0
-        self._reconcile_ms = 0
-        self._leases_changed: list[int] = []
-        """The leases that were granted or ended since the clock was reconciled."""
+        self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
+        """The times of the latest ticks."""
+        self._holders: dict[int, weakref.ref[Caller]] = {}
+        """The caller that last granted or renewed each lease here, and is likely to renew it. The
+        reference is weak, so that a long lease does not keep a closed connection in memory."""
         self._slots_seen = 0
         """The slot up to which the clock is reconciled, plus the slots applied since. It is below
         the applied slot if a snapshot has skipped some."""
@@ -246,10 +254,10 @@ class Leadership:
         slot, and wake the watches on the rows that it changed."""
         if self.awaits:
             self.awaits.changed(self._replica.rows_changed())
-        if self.leases is not None:
-            self._leases_changed += self._replica.leases_changed()
-            self._slots_seen += 1
         waiting = self.pending.pop(slot, None)
+        self._slots_seen += 1
+        if changed := self._replica.leases_changed():
+            self._note_leases(changed, waiting[0] if waiting else None)
         if waiting is None:
             return
         caller, request_id, mine = waiting
@@ -278,6 +286,13 @@ class Leadership:
 
     def take_read(self, state: State, role: Leader, caller: Caller, request: Read) -> None:
         """Queue a read or a renewal for :meth:`answer_reads`, or refuse it."""
+        if isinstance(request, Renew):
+            if self._replica.lease_times_ms() is None:
+                detail = "this state machine has no leases"
+                self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
+                return
+            # Also if it is refused as busy: that is not the holder's fault.
+            self._holders.update(dict.fromkeys(self._renew(request), weakref.ref(caller)))
         size = bytes_of(request)
         waiting = len(self.reads) + len(self.renewals)
         if waiting >= READS_MAX or self.reads_bytes + size > READS_BYTES_MAX:
@@ -287,17 +302,15 @@ class Leadership:
             detail = "this state machine has no rows to wait for"
             self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
             return
-        if isinstance(request, Renew):
-            if self._replica.lease_times_ms() is None:
-                detail = "this state machine has no leases"
-                self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
-                return
-            self._renew(request)
         self.reads.append(_Read(caller, request, role.beat, max(state.fixed, self.barrier)))
         self.reads_bytes += size
 
     def next_round(self, role: Leader) -> Beat | None:
-        """The event for a new heartbeat round, if a read arrived after the latest round began."""
+        """The event for a new heartbeat round, if a read arrived after the latest round began, or
+        if the lease clock needs one: the ticks of a busy leader are late, and so are its rounds."""
+        is_counted = role.beat == self._lease_round
+        if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
+            return Beat()
         if (
             self.reads
             and self.reads[-1].after_beat == role.beat
@@ -373,6 +386,21 @@ class Leadership:
     def _now_ms(self) -> int:
         return int(self._clock() * 1000)
 
+    def tick(self) -> None:
+        """Note a tick of the event loop's timer."""
+        self._ticks_ms.append(self._now_ms())
+
+    def _note_leases(self, changed: list[int], caller: Caller | None) -> None:
+        """Handle the leases that a command of ``caller`` has granted or ended."""
+        times_ms = self._replica.lease_times_ms() or {}
+        for lease in changed:
+            if lease not in times_ms:
+                self._holders.pop(lease, None)
+            elif caller is not None:
+                self._holders[lease] = weakref.ref(caller)
+        if self.leases is not None:
+            self.leases.reconcile(times_ms, self._now_ms(), changed)
+
     def _renew(self, request: Renew) -> tuple[int, ...]:
         """Reset leases to their full time to live, and return those that are alive. Called when a
         renewal arrives and again when it is answered, because slots recovered from an earlier
@@ -411,30 +439,67 @@ class Leadership:
         value = Value(Kind.OPEN, role.ballot, wall_ms(), command=LEADER)
         return Propose((encode_value(value),))
 
-    def expired_leases(self, role: Leader) -> tuple[int, ...]:
+    def expired_leases(
+        self,
+        role: Leader,
+        inbox: Iterable[tuple[Caller, ClientRequest]] = (),
+        unread: Callable[[float], Collection[Caller]] = lambda _since_s: (),
+    ) -> tuple[int, ...]:
         """Advance the lease clock and return the leases that are due to expire. Pass those that are
-        not proposed to :meth:`keep_leases`."""
-        if role.beat_acked == self._lease_round:
+        not proposed to :meth:`keep_leases`.
+
+        ``inbox`` has the requests that were read, but not yet taken. ``unread`` returns the callers
+        whose requests from before the given time may not all have been read.
+        """
+        if role.beat_acked != self._lease_round:
+            self._advance_leases(role)
+        if self.leases is None:
             return ()
+        read_ms = self._ticks_ms[0]
+        due = self.leases.expire(EXPIRIES_PER_TURN, read_ms)
+        if not due:
+            return ()
+        waiting = self._may_be_renewed(set(due), inbox, unread(read_ms / 1000))
+        for lease in waiting:
+            self.leases.postpone(lease)
+        return tuple(lease for lease in due if lease not in waiting)
+
+    def _may_be_renewed(
+        self,
+        due: set[int],
+        inbox: Iterable[tuple[Caller, ClientRequest]],
+        unread: Collection[Caller],
+    ) -> set[int]:
+        """The leases of ``due`` for which a renewal waits, or may wait unread."""
+        waiting: set[int] = set()
+        taken = ((read.caller, read.request) for read in self.reads)
+        for _, request in chain(inbox, taken):
+            if type(request) is Renew:
+                waiting |= due.intersection(request.leases)
+        if unread:
+            for lease in due:
+                holder = self._holders.get(lease)
+                if holder is None or holder() in unread:
+                    waiting.add(lease)
+        return waiting
+
+    def _advance_leases(self, role: Leader) -> None:
+        """Count a newer round. The lease clock starts once this leader's session is open."""
         if self.leases is None and not (
             role.counted <= self.lease_session <= self._replica.applied
         ):
-            return ()
+            return
         times_ms = self._replica.lease_times_ms()
         if times_ms is None:
-            return ()
+            return
         now_ms = self._now_ms()
         if self.leases is None:
             self.leases = LeaseClock(self._heartbeat_ms, times_ms, now_ms)
-            self._reconcile_ms, self._slots_seen = now_ms, self._replica.applied
-        elif now_ms - self._reconcile_ms >= self._heartbeat_ms:  # late only extends leases: safe
-            changed, self._leases_changed = self._leases_changed, []
-            saw_all = self._slots_seen == self._replica.applied
-            self.leases.reconcile(times_ms, now_ms, changed if saw_all else None)
-            self._reconcile_ms, self._slots_seen = now_ms, self._replica.applied
+        elif self._slots_seen != self._replica.applied:
+            self.leases.reconcile(times_ms, now_ms)
+        self._slots_seen = self._replica.applied
         self._lease_round = role.beat_acked
         self.leases.advance(now_ms, role.beat_acked)
-        return self.leases.expire(EXPIRIES_PER_TURN)
 
     def keep_leases(self, expired: tuple[int, ...]) -> None:
         """Take back leases whose expiry was not proposed. They may be renewed, or expire later."""

@@ -1,11 +1,13 @@
 """The leader's lease clock, which decides when a lease has expired.
 
 The module is pure: the caller passes in the time, and the heartbeat rounds that an accept quorum
-has acknowledged. Rules (DESIGN §7):
+has acknowledged. Rules (docs/protocol.md, "Leases"):
 
 1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. It then
-   advances by the real time since the last advance, but by at most ADVANCE_HEARTBEATS_MAX heartbeat
-   intervals. So a paused or disconnected leader extends leases, and never shortens one.
+   counts the real time since the last advance. But a long round may have been a pause, in which no
+   holder could renew. So for each lease a round counts no more than the longest earlier round since
+   its renewal, and no more than half of its time. The longest pause is thus left out, while the
+   many long rounds of a busy leader count.
 2. A new leader resets every lease to its full time once its own session is open. Opening that
    session voids every expiry of an earlier leader that is not fixed yet (``sessions.LEADER``).
    Until then the leader answers no renewal, because such an expiry could be recovered later and end
@@ -14,6 +16,8 @@ has acknowledged. Rules (DESIGN §7):
    answered once a later heartbeat round is acknowledged, so a deposed leader renews nothing.
 4. A lease whose expiry was proposed can no longer be renewed, unless the proposal is withdrawn
    (:meth:`LeaseClock.give_up`) before it was ever sent.
+5. A lease ends only when the leader has read all that arrived within its time, because a renewal
+   may wait behind other work (:meth:`LeaseClock.expire`, :meth:`LeaseClock.postpone`).
 
 No wall clock is read, and nothing here is replicated. A lease ends only through the command that
 the leader proposes.
@@ -23,14 +27,29 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
-ADVANCE_HEARTBEATS_MAX: Final = 2
-"""Maximum number of heartbeat intervals that one advance may count. With 1, every slightly late
-round would extend all leases, and on a busy machine a lock would pass on much too late."""
+SHORT_ROUND_HEARTBEATS: Final = 2
+"""A round of up to this many heartbeat intervals is no pause, and always counts in full."""
+LATE_FACTOR: Final = 1.5
+LATE_MS: Final = 1000
+"""A lease is late if it lasts LATE_FACTOR times its time to live, plus this, without a renewal."""
 QUEUE_SLACK: Final = 1024
 """The queue may hold this many entries of ended leases, plus one for each live lease, before it is
 rebuilt. Otherwise an ended lease would stay queued for its whole time to live."""
+
+
+@dataclass(slots=True)
+class _Term:
+    """The time of one lease since its last renewal."""
+
+    time_ms: int
+    renewed_ms: int
+    end_ms: int
+    """When it runs out, if all time from the last advance on counts."""
+    longest_round_ms: int
+    is_late: bool = False
 
 
 class LeaseClock:
@@ -39,11 +58,13 @@ class LeaseClock:
 
     def __init__(self, heartbeat_ms: int, leases: Mapping[int, int], now_ms: int) -> None:
         """``leases`` maps each lease that exists to its time to live; all start full (rule 2)."""
-        self._advance_ms_max = ADVANCE_HEARTBEATS_MAX * heartbeat_ms
-        self._clock_ms = 0
+        self._short_round_ms = SHORT_ROUND_HEARTBEATS * heartbeat_ms
         self._advanced_ms = now_ms
         self._round = 0
-        self._ends: dict[int, int] = {}
+        self._uncounted_ms = 0
+        self._uncounted_until_ms = now_ms
+        self._late = 0
+        self._terms: dict[int, _Term] = {}
         self._queue: list[tuple[int, int]] = []  # (end or earlier, lease)
         self._expiring: set[int] = set()
         self.reconcile(leases, now_ms)
@@ -53,23 +74,29 @@ class LeaseClock:
     ) -> None:
         """Update to the current set of leases. New ones get their full time; ended ones are
         dropped. Only ``changed`` are looked at, which must include all of both; None: all are."""
-        for lease in {*self._ends, *leases} if changed is None else changed:
+        for lease in {*self._terms, *leases} if changed is None else changed:
             if lease not in leases:
-                self._ends.pop(lease, None)
+                self._terms.pop(lease, None)
                 self._expiring.discard(lease)
-            elif lease not in self._ends:
+            elif lease not in self._terms:
                 self._set(lease, leases[lease], now_ms)
-        if len(self._queue) > 2 * len(self._ends) + QUEUE_SLACK:
-            alive = self._ends.items()
-            self._queue = [(end, lease) for lease, end in alive if lease not in self._expiring]
+        if len(self._queue) > 2 * len(self._terms) + QUEUE_SLACK:
+            self._queue = [
+                (term.end_ms, lease)
+                for lease, term in self._terms.items()
+                if lease not in self._expiring
+            ]
             heapq.heapify(self._queue)
 
     def _set(self, lease: int, time_ms: int, now_ms: int) -> None:
-        # The next advance also counts time before now, which must not be charged to this lease.
-        end = self._clock_ms + self._passed_ms(now_ms) + time_ms
-        if lease not in self._ends:
-            heapq.heappush(self._queue, (end, lease))
-        self._ends[lease] = end
+        end_ms = now_ms + time_ms
+        if lease not in self._terms:
+            heapq.heappush(self._queue, (end_ms, lease))
+        self._terms[lease] = _Term(time_ms, now_ms, end_ms, self._short_round_ms)
+
+    def needs_round(self, now_ms: int) -> bool:
+        """Whether there are leases, and the next round is overdue."""
+        return bool(self._terms) and now_ms - self._advanced_ms > self._short_round_ms
 
     def advance(self, now_ms: int, acked_round: int) -> None:
         """Count the time up to ``now_ms`` if ``acked_round`` is newer than at the last advance
@@ -77,11 +104,22 @@ class LeaseClock:
         if acked_round <= self._round:
             return
         self._round = acked_round
-        self._clock_ms += self._passed_ms(now_ms)
-        self._advanced_ms = now_ms
-
-    def _passed_ms(self, now_ms: int) -> int:
-        return max(0, min(now_ms - self._advanced_ms, self._advance_ms_max))
+        began_ms, self._advanced_ms = self._advanced_ms, now_ms
+        if now_ms - began_ms <= self._short_round_ms:
+            return
+        uncounted_ms = 0
+        for term in self._terms.values():
+            if term.end_ms <= began_ms:
+                continue  # it had run out before this round
+            round_ms = now_ms - max(began_ms, term.renewed_ms)
+            share_ms = max(self._short_round_ms, term.time_ms // 2)
+            counts_ms = min(term.longest_round_ms, share_ms)
+            if round_ms > counts_ms:
+                term.longest_round_ms = max(term.longest_round_ms, round_ms)
+                term.end_ms += round_ms - counts_ms
+                uncounted_ms = max(uncounted_ms, round_ms - counts_ms)
+                self._note_if_late(term, term.end_ms)
+        self._note_uncounted(now_ms - uncounted_ms)
 
     def renew(
         self, leases: Iterable[int], times_ms: Mapping[int, int], now_ms: int
@@ -96,22 +134,33 @@ class LeaseClock:
                 alive.append(lease)
         return tuple(alive)
 
-    def expire(self, count_max: int) -> tuple[int, ...]:
+    def expire(self, count_max: int, read_ms: int) -> tuple[int, ...]:
         """Return up to ``count_max`` leases that have run out and were not returned before,
-        earliest first. From now on they count as proposed for expiry (rule 4)."""
+        earliest first. From now on they count as proposed for expiry (rule 4). What has arrived
+        after ``read_ms`` may still be unread (rule 5)."""
         due: list[int] = []
         queue = self._queue
-        while queue and queue[0][0] <= self._clock_ms and len(due) < count_max:
+        until_ms = min(self._advanced_ms, read_ms)
+        while queue and queue[0][0] <= until_ms and len(due) < count_max:
             queued, lease = heapq.heappop(queue)
-            end = self._ends.get(lease)
-            if end is None or lease in self._expiring:
+            term = self._terms.get(lease)
+            if term is None or lease in self._expiring:
                 continue
-            if end != queued:  # renewed since: requeue, so that each lease has only one entry
-                heapq.heappush(queue, (end, lease))
+            if term.end_ms != queued:  # put off since: requeue, so that it has only one entry
+                heapq.heappush(queue, (term.end_ms, lease))
                 continue
             self._expiring.add(lease)
+            self._note_if_late(term, self._advanced_ms)
             due.append(lease)
         return tuple(due)
+
+    def postpone(self, lease: int) -> None:
+        """Take back ``lease``, which :meth:`expire` has just returned, until the next round. A
+        renewal of it may be waiting (rule 5)."""
+        term = self._terms[lease]
+        self._note_uncounted(term.end_ms)
+        term.end_ms = self._advanced_ms + 1
+        self.give_up((lease,))
 
     def give_up(self, leases: Iterable[int]) -> None:
         """Take back ``leases``, whose expiry was certainly not proposed. They may be renewed, or
@@ -119,9 +168,27 @@ class LeaseClock:
         for lease in leases:
             if lease in self._expiring:
                 self._expiring.discard(lease)
-                heapq.heappush(self._queue, (self._ends[lease], lease))
+                heapq.heappush(self._queue, (self._terms[lease].end_ms, lease))
 
     def remaining_ms(self, lease: int) -> int | None:
         """The time left by the lease clock; None for an unknown lease."""
-        end = self._ends.get(lease)
-        return None if end is None else end - self._clock_ms
+        term = self._terms.get(lease)
+        return None if term is None else term.end_ms - self._advanced_ms
+
+    def _note_uncounted(self, since_ms: int) -> None:
+        """Record that the time from ``since_ms`` to the last advance did not count for some lease.
+        Time that several leases have gained is recorded once."""
+        if since_ms < self._advanced_ms:
+            self._uncounted_ms += self._advanced_ms - max(since_ms, self._uncounted_until_ms)
+            self._uncounted_until_ms = self._advanced_ms
+
+    def _note_if_late(self, term: _Term, end_ms: int) -> None:
+        if not term.is_late and end_ms - term.renewed_ms > LATE_FACTOR * term.time_ms + LATE_MS:
+            term.is_late = True
+            self._late += 1
+
+    def take_delays(self) -> tuple[int, int]:
+        """Since the last call: the time that was not counted, and how many leases became late."""
+        delays = self._uncounted_ms, self._late
+        self._uncounted_ms = self._late = 0
+        return delays

@@ -17,7 +17,12 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
+from trex_paxos.core.monitoring.alarms import (
+    LATE_LEASE_ADVICE,
+    LATE_LEASE_WORDS,
+    SNAPSHOT_ADVICE,
+    one_line,
+)
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
 from trex_paxos.core.replica import name_of
@@ -48,6 +53,8 @@ WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each, in ASCII characters."""
 ERROR_BYTES_MAX: Final = 160
 """Maximum length in a tip of the reason why a snapshot failed, in bytes."""
+LATE_LEASES_S: Final = 300.0
+"""For how many seconds a status reports a late lease. The log warns at most once in that time."""
 
 
 def wall_ms() -> int:
@@ -161,6 +168,9 @@ class StatusReporter:
         self._sync_figures_us = (0, 0)
         self._transitions: deque[tuple[int, float, RoleChange]] = deque(maxlen=TRANSITIONS_PER_TIP)
         self._changed = 0
+        self._late_leases: deque[tuple[float, int]] = deque()
+        """When leases became late, and how many."""
+        self._late_logged_s = -LATE_LEASES_S
         self.commits: Final = Histogram()
         """Commit times of all periods in which this voter led."""
         self._free_bytes_min = cluster.journal.free_bytes_min
@@ -187,6 +197,30 @@ class StatusReporter:
         ):
             self._leaders += self._leader != NO_BALLOT  # the first leader found is not a change
             self._leader = change.ballot
+
+    def leases_delayed(self, now_s: float, uncounted_ms: int, late: int) -> None:
+        """Record time that the lease clock did not count, and how many leases became late."""
+        counters = self.counters
+        if uncounted_ms:
+            counters["lease.uncounted_ms"] = counters.get("lease.uncounted_ms", 0) + uncounted_ms
+        if not late:
+            return
+        counters["lease.late"] = counters.get("lease.late", 0) + late
+        self._recent_late_leases(now_s)  # forget the old ones, also if nobody asks for a status
+        self._late_leases.append((now_s, late))
+        if now_s >= self._late_logged_s + LATE_LEASES_S:
+            self._late_logged_s = now_s
+            voter = self._config.voter
+            why = f"Voter {voter} {LATE_LEASE_WORDS}"
+            log(
+                logging.WARNING, "voter.leases.late", voter=voter, why=why, advice=LATE_LEASE_ADVICE
+            )
+
+    def _recent_late_leases(self, now_s: float) -> int:
+        """How many leases became late within LATE_LEASES_S. Forgets the earlier ones."""
+        while self._late_leases and self._late_leases[0][0] < now_s - LATE_LEASES_S:
+            self._late_leases.popleft()
+        return sum(late for _, late in self._late_leases)
 
     def snapshot_ended(self, why: str) -> None:
         """Record why a snapshot failed, or with "" that it was written."""
@@ -296,6 +330,7 @@ class StatusReporter:
             machine=name_of(self._replica.machine),
             service_warnings=self._replica.service_warnings,
             waits=self.stalls.waits,
+            late_leases=self._recent_late_leases(now_s),
         )
 
     def vitals(

@@ -454,6 +454,8 @@ class Voter(OwnClients):
             self.count("loop.late_tick")
         self._tick_timer = self._loop.call_at(self._next_tick_s, self._on_tick)
         self._tick_due = True
+        if self._leadership is not None:
+            self._leadership.tick()
         self._is_for_votes = self._is_for_votes and self._may_apply_later(now)
         self._turn_now()
 
@@ -871,7 +873,7 @@ class Voter(OwnClients):
             return
         if opening := leadership.open_lease_session(self.state, role):
             role = self._fold_proposal(role, opening)
-        expired = leadership.expired_leases(role)
+        expired = leadership.expired_leases(role, clients.others, clients.unread)
         if not clients.submits and not expired:
             return
         slots, size = window_left(self.state)
@@ -1009,6 +1011,8 @@ class Voter(OwnClients):
         self._tasks = [task for task in self._tasks if not task.done()]
         if self._leadership is not None:
             self._leadership.measure()
+            if self._leadership.leases is not None:
+                self._report.leases_delayed(self._now_s, *self._leadership.leases.take_delays())
             if moved := self._reconfiguration.move(
                 self.state, self._loop.time(), self.replica.level
             ):

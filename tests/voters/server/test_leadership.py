@@ -7,8 +7,16 @@ from tests.work import Work
 from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.metadata.commands import LeaseGrant, LeaseRevoke, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.wire.messages import Ballot, Kind, RefusalReason, Submit, Value, encode_value
-from trex_paxos.voters.server.leadership import Leadership
+from trex_paxos.core.wire.messages import (
+    Ballot,
+    Kind,
+    RefusalReason,
+    Renew,
+    Submit,
+    Value,
+    encode_value,
+)
+from trex_paxos.voters.server.leadership import EXPIRIES_PER_TURN, Leadership
 from trex_paxos.voters.server.replica import Replica
 
 BALLOT = Ballot(0, 1, 1)
@@ -49,7 +57,10 @@ class Timekeeper:
         self.now_s = 0.0
         self.replica = Replica(MetadataMachine(), bytes(32))
         self.role = SimpleNamespace(ballot=BALLOT, barrier=0, next_slot=1, counted=0, beat_acked=0)
-        self.leadership = Leadership(None, self.role, 80, self.replica, None, lambda: self.now_s)
+        self.refused = []
+        self.leadership = Leadership(
+            None, self.role, 80, self.replica, self.refuse, lambda: self.now_s
+        )
         self.apply(*[LeaseGrant(60_000)] * count)
         self.beat()
 
@@ -67,11 +78,20 @@ class Timekeeper:
                 self.leadership.applied(*applied)
         return replica.applied
 
+    def refuse(self, _caller, _request_id, reason, _detail):
+        self.refused.append(reason)
+
+    def renew(self, lease):
+        self.role.beat = self.role.beat_acked
+        self.leadership.take_read(SimpleNamespace(fixed=0), self.role, self, Renew(1, (lease,)))
+
     def beat(self, rounds=1):
         expired = []
         for _ in range(rounds):
             self.now_s += 0.1
             self.role.beat_acked += 1
+            for _ in range(4):
+                self.leadership.tick()
             expired += self.leadership.expired_leases(self.role)
         return expired
 
@@ -93,7 +113,34 @@ def test_a_lease_from_slots_that_a_snapshot_skipped_expires_too():
     keeper = Timekeeper(1)
     skipped = keeper.apply(LeaseGrant(200), seen=False)
     seen = keeper.apply(LeaseGrant(200))
-    assert keeper.beat(5) == [skipped, seen]
+    assert keeper.beat(5) == [seen, skipped]
+
+
+def test_leases_that_run_out_together_do_not_wait_for_further_rounds():
+    keeper = Timekeeper(1)
+    keeper.apply(*[LeaseGrant(200)] * (EXPIRIES_PER_TURN + 1))
+    while not keeper.beat():
+        pass
+    assert len(keeper.leadership.expired_leases(keeper.role)) == 1
+
+
+def test_a_renewal_that_waits_for_its_answer_keeps_the_lease():
+    keeper = Timekeeper(1)
+    lease = keeper.apply(LeaseGrant(200))
+    keeper.renew(lease)
+    assert keeper.beat(10) == []
+    keeper.leadership.reads.clear()
+    assert keeper.beat(2) == [lease]
+
+
+def test_a_renewal_that_is_refused_as_busy_renews(monkeypatch):
+    monkeypatch.setattr("trex_paxos.voters.server.leadership.READS_MAX", 0)
+    keeper = Timekeeper(1)
+    lease = keeper.apply(LeaseGrant(500))
+    keeper.beat(4)
+    keeper.renew(lease)
+    assert keeper.refused == [RefusalReason.BUSY]
+    assert (keeper.beat(4), keeper.beat(2)) == ([], [lease])
 
 
 def test_the_time_left_is_full_until_the_clock_counts_and_never_negative():
@@ -101,7 +148,7 @@ def test_the_time_left_is_full_until_the_clock_counts_and_never_negative():
     lease, left_ms = keeper.apply(LeaseGrant(1000)), keeper.leadership._left_ms
     assert (left_ms(lease), left_ms(lease + 1)) == (1000, None)
     keeper.beat(5)
-    assert 590 < left_ms(lease) < 610
+    assert 490 < left_ms(lease) < 510
     assert (keeper.beat(10), left_ms(lease)) == ([lease], 0)
     keeper.apply(LeaseRevoke(lease))
     assert left_ms(lease) is None

@@ -1132,6 +1132,35 @@ async def test_a_renewal_tells_what_is_alive_when_it_is_answered(here, monkeypat
 
 
 @pytest.mark.slow
+async def test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr("trex_paxos.voters.server.lease_clock.LATE_MS", 0)
+    monkeypatch.setattr(server.ArchiveChild, "run", no_archive)
+    with some_cluster(voters=1) as cluster:
+        async with Here(cluster, tmp_path) as here:
+            await here.start()
+            leader = await here.leader()
+            clients = leader._clients
+            grant = encode_command(LeaseGrant(100))
+            async with Asker(here.cluster, leader.config.voter) as client:
+                session = await client.open_session()
+                monkeypatch.setattr(clients.submits, "has_capacity", lambda _client: False)
+                monkeypatch.setattr("trex_paxos.voters.net.clients.INBOX_REQUESTS_MAX", 0)
+                lease = (
+                    await client.ask(lambda i: Submit(i, Kind.COMMAND, session, 1, 1, grant))
+                ).slot
+                await leader.until(lambda: "lease.late" in leader.counters, SOON_S)
+                assert lease in leader.replica.lease_times_ms()
+                assert leader.counters["lease.uncounted_ms"] > 0
+                assert leader.status().late_leases == 1
+                assert "voter.leases.late" in caplog.text
+                monkeypatch.setattr(clients.submits, "has_capacity", lambda _client: True)
+                await leader.until(lambda: lease not in leader.replica.lease_times_ms(), SOON_S)
+            assert leader._report.status(leader.state, leader._now_s + 301, 0).late_leases == 0
+
+
+@pytest.mark.slow
 async def test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease(here, monkeypatch):
     """Nobody but the first leader has what it proposed last, the expiry of a lease. The second
     renews the lease; the third recovers the expiry, and must not follow it."""
