@@ -665,6 +665,14 @@ def _service(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("service", "note", "cluster", f"warning from {voters}: {text}")
 
 
+def _leases(evidence: Evidence) -> Iterator[Finding]:
+    for voter, status in evidence.statuses.items():
+        if status.late_leases:
+            words = f"{alarms.LATE_LEASE_WORDS} ({count(status.late_leases)} in the last 5 minutes)"
+            advice = alarms.LATE_LEASE_ADVICE
+            yield Finding("leases", "warn", f"voter {voter}", words, advice, "leases_late")
+
+
 def _disk_space(evidence: Evidence) -> Iterator[Finding]:
     facts = evidence.facts
     reported = {
@@ -873,6 +881,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _lag,
     _replicas,
     _service,
+    _leases,
     _disk_space,
     _disk_speed,
     _journal,

@@ -87,6 +87,13 @@ def test_a_warning_about_the_service_is_shown_once_and_changes_no_exit_code():
     assert exit_code == ALL_WELL
 
 
+def test_the_doctor_warns_of_late_leases():
+    assert said(evidence(), "leases")[0] == []
+    lines, _ = said(evidence(replies=replies(late_leases=3)), "leases")
+    assert (lines[0].level, lines[0].code) == ("warn", "leases_late")
+    assert "(3 in the last 5 minutes)" in lines[0].words
+
+
 def apart(others, *versions, results=False):
     return {"compared": ComparedSoFar(0, 0, others, others if results else (), versions)}
 
