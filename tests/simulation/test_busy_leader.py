@@ -58,8 +58,9 @@ def test_a_renewal_at_the_last_moment_is_read_before_the_lease_ends(turn_us):
         leader.turn_us = turn_us
         for _ in range(6):
             renew(holder)
-            clock = leader.leadership.leases
-            while (left_us := clock._terms[holder.lease].end_ms * 1000 - world.now) > 2000:
+            assert holder.has_lease
+            term = leader.leadership.leases._terms[holder.lease]
+            while (left_us := term.end_ms * 1000 - world.now) > 2000:
                 holder.wait(left_us - 2000)
         leader.turn_us = 0
         assert_kept(holder)

@@ -1150,13 +1150,17 @@ async def test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported(
                 lease = (
                     await client.ask(lambda i: Submit(i, Kind.COMMAND, session, 1, 1, grant))
                 ).slot
-                await leader.until(lambda: "lease.late" in leader.counters, SOON_S)
-                assert lease in leader.replica.lease_times_ms()
+
+                def has_ended():
+                    return lease not in leader.replica.lease_times_ms()
+
+                await leader.until(lambda: has_ended() or "lease.late" in leader.counters, SOON_S)
+                assert not has_ended()
                 assert leader.counters["lease.uncounted_ms"] > 0
                 assert leader.status().late_leases == 1
                 assert "voter.leases.late" in caplog.text
                 monkeypatch.setattr(clients.submits, "has_capacity", lambda _client: True)
-                await leader.until(lambda: lease not in leader.replica.lease_times_ms(), SOON_S)
+                await leader.until(has_ended, SOON_S)
             assert leader._report.status(leader.state, leader._now_s + 301, 0).late_leases == 0
 
 
