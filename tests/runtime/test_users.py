@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
 import datetime as dt
 import json
 import math
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
@@ -159,6 +161,59 @@ async def test_a_check_stalls_nobody_and_a_guess_that_is_given_up_counts(file, m
         release.set()
     monkeypatch.setattr(logins, "LOGIN_S", 0)
     assert await outcome(known, "ann", b"secret") == 429
+
+
+async def test_a_repeated_mistake_is_no_guess(file, monkeypatch):
+    known = Logins(file, "--http")
+    for name in ("ann", "removed"):
+        monkeypatch.setattr(logins, "PAUSE_S", 0)
+        workers = [outcome(known, name, b"old") for _ in range(16)]
+        first = asyncio.create_task(workers.pop())
+        first.add_done_callback(lambda _: monkeypatch.setattr(logins, "PAUSE_S", 3600))
+        assert await asyncio.gather(first, *workers) == [401] * 16
+    assert await outcome(known, "ann", b"secret") == users.read_users(file)["ann"].password.token
+    assert await outcome(known, "ann", b"guess") == 401
+    monkeypatch.setattr(logins, "LOGIN_S", 0)
+    assert await outcome(known, "ann", b"old") == 401, "also during the pause"
+    assert await outcome(known, "ann", b"another guess") == 429
+    monkeypatch.setattr(logins, "LOGIN_S", 60)
+    trex_user(file, "add ann", "old")
+    assert known.bearer(await outcome(known, "ann", b"old", "b")) == ANN
+
+
+async def test_a_password_of_many_machines_is_hashed_once_and_few_are_kept(file, monkeypatch):
+    known, hashes = Logins(file, "--http"), Mock(wraps=users.hashed)
+    monkeypatch.setattr(logins, "hashed", hashes)
+    logins_at_once = [
+        outcome(known, "ann", password, str(address))
+        for address in range(20)
+        for password in (b"old", b"secret")
+    ]
+    assert (await asyncio.gather(*logins_at_once)).count(401) == 20
+    assert hashes.call_count == 2
+    known = Logins(file, "--http")
+    monkeypatch.setattr(logins, "WRONG_KEPT", 4)
+    for guess in (b"1", b"2", b"3", b"1"):
+        assert await outcome(known, "ann", guess) == 401
+    assert hashes.call_count == 6
+
+
+def test_the_same_password_again_keeps_the_token(file):
+    text = file.read_text()
+    for again in ("secret", "\N{BYTE ORDER MARK}secret\r\n"):
+        assert (trex_user(file, "add ann", again).exit_code, file.read_text()) == (0, text)
+
+
+async def test_a_password_may_be_sent_as_latin_1_or_with_the_mark_of_its_file(file):
+    trex_user(file, "add ann", "\N{BYTE ORDER MARK}grün")
+    known, marked = Logins(file, "--http"), codecs.BOM_UTF8 + "grün".encode()
+    for sent in ("grün".encode(), "grün".encode("latin-1"), marked):
+        assert known.bearer(await outcome(known, "ann", sent)) == ANN
+    assert await outcome(known, "ann", "grän".encode("latin-1")) == 401
+    as_0_2_0 = users.User("writer", ("app/",), password=users.hashed(marked, bytes(16)))
+    file.write_bytes(users.encode_users({"ann": as_0_2_0}))
+    known = Logins(file, "--http")
+    assert known.bearer(await outcome(known, "ann", marked)) == ANN
 
 
 def test_the_command_keeps_the_file_secret_and_changes_nothing_if_it_refuses(file):

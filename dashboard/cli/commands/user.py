@@ -22,7 +22,7 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.runtime.http.users import User
+    from trex_paxos.runtime.http.users import Password, User
 
 user_app = typer.Typer(
     help="Users of a listener's etcd and HTTP ports: add, list, remove.", no_args_is_help=True
@@ -82,7 +82,7 @@ def user_add(
 
     from msgspec.structs import replace
 
-    from trex_paxos.runtime.http.users import SALT_BYTES, User, UserRole, hashed
+    from trex_paxos.runtime.http.users import User, UserRole
 
     known = next((each for each in get_args(UserRole) if each == role), None)
     if known is None and (role or prefix or read_prefix or not password_stdin):
@@ -90,14 +90,9 @@ def user_add(
     wanted = known and User(known, tuple(prefix or ()), tuple(read_prefix or ()))
     if wanted:
         wanted.grant(name)
-    password = None
     if password_stdin and ":" in name:
         end(USAGE, "a user with a password cannot have a colon in its name: clients split there")
-    if password_stdin:
-        text = (given_text("the password", "-") or "").removesuffix("\n").removesuffix("\r")
-        if not text or "\n" in text:
-            end(USAGE, "--password-stdin needs the password on standard input, as one line")
-        password = hashed(text.encode(), os.urandom(SALT_BYTES))
+    given = _read_password() if password_stdin else None
     with _edited(file) as users:
         before = users.get(name)
         if (user := wanted or before) is None:
@@ -108,7 +103,10 @@ def user_add(
                 f"{name} has prefixes, and would have none. Give them again, or leave --role out "
                 "to keep its rights. To lift the limit, first run `trex user remove`",
             )
-        users[name] = replace(user, password=password or (before.password if before else None))
+        password = before.password if before else None
+        if given is not None:
+            password = _stored(given, password)
+        users[name] = replace(user, password=password)
     show([_row(name, users[name])], as_json)
     if before is not None and before.grant(name) != users[name].grant(name):
         say(f"{name} was a user already. Its rights were replaced.")
@@ -130,6 +128,25 @@ def user_remove(name: Name, file: File) -> None:
     with _edited(file) as users:
         if users.pop(name, None) is None:
             end(REFUSED, f"{file} has no user {name!r}. `trex user list` shows them")
+
+
+def _read_password() -> bytes:
+    text = given_text("the password", "-") or ""
+    text = text.removeprefix("\N{BYTE ORDER MARK}")  # some editors begin a file with it
+    text = text.removesuffix("\n").removesuffix("\r")
+    if not text or "\n" in text:
+        end(USAGE, "--password-stdin needs the password on standard input, as one line")
+    return text.encode()
+
+
+def _stored(password: bytes, before: Password | None) -> Password:
+    """The hash of ``password``. The same password keeps its hash: a new salt would give a new
+    token, and so end the user's streams."""
+    from trex_paxos.runtime.http.users import SALT_BYTES, hashed
+
+    if before is not None and hashed(password, before.salt) == before:
+        return before
+    return hashed(password, os.urandom(SALT_BYTES))
 
 
 def _loses_a_limit(before: User, after: User) -> bool:

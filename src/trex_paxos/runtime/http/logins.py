@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
 import hashlib
 import hmac
 import logging
@@ -24,6 +25,8 @@ PAUSE_S: Final = 1.0
 """Seconds after a wrong password in which its address gets no other checked for that name."""
 LOGIN_S: Final = 10.0
 """The longest wait for the check of a password, in seconds."""
+WRONG_KEPT: Final = 8192
+"""Number of digests of wrong passwords that are kept. The oldest is forgotten first."""
 CHALLENGE: Final = {"www-authenticate": 'Basic realm="TRex", charset="UTF-8"'}
 LOG: Final = logging.getLogger("trex.http")
 
@@ -43,8 +46,10 @@ class Logins:
         self._passwords: dict[str, Password] = {}
         self._by_token: dict[bytes, Grant] = {}
         self._key = secrets.token_bytes(32)
-        self._proven: dict[Password, bytes] = {}
+        self._proven: dict[bytes, Password] = {}
         """Fast digests of the passwords that were right. HTTP sends one with each request."""
+        self._wrong: dict[bytes, None] = {}
+        """Fast digests of those that were wrong: each alone, and with each address that sent it."""
         self._turns: WeakValueDictionary[tuple[str, ...], asyncio.Lock] = WeakValueDictionary()
         self._thread = ThreadPoolExecutor(1, "trex-passwords")
         self._read()
@@ -68,18 +73,9 @@ class Logins:
     async def token_for(self, name: str, password: bytes, address: str) -> str:
         """The token of ``name``, if ``password`` is right. The caller is at ``address``."""
         self._refresh()
-        turn = self._turn(address, name[: NAME_CHARS_MAX + 1])
-        token = ""
         try:
             async with asyncio.timeout(LOGIN_S):
-                await turn.acquire()
-                try:
-                    token = await self._checked(name, password, address)
-                finally:  # a caller that does not wait for its answer gets the pause too
-                    if token:
-                        turn.release()
-                    else:
-                        asyncio.get_running_loop().call_later(PAUSE_S, turn.release)
+                token = await self._in_turn(name, password, address)
         except TimeoutError:
             why = "too many passwords wait to be checked, or were wrong. Try again"
             self._refusals.add(self._option, "too_many_passwords", address, why)
@@ -91,18 +87,57 @@ class Logins:
             raise RefusedError(401, "unauthorized", why, CHALLENGE)
         return token
 
-    async def _checked(self, name: str, password: bytes, address: str) -> str:
-        """The token, or "". An unknown name takes as long as a wrong password."""
-        known, fast = self._passwords.get(name), hmac.digest(self._key, password, "sha256")
-        if known and hmac.compare_digest(self._proven.get(known, b""), fast):
-            return known.token
-        salt = known.salt if known else bytes(SALT_BYTES)
-        async with self._turn(address):  # so that addresses take turns at the thread
-            found = await asyncio.wrap_future(self._thread.submit(hashed, password, salt))
-        if known is None or not hmac.compare_digest(found.scrypt, known.scrypt):
+    async def _in_turn(self, name: str, password: bytes, address: str) -> str:
+        """The token, or "". A right password waits for its turn like a guess, or else an answer
+        that does not come at once would mean "wrong". A mistake that the address repeats, such as
+        an old password, is no guess: it takes no turn from others, and causes no pause."""
+        known = self._passwords.get(name)
+        mistake = self._fast(name, known, password, address)
+        if mistake in self._wrong:
             return ""
-        self._proven[known] = fast
-        return known.token
+        turn = self._turn(address, name[: NAME_CHARS_MAX + 1])
+        await turn.acquire()
+        if mistake in self._wrong:  # another request has sent it while this one waited
+            turn.release()
+            return ""
+        token = ""
+        try:
+            if await self._is_right(name, known, password, address) and known:
+                token = known.token
+            else:
+                self._note_wrong(mistake)
+        finally:  # a caller that does not wait for its answer gets the pause too
+            if token:
+                turn.release()
+            else:
+                asyncio.get_running_loop().call_later(PAUSE_S, turn.release)
+        return token
+
+    async def _is_right(
+        self, name: str, known: Password | None, password: bytes, address: str
+    ) -> bool:
+        """A password is hashed once, however many machines send it at the same time. An unknown
+        name takes as long as a wrong password."""
+        fast = self._fast(name, known, password)
+        if fast in self._proven:
+            return True
+        async with self._turn(address), self._turn():  # so that addresses take turns at the thread
+            if fast not in self._proven and fast not in self._wrong:
+                matches = await asyncio.wrap_future(self._thread.submit(_matches, password, known))
+                if matches and known:
+                    self._proven[fast] = known
+                else:
+                    self._note_wrong(fast)
+            return fast in self._proven
+
+    def _fast(self, *parts: str | bytes | Password | None) -> bytes:
+        """A digest that only this process can compute, so the time of a lookup tells nothing."""
+        return hmac.digest(self._key, repr(parts).encode(), "sha256")
+
+    def _note_wrong(self, fast: bytes) -> None:
+        self._wrong[fast] = None
+        if len(self._wrong) > WRONG_KEPT:
+            del self._wrong[next(iter(self._wrong))]
 
     def _turn(self, *key: str) -> asyncio.Lock:
         return self._turns.setdefault(key, asyncio.Lock())
@@ -124,11 +159,29 @@ class Logins:
         self._trouble = ""
         self._grants = {name: user.grant(name) for name, user in users.items()}
         self._passwords = {name: user.password for name, user in users.items() if user.password}
+        current = set(self._passwords.values())
+        self._proven = {fast: known for fast, known in self._proven.items() if known in current}
         self._by_token = {
             _digest(password.token): self._grants[name]
             for name, password in self._passwords.items()
         }
         log_event(LOG, logging.INFO, "users.read", {"users": len(users)})
+
+
+def _matches(password: bytes, known: Password | None) -> bool:
+    """Whether ``password`` is ``known``: as it was sent, without the byte order mark of the file
+    that it was read from, or as Latin-1, in which Python's ``requests`` sends it."""
+    spellings = (
+        password,
+        password.removeprefix(codecs.BOM_UTF8),
+        password.decode("latin-1").encode(),
+    )
+    salt = known.salt if known else bytes(SALT_BYTES)
+    for spelling in dict.fromkeys(spellings):
+        found = hashed(spelling, salt)
+        if known and hmac.compare_digest(found.scrypt, known.scrypt):
+            return True
+    return False
 
 
 def _digest(token: str) -> bytes:
