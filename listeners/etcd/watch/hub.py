@@ -23,7 +23,7 @@ from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.watch.batches import EventBatch, WatchView, batch_of, first_slice
 from trex_paxos.listeners.etcd.watch.index import Bounds, RangeIndex
 from trex_paxos.listeners.etcd.watch.pace import TurnBudget
-from trex_paxos.listeners.etcd.wire.calls import Shares
+from trex_paxos.runtime.http.shares import Shares
 
 UNSENT_BYTES_MAX: Final = 64 << 20
 """Maximum size of the revisions that wait for the hub. Beyond it, all watchers fall behind."""

@@ -349,14 +349,16 @@ async def test_too_many_requests_are_refused_quickly_and_others_are_not(
     async with serving(tls=tls) as web, serving() as local:
         web.tls = papers(cluster, "admin").client
         async with web.open("/v1/changes"), web.open("/v1/changes"):
-            refused = await web.ask("/v1/ring")
-            assert refused.error == (429, "too_many_requests") and refused.headers["retry-after"]
-            web.tls = papers(cluster, "voter-1").client
+            for waiting in ("/v1/changes", "/v1/ring?after=0"):
+                refused = await web.ask(waiting)
+                assert refused.error == (429, "too_many_requests")
+                assert refused.headers["retry-after"]
             assert (await web.ask("/v1/ring")).status == 200
+            web.tls = papers(cluster, "voter-1").client
             async with web.open("/v1/changes"):
-                assert (await web.ask("/v1/ring")).error == (503, "busy")
+                assert (await web.ask("/v1/changes")).error == (503, "busy")
         async with local.open("/v1/changes"), local.open("/v1/changes"), local.open("/v1/changes"):
-            assert (await local.ask("/v1/ring")).error == (503, "busy")
+            assert (await local.ask("/v1/changes")).error == (503, "busy")
 
 
 async def test_who_goes_away_leaves_its_place(backbone, serving, monkeypatch):
@@ -365,11 +367,11 @@ async def test_who_goes_away_leaves_its_place(backbone, serving, monkeypatch):
         _, writer = await web.connect()
         ask = f"GET /v1/ring?after={backbone.tip}&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n"
         writer.write(ask.encode())
-        while (await web.ask("/v1/ring")).status == 200:
+        while (await web.ask("/v1/ring?after=0&wait=1ms")).status != 503:
             await anyio.sleep(0.01)
         writer.close()
         with anyio.fail_after(DEADLINE_S):
-            while (await web.ask("/v1/ring")).status != 200:
+            while (await web.ask("/v1/ring?after=0&wait=1ms")).status == 503:
                 await anyio.sleep(0.01)
 
 

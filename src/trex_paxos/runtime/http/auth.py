@@ -6,12 +6,12 @@ OPEN_PATHS reveal no keys or values, so they need no credentials and are exempt 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
 import anyio
-from starlette.datastructures import Headers
+from starlette.datastructures import Headers, QueryParams
 from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -19,15 +19,16 @@ from trex_paxos.core.access import Grant
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import AGAIN_S, NEW_RIGHTS, Admitted, Guard, Presented
+from trex_paxos.runtime.http.shares import Shares
 
 OPEN_PATHS: Final = ("/livez", "/readyz", "/metrics")
 """The paths for health probes and Prometheus."""
 SQL_PATH: Final = "/v1/sql"
 """The one path at which POST only reads."""
 REQUESTS_MAX: Final = 256
-"""Maximum number of concurrent requests, including streams and waiting requests."""
+"""Maximum number of concurrent requests of each kind: see :func:`_kind_of` and :class:`Shares`."""
 CLIENT_REQUESTS_MAX: Final = 64
-"""The same limit per remote address or certificate, so that one client cannot use them all."""
+"""The same limit for one client, which is a user, certificate or token at one address."""
 GRANT: Final = "trex.grant"
 """The key of the caller's :class:`Grant` in the state of an ASGI scope."""
 CEILING: Final = "trex.ceiling"
@@ -50,7 +51,10 @@ class Guarded:
         self._app = app
         self._guard = guard
         self._caught_up = caught_up
-        self._asking: Counter[str] = Counter()
+        self._shares: defaultdict[str, Shares] = defaultdict(Shares)
+        """By the kind of request."""
+        self._asking: Counter[tuple[str, str, str]] = Counter()
+        """By the kind of request, the caller's name, and its address."""
         self._admit: dict[tuple[str, ...], ASGIApp] = {
             methods: CORSMiddleware(
                 self._authenticated,
@@ -82,20 +86,21 @@ class Guarded:
         try:
             shown = await self._guard.with_token(_presented(scope))
             caller = await self._caller(shown)
-            self._count(caller.name)
+            kind = _kind_of(scope)
+            self._check_limits(kind, caller.name, shown.address)
         except RefusedError as refusal:
             await refusal.response()(scope, receive, send)
             return
         scope["state"][GRANT] = caller.grant
         scope["state"][CEILING] = caller.ceiling
+        self._count(kind, caller.name, shown.address, 1)
         try:
             if caller.proof is None and self._guard.ceiling is None:
                 await self._app(scope, receive, send)
             else:
                 await self._while_allowed(scope, receive, send, shown, caller)
         finally:
-            self._asking[caller.name] -= 1
-            self._asking += Counter()  # drop clients without requests
+            self._count(kind, caller.name, shown.address, -1)
 
     async def _caller(self, shown: Presented) -> Admitted:
         """As :meth:`Guard.admit`, but it waits for a listener that has just started."""
@@ -151,14 +156,31 @@ class Guarded:
             cast("Connection", scope["state"][CONNECTION]).abort()
             await anyio.sleep_forever()  # until the lost connection cancels the request
 
-    def _count(self, client: str) -> None:
-        """Count a request of ``client``. Raises :class:`RefusedError` if a limit is reached."""
-        if client and self._asking[client] >= CLIENT_REQUESTS_MAX:
-            why = f"{CLIENT_REQUESTS_MAX} requests of yours are being answered"
+    def _check_limits(self, kind: str, name: str, address: str) -> None:
+        """Raise :class:`RefusedError` if there is no place for another request of ``kind``."""
+        if name and self._asking[kind, name, address] >= CLIENT_REQUESTS_MAX:
+            why = f"{CLIENT_REQUESTS_MAX} {kind} of yours are being answered"
             raise RefusedError(429, "too_many_requests", why)
-        if self._asking.total() >= REQUESTS_MAX:
-            raise RefusedError(503, "busy", f"{REQUESTS_MAX} requests are being answered")
-        self._asking[client] += 1
+        if not self._shares[kind].has_room(name, REQUESTS_MAX):
+            raise RefusedError(503, "busy", f"{REQUESTS_MAX} {kind} are being answered")
+
+    def _count(self, kind: str, name: str, address: str, places: int) -> None:
+        self._shares[kind].add(name, places)
+        self._asking[kind, name, address] += places
+        if not self._asking[kind, name, address]:
+            del self._asking[kind, name, address]
+
+
+def _kind_of(scope: Scope) -> str:
+    """Each kind of request has its own places. Those that wait for news hold theirs for minutes,
+    and a renewal that finds no place can cost a lease."""
+    path, is_post = scope["path"], scope["method"] == "POST"
+    if is_post and path.startswith("/v1/leases/"):
+        return "renewals"
+    waits_for_work = is_post and path.startswith("/v1/nodes/")
+    if path == "/v1/changes" or waits_for_work or "after" in QueryParams(scope["query_string"]):
+        return "streams and long polls"
+    return "requests"
 
 
 def _presented(scope: Scope) -> Presented:
