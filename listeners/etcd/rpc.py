@@ -61,6 +61,7 @@ class RpcCaller(NamedTuple):
     """It is set by ``api.gate``."""
     connection: object = None
     """The same for all calls of one connection. Connections take turns at long work."""
+    is_grpc: bool = True
 
     @property
     def name(self) -> str:

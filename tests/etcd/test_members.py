@@ -23,7 +23,7 @@ from trex_paxos.runtime.cluster_file import read_cluster
 THREE = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
 
 
-async def listed(addresses, asked, ip):
+async def listed(addresses, asked, ip, *, is_grpc=True):
     """What the first of ``addresses`` lists for a caller that has reached ``ip`` as ``asked``."""
     here = members.Members("0", has_port=True)
     here.place, here.group = members.EndpointPlace(addresses[0][:-5], addresses[0], ""), 7
@@ -36,7 +36,7 @@ async def listed(addresses, asked, ip):
     )
     here.hear(ListenerDigest(len(rows), rows=rows))
     connection = SimpleNamespace(get_extra_info=lambda _: (ip, 2379))
-    found = await here.urls(RpcCaller(None, f"http://{asked}", connection=connection))
+    found = await here.urls(RpcCaller(None, f"http://{asked}", None, connection, is_grpc))
     return sorted(url.removeprefix("http://") for urls in found.values() for url in urls)
 
 
@@ -58,6 +58,20 @@ async def listed(addresses, asked, ip):
 )
 async def test_a_caller_is_told_only_of_what_it_reaches(addresses, asked, ip, expected):
     assert await listed(addresses, asked, ip) == (expected or [asked])
+
+
+async def test_a_name_without_a_port_is_listed_only_if_the_client_can_have_dialled_it():
+    assert await listed(THREE, "10.0.0.1", "10.0.0.1") == THREE
+    assert await listed(THREE, "localhost", "127.0.0.1") == THREE
+    assert await listed(THREE, "etcd.example", "10.0.0.1", is_grpc=False) == ["etcd.example"]
+    for asked, is_grpc in (
+        ("backends", True),
+        ("backends", False),
+        ("etcd.example", True),
+        ("localhost", True),
+    ):
+        with pytest.raises(RpcError, match="--etcd-advertise"):
+            await listed(THREE, asked, "10.0.0.1", is_grpc=is_grpc)
 
 
 async def test_an_endpoint_that_has_heard_no_voter_gives_no_list(monkeypatch):

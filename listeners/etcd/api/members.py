@@ -18,11 +18,13 @@ from trex_paxos.core.addresses import is_address, is_loopback, split_port, with_
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.roster import LISTENERS_MAX
 from trex_paxos.core.wire.messages import ListenerDigest, ListenerReport
-from trex_paxos.listeners.etcd.rpc import Code, RpcCaller, etcd_error
+from trex_paxos.listeners.etcd.rpc import Code, RpcCaller, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store.errors import LOG
 from trex_paxos.runtime.logs import log_event
 
 ANY_HOSTS: Final = ("0.0.0.0", "::")
+DEFAULT_PORTS: Final = (80, 443)
+"""Clients of HTTP leave these ports out."""
 MEMBERS_MAX: Final = 16
 """Maximum length of the list. Go's client connects to every member."""
 KEPT_S: Final = 600.0
@@ -72,9 +74,10 @@ class Members:
 
     async def urls(self, caller: RpcCaller) -> dict[str, list[str]]:
         """The URLs for ``caller``, by the names of the members. Raises :class:`RpcError`."""
-        alone = {self._name: [caller.url]}
         if not self._has_port:
-            return alone
+            return {self._name: [caller.url]}
+        caller = caller._replace(url=self._url_used_by(caller))
+        alone = {self._name: [caller.url]}
         with anyio.move_on_after(min(WAIT_S, self._old_s - time.monotonic())):
             while not self._is_whole():
                 self._news.clear()
@@ -91,6 +94,28 @@ class Members:
             advice = "If it takes its endpoints from the member list, use --etcd-advertise"
             log_event(LOG, logging.WARNING, "etcd.members.omitted", {"why": why, "advice": advice})
         return listed or alone
+
+    def _url_used_by(self, caller: RpcCaller) -> str:
+        """The URL at which ``caller`` can reach this endpoint again. Raises :class:`RpcError`.
+
+        A gRPC client dials a host and a port. A name without a port comes from somewhere else,
+        such as the name of an ``upstream`` block, which nginx sends in place of the client's."""
+        scheme, _, asked = caller.url.partition("://")
+        if split_port(asked):
+            return caller.url
+        host = asked.strip("[]")
+        ip, port = caller.connection.get_extra_info("sockname")[:2]  # type: ignore[attr-defined]
+        is_own = host == ip or with_port(host, port) == self.place.address
+        if is_own or (_is_local(host) and is_loopback(ip)):
+            return f"{scheme}://{with_port(host, port)}"
+        if not caller.is_grpc and ("." in host or port in DEFAULT_PORTS):
+            return caller.url
+        why = (
+            f"there is no member list for you: your call names {asked[:100]!r} without a port, "
+            "so it has probably passed a proxy whose address this endpoint does not know. Start "
+            "the listener with --etcd-advertise and the URL that clients use"
+        )
+        raise RpcError(Code.FAILED_PRECONDITION, why)
 
     def _is_whole(self) -> bool:
         """Whether it has heard of itself, and of all that the voters know, each with its place."""

@@ -29,6 +29,7 @@ from trex_paxos.listeners.etcd.rpc import (
 )
 from trex_paxos.listeners.etcd.wire.messages import PROBES, LeaderRequest, RpcMethod
 from trex_paxos.runtime.http.guard import AGAIN_S, NEW_RIGHTS
+from trex_paxos.runtime.http.shares import Shares
 
 MESSAGE_BYTES_MAX: Final = 2 << 20
 """Maximum size of one request. Responses may be larger."""
@@ -39,7 +40,7 @@ QUEUED_BYTES_MAX: Final = 512 << 20
 CALLS_MAX: Final = 32_768
 """Maximum number of open calls by gRPC. See :class:`Shares`."""
 JSON_CALLS_MAX: Final = 2048
-"""Maximum number of open calls by HTTP/1. Each has a connection. See :class:`Shares`."""
+"""Maximum number of open calls by JSON. By HTTP/1, each has a connection. See :class:`Shares`."""
 BLOCKED_BYTES: Final = 64 << 10
 """A call is blocked while this much of its responses waits."""
 REQUEST_S: Final = 65.0
@@ -118,7 +119,7 @@ def not_grpc(headers: dict[bytes, bytes]) -> tuple[HTTPStatus, str] | None:
     """The status and the reason for a request of HTTP/2 that is no call of gRPC. Its client would
     take gRPC's usual 200 for success."""
     if not _GRPC_MEDIA.fullmatch(headers.get(b"content-type", b"")):
-        return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "HTTP/2 is for gRPC: send JSON by HTTP/1.1"
+        return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "this path is for gRPC: send JSON below /v3/"
     if headers.get(b"content-encoding", b"identity") != b"identity":
         return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "gRPC has no Content-Encoding: leave it out"
     if headers.get(b":method") != b"POST":
@@ -141,26 +142,6 @@ def url_of(transport: asyncio.BaseTransport, host: str) -> str:
     if not _HOST.fullmatch(host):
         host = f"[{name[0]}]:{name[1]}" if ":" in name[0] else f"{name[0]}:{name[1]}"
     return f"http{secure}://{host}"
-
-
-class Shares:
-    """The places of a limit, by caller. One caller may take them all, so a quarter more are kept
-    for the others: for each until it holds a 32nd of the limit."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self._held: Counter[Hashable] = Counter()
-
-    def has_room(self, who: Hashable, limit: int) -> bool:
-        """Whether ``who`` may take another place."""
-        return self.total < limit + (limit // 4 if self._held[who] < limit // 32 else 0)
-
-    def add(self, who: Hashable, places: int) -> None:
-        """Note that ``who`` has taken ``places``, or has given them back if that is negative."""
-        self.total += places
-        self._held[who] += places
-        if not self._held[who]:
-            del self._held[who]
 
 
 class ByteBudget:
@@ -386,7 +367,8 @@ class OpenCall(abc.ABC):
         that ``is_exempt`` runs however many are open."""
         board, self._needs_leader = self._board, needs_leader
         try:
-            caller = RpcCaller(board.admit(self.visitor), url, connection=self.transport)
+            grant = board.admit(self.visitor)
+            caller = RpcCaller(grant, url, None, self.transport, self.visitor.is_grpc)
             self.who, self.grant, handler = caller.name, caller.grant, self._handler()
             self._take_place(is_exempt=is_exempt)
             if timeout is not None:

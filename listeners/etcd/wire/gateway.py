@@ -1,4 +1,4 @@
-"""The JSON gateway: etcd's calls by HTTP/1."""
+"""The JSON gateway: etcd's calls as JSON, and how HTTP/1 carries them. ``grpc`` has HTTP/2."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def _failure(error: RpcError, status: HTTPStatus | None = None) -> Response:
     return Response(msgspec.json.encode(body), status or _status_of(error), media_type=_JSON)
 
 
-def _last_line(error: RpcError) -> bytes:
+def last_line(error: RpcError) -> bytes:
     """An error in a stream that has begun."""
     status = _status_of(error)
     body = {
@@ -90,30 +90,80 @@ def _last_line(error: RpcError) -> bytes:
     return msgspec.json.encode({"error": body}) + b"\n"
 
 
-class _JsonCall(OpenCall):
-    """A call that is one request of HTTP/1."""
+def json_method(verb: str, path: str, headers: Headers) -> RpcMethod | Response:
+    """The method that a request calls, or the response that refuses it. Its ``Content-Type`` does
+    not matter: curl's is that of a form."""
+    method = _ROUTES.get(path)
+    if method is None:
+        text = "Not Found: etcd's calls are below /v3/, such as POST /v3/kv/range"
+        return _failure(RpcError(Code.NOT_FOUND, text))
+    verbs = ("GET", "HEAD") if path in PAGES else ("POST",)
+    if verb not in verbs:
+        error = RpcError(Code.UNIMPLEMENTED, f"Method Not Allowed: use {verbs[0]}")
+        response = _failure(error, HTTPStatus.METHOD_NOT_ALLOWED)
+        response.headers["allow"] = ", ".join(verbs)
+        return response
+    try:
+        check_body_headers(headers)
+    except RefusedError as why:
+        response = _failure(RpcError(Code.INVALID_ARGUMENT, str(why)), HTTPStatus(why.status))
+        response.headers.update(why.headers)
+        return response
+    return method
+
+
+class JsonCall(OpenCall):
+    """A call whose requests and responses are JSON."""
 
     query = b""
     is_chunked = False
-    """Whether each response is one chunk of HTTP, as in etcd: some clients parse each chunk alone.
-    The server would make a chunk of each piece that is sent, so the chunks are framed here."""
+    """Whether each response is one chunk of HTTP/1, as in etcd: some clients parse each chunk
+    alone. The server would make a chunk of each piece that is sent, so they are framed here."""
 
     def __init__(
-        self, board: Switchboard, connection: Connection, method: RpcMethod, visitor: Visitor
+        self,
+        board: Switchboard,
+        transport: asyncio.BaseTransport,
+        method: RpcMethod,
+        headers: Headers,
     ) -> None:
-        super().__init__(board, connection.transport, method, visitor)
-        self._connection = connection
+        host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
+        is_page = method.path not in PAGES and "sec-fetch-site" in headers
+        origin, token = headers.get("origin"), headers.get("authorization", "")
+        visitor = Visitor(session, host, origin, is_grpc=False, is_page=is_page, token=token)
+        super().__init__(board, transport, method, visitor.at(transport, method))
+        self._headers = headers
         self._cutter = JsonCutter()
-        self._wanted = asyncio.Event()
-        self._woken = asyncio.Event()
+
+    def run(self) -> None:
+        """Start the call as its headers ask."""
+        is_probe = self.method.path in PAGES
+        self.is_half_closed = is_probe  # no limit refuses it, so it must not wait for a body
+        needs_leader = self._headers.get("grpc-metadata-hasleader") == "true"
+        url, timeout = url_of(self.transport, self.visitor.host), self._headers.get("grpc-timeout")
+        self.start(url, timeout, needs_leader=needs_leader, is_exempt=is_probe)
+
+    @property
+    def media_type(self) -> bytes:
+        """The ``Content-Type`` of a response with the status 200."""
+        return _TEXTS.get(self.method.path, _JSON).encode()
+
+    def refusal(self, error: RpcError) -> Response:
+        """The response of a call that has ended with ``error`` before it has sent anything."""
+        if self.method.path in PAGES and error.text.startswith("{"):
+            return Response(error.text, _status_of(error), media_type=_JSON)
+        return _failure(error)
 
     def cut(self) -> Proto | None:
+        """Remove a whole JSON object from the inbox, if there is one."""
         return self._cutter.cut(self.inbox, self.method.request)
 
     def without_request(self) -> Proto:
+        """The query of a page, or else an empty request."""
         return QueryParams(self.query) if self.method.path in PAGES else self.method.request()
 
     def queue(self, response: bytes) -> None:
+        """Append ``response`` as JSON. Those of a stream are lines."""
         if self.method.path in PAGES:
             self.outbox += response
             return
@@ -125,6 +175,7 @@ class _JsonCall(OpenCall):
             self.outbox += msgspec.json.encode(fields)
 
     async def reply(self, response: bytes) -> None:
+        """Queue ``response``. A large one is converted in slices."""
         if len(response) <= SLICE_BYTES or self.method.path in PAGES:
             self.send(response)
             return
@@ -140,6 +191,18 @@ class _JsonCall(OpenCall):
             self.wake()
         finally:
             queued.hold(self, len(self.outbox))
+
+
+class _Http1Call(JsonCall):
+    """A call that is one request of HTTP/1."""
+
+    def __init__(
+        self, board: Switchboard, connection: Connection, method: RpcMethod, headers: Headers
+    ) -> None:
+        super().__init__(board, connection.transport, method, headers)
+        self._connection = connection
+        self._wanted = asyncio.Event()
+        self._woken = asyncio.Event()
 
     def want_more(self) -> None:
         self._wanted.set()
@@ -168,9 +231,9 @@ class _JsonCall(OpenCall):
         """Send the responses as fast as the client reads them, and then the status."""
         await self._more()
         if not self.outbox and self.status is not None and self.status.code is not Code.OK:
-            await self._refusal(self.status)(scope, receive, send)
+            await self.refusal(self.status)(scope, receive, send)
             return
-        headers = [(b"content-type", _TEXTS.get(self.method.path, _JSON).encode())]
+        headers = [(b"content-type", self.media_type)]
         if not self.method.streaming:
             headers.append((b"content-length", b"%d" % len(self.outbox)))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
@@ -188,15 +251,10 @@ class _JsonCall(OpenCall):
         if status.code is Code.OK:
             await send({"type": "http.response.body"})
         elif self.method.streaming and tail.endswith(whole):
-            await send({"type": "http.response.body", "body": _last_line(status)})
+            await send({"type": "http.response.body", "body": last_line(status)})
         else:  # in the middle of a response
             self._connection.abort()
             await asyncio.Event().wait()  # until the loss of the connection cancels this
-
-    def _refusal(self, error: RpcError) -> Response:
-        if self.method.path in PAGES and error.text.startswith("{"):
-            return Response(error.text, _status_of(error), media_type=_JSON)
-        return _failure(error)
 
 
 class JsonGateway:
@@ -206,46 +264,24 @@ class JsonGateway:
         self._board = board
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request. Its ``Content-Type`` does not matter: curl's is that of a form."""
+        """Answer a request."""
         connection = cast("Connection", scope["state"][CONNECTION])
         if connection.transport.is_closing():  # then nothing would cancel the call
             return
         with connection.answering():
-            method = _ROUTES.get(scope["path"])
-            verbs = ("GET", "HEAD") if scope["path"] in PAGES else ("POST",)
-            if method is None:
-                text = "Not Found: etcd's calls are below /v3/, such as POST /v3/kv/range"
-                await _failure(RpcError(Code.NOT_FOUND, text))(scope, receive, send)
-            elif scope["method"] not in verbs:
-                error = RpcError(Code.UNIMPLEMENTED, f"Method Not Allowed: use {verbs[0]}")
-                response = _failure(error, HTTPStatus.METHOD_NOT_ALLOWED)
-                response.headers["allow"] = ", ".join(verbs)
-                await response(scope, receive, send)
+            method = json_method(scope["method"], scope["path"], Headers(scope=scope))
+            if isinstance(method, Response):
+                await method(scope, receive, send)
             else:
                 await self._call(connection, method, scope, receive, send)
 
     async def _call(
         self, connection: Connection, method: RpcMethod, scope: Scope, receive: Receive, send: Send
     ) -> None:
-        headers, transport = Headers(scope=scope), connection.transport
-        try:
-            check_body_headers(headers)
-        except RefusedError as why:
-            response = _failure(RpcError(Code.INVALID_ARGUMENT, str(why)), HTTPStatus(why.status))
-            response.headers.update(why.headers)
-            await response(scope, receive, send)
-            return
-        host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
-        is_page = scope["method"] == "POST" and "sec-fetch-site" in headers
-        origin, token = headers.get("origin"), headers.get("authorization", "")
-        visitor = Visitor(session, host, origin, is_grpc=False, is_page=is_page, token=token)
-        call = _JsonCall(self._board, connection, method, visitor.at(transport, method))
+        call = _Http1Call(self._board, connection, method, Headers(scope=scope))
         call.is_chunked = method.streaming and scope["http_version"] >= "1.1"
-        is_probe, call.query = method.path in PAGES, scope["query_string"]
-        call.is_half_closed = is_probe  # no limit refuses it, so it must not wait for a body
-        needs_leader = headers.get("grpc-metadata-hasleader") == "true"
-        url, timeout = url_of(transport, host), headers.get("grpc-timeout")
-        call.start(url, timeout, needs_leader=needs_leader, is_exempt=is_probe)
+        call.query = scope["query_string"]
+        call.run()
         reading = asyncio.create_task(call.read(receive))
         try:
             await call.answer(scope, receive, send)

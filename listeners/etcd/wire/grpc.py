@@ -1,13 +1,16 @@
-"""gRPC on HTTP/2: the calls of one connection, and its turns at reading and writing."""
+"""gRPC and JSON on HTTP/2: the calls of one connection, and its turns at reading and writing."""
 
 from __future__ import annotations
 
+import abc
 import asyncio
 from collections import Counter
 from typing import Final, NamedTuple, cast
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from google.protobuf.message import DecodeError
+from starlette.datastructures import Headers
+from starlette.responses import Response
 
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.listeners.etcd.rpc import AT_ONCE_BYTES_MAX, Code, Proto, RpcError
@@ -20,6 +23,7 @@ from trex_paxos.listeners.etcd.wire.calls import (
     too_large,
     url_of,
 )
+from trex_paxos.listeners.etcd.wire.gateway import JsonCall, json_method, last_line
 from trex_paxos.listeners.etcd.wire.http2.connection import (
     Http2,
     Http2Event,
@@ -100,6 +104,18 @@ def _trailers(status: RpcError) -> bytes:
     return encoded((b"grpc-status", b"%d" % status.code), (b"grpc-message", text.encode()))
 
 
+def _too_many_streams() -> RpcError:
+    text = f"this connection has {STREAMS_MAX} open calls (STREAMS_MAX): end some"
+    return RpcError(Code.RESOURCE_EXHAUSTED, text, "streams")
+
+
+def _is_for_gateway(headers: dict[bytes, bytes]) -> bool:
+    """Whether a request neither says that it is gRPC nor has a path of gRPC."""
+    if headers.get(b"content-type", b"").startswith(b"application/grpc"):
+        return False
+    return b":path" in headers and headers[b":path"].decode("latin-1") not in METHODS
+
+
 class _Route(NamedTuple):
     """What the headers of a call say. ``head`` begins a response that has only a status."""
 
@@ -112,27 +128,21 @@ class _Route(NamedTuple):
     head: bytes
 
 
-class _GrpcCall(OpenCall):
+class _StreamCall(OpenCall):
     """A call on one stream of HTTP/2."""
 
     connection: GrpcConnection
     stream: Http2Stream
-    head: bytes
+    begin = _BEGIN
+    """The response's headers."""
     has_begun = False
-    """Whether the response's headers have been sent."""
+    """Whether they have been sent."""
     backlog = 0
     """What it adds to its connection's backlog."""
 
-    def cut(self) -> Proto | None:
-        return cut_message(self.inbox, self.method.request)
-
-    def without_request(self) -> Proto:
-        raise RpcError(Code.INTERNAL, "grpc: the call was closed without a request")
-
-    def queue(self, response: bytes) -> None:
-        self.outbox += len(response).to_bytes(_MESSAGE_HEAD_BYTES)
-        self.outbox += response
-        self.connection.frames.spend(-FRAMES_PER_RESPONSE)
+    @abc.abstractmethod
+    def end_stream(self, http2: Http2, status: RpcError) -> None:
+        """Send what follows the last response."""
 
     async def turn(self) -> None:
         while not self.connection.has_room.is_set():
@@ -145,6 +155,69 @@ class _GrpcCall(OpenCall):
         self.connection.wake(self)
 
 
+class _GrpcCall(_StreamCall):
+    """A call of gRPC."""
+
+    head: bytes
+
+    def cut(self) -> Proto | None:
+        return cut_message(self.inbox, self.method.request)
+
+    def without_request(self) -> Proto:
+        raise RpcError(Code.INTERNAL, "grpc: the call was closed without a request")
+
+    def queue(self, response: bytes) -> None:
+        self.outbox += len(response).to_bytes(_MESSAGE_HEAD_BYTES)
+        self.outbox += response
+        self.connection.frames.spend(-FRAMES_PER_RESPONSE)
+
+    def end_stream(self, http2: Http2, status: RpcError) -> None:
+        head = b"" if self.has_begun else self.head
+        http2.send_headers(self.stream, head + _trailers(status), is_last=True)
+
+
+class _Http2JsonCall(JsonCall, _StreamCall):
+    """A call of the gateway. It has no trailers: an error is its body, or its last line."""
+
+    is_head = False
+    refused: Response | None = None
+    """The response, if the request names no method that it may call."""
+    _is_between_lines = True
+
+    def queue(self, response: bytes) -> None:
+        if not self.is_head:
+            super().queue(response)
+        self.connection.frames.spend(-FRAMES_PER_RESPONSE)
+
+    def take(self, size: int) -> bytes:
+        data = super().take(size)
+        self._is_between_lines = data.endswith(b"\n")
+        return data
+
+    def end_stream(self, http2: Http2, status: RpcError) -> None:
+        """The text of an error is left out if the client's window has no space for it. Waiting
+        would let a caller without credentials fill the memory with refused calls."""
+        stream = self.stream
+        window = min(http2.window, http2.window_of(stream))
+        if status.code is Code.OK:
+            if not self.has_begun:
+                http2.send_headers(stream, self.begin)
+            http2.end(stream)
+        elif not self.has_begun:
+            response = self.refused or self.refusal(status)
+            del response.headers["content-length"]
+            code = b"%d" % response.status_code
+            http2.send_headers(stream, encoded((b":status", code), *response.raw_headers))
+            if not self.is_head and len(response.body) <= window:
+                http2.send_data(stream, bytes(response.body))
+            http2.end(stream)
+        elif self.method.streaming and self._is_between_lines and len(last_line(status)) <= window:
+            http2.send_data(stream, last_line(status))
+            http2.end(stream)
+        else:
+            http2.break_off(stream)
+
+
 class GrpcConnection(asyncio.Protocol):
     """The connection of one gRPC client. ``connections`` has all of the port's, those that have
     been idle longest first."""
@@ -155,8 +228,8 @@ class GrpcConnection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._http2 = Http2()
         self._transport: asyncio.Transport
-        self._calls: dict[int, _GrpcCall] = {}
-        self._ready: dict[_GrpcCall, None] = {}  # they have something to send, in turn
+        self._calls: dict[int, _StreamCall] = {}
+        self._ready: dict[_StreamCall, None] = {}  # they have something to send, in turn
         self._opened: tuple[Http2Stream, _Route] | None = None  # the next frame may have all of it
         self._address = ("", "")  # the last :authority, and its URL
         self._reading: asyncio.Handle | None = None
@@ -251,7 +324,10 @@ class GrpcConnection(asyncio.Protocol):
             return
         self._begin_opened()
         if isinstance(event, Requested):
-            self._opened = event.stream, self._route(event.fields)
+            if event.fields.meaning is None and _is_for_gateway(event.fields.values):
+                self._begin_json(event.stream, event.fields.values)
+            else:
+                self._opened = event.stream, self._route(event.fields)
             if event.stream.is_half_closed:
                 self._begin_opened()
                 self._calls[event.stream.id].feed(b"", is_last=True)
@@ -329,33 +405,51 @@ class GrpcConnection(asyncio.Protocol):
         call.connection, call.stream, call.head = self, stream, route.head
         self._calls[stream.id], refusal = call, route.refusal
         if refusal is None and len(self._calls) > STREAMS_MAX:
-            text = f"this connection has {STREAMS_MAX} open calls (STREAMS_MAX): end some"
-            refusal = RpcError(Code.RESOURCE_EXHAUSTED, text, "streams")
+            refusal = _too_many_streams()
         if refusal is not None:
             call.end(refusal)
             return
         has_few = len(self._calls) <= STREAMS_MIN
         call.start(route.url, route.timeout, needs_leader=route.needs_leader, is_exempt=has_few)
 
-    def _forget(self, call: _GrpcCall) -> None:
+    def _begin_json(self, stream: Http2Stream, fields: dict[bytes, bytes]) -> None:
+        host = fields.get(b":authority") or fields.get(b"host", b"")
+        headers = Headers(raw=[(b"host", host), *fields.items()])
+        path, _, query = fields[b":path"].partition(b"?")
+        found = json_method(fields[b":method"].decode(), unquote(path), headers)
+        method = _UNKNOWN if isinstance(found, Response) else found
+        call = _Http2JsonCall(self._board, self._transport, method, headers)
+        call.connection, call.stream, call.query = self, stream, query
+        call.begin = encoded((b":status", b"200"), (b"content-type", call.media_type))
+        call.is_head = fields[b":method"] == b"HEAD"
+        self._calls[stream.id] = call
+        if isinstance(found, Response):
+            call.refused = found
+            call.end(RpcError(Code.UNIMPLEMENTED, "the gateway has no such call"))
+        elif len(self._calls) > STREAMS_MAX:
+            call.end(_too_many_streams())
+        else:
+            call.run()
+
+    def _forget(self, call: _StreamCall) -> None:
         del self._calls[call.stream.id]
         call.close()
         self._ready.pop(call, None)
         if not self._calls and not self._is_closed:
             self._connections[self] = self._connections.pop(self)
 
-    def reopen(self, call: _GrpcCall) -> None:
+    def reopen(self, call: _StreamCall) -> None:
         """Let the client send on ``call``'s stream as much as it has sent."""
         if self._http2.reopen(call.stream):
             self._write_soon()
 
-    def wake(self, call: _GrpcCall) -> None:
+    def wake(self, call: _StreamCall) -> None:
         """Send what ``call`` has, with the next write."""
         self._count_backlog(call)
         self._ready[call] = None
         self._write_soon()
 
-    def _count_backlog(self, call: _GrpcCall) -> None:
+    def _count_backlog(self, call: _StreamCall) -> None:
         if not call.method.streaming:
             self._backlog += len(call.outbox) - call.backlog
             call.backlog = len(call.outbox)
@@ -403,14 +497,14 @@ class GrpcConnection(asyncio.Protocol):
             self._transport.write(b"".join(pongs))
             pongs.clear()
 
-    def _send(self, call: _GrpcCall, room: int) -> int:
+    def _send(self, call: _StreamCall, room: int) -> int:
         """Send what the windows allow of ``call``'s responses, ``room`` bytes at most, and then its
         status. Returns the number of bytes."""
         http2, stream = self._http2, call.stream
         del self._ready[call]
         if call.outbox and not call.has_begun:
             call.has_begun = True
-            http2.send_headers(stream, _BEGIN)
+            http2.send_headers(stream, call.begin)
         sent = max(0, min(len(call.outbox), room, http2.window, http2.window_of(stream)))
         if sent:
             http2.send_data(stream, call.take(sent))
@@ -420,8 +514,7 @@ class GrpcConnection(asyncio.Protocol):
             if http2.window_of(stream) > 0:
                 self._ready[call] = None  # behind the others
         elif call.status is not None:
-            head = b"" if call.has_begun else call.head
-            http2.send_headers(stream, head + _trailers(call.status), is_last=True)
+            call.end_stream(http2, call.status)
             if call.has_request and not call.has_begun:
                 self.frames.spend(-FRAMES_PER_RESPONSE)  # a handler's error is a response too
             self._forget(call)

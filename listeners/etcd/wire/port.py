@@ -22,8 +22,8 @@ from trex_paxos.runtime.http.credentials import Tls
 
 SILENT_MAX: Final = 1024
 """Maximum number of connections that have sent nothing yet. A further one evicts the oldest."""
-ALPN: Final = ("http/1.1", "h2")
-"""gRPC clients offer only HTTP/2. A client that offers both, such as curl, wants the gateway."""
+ALPN: Final = ("h2", "http/1.1")
+"""A proxy may offer both, and then sends gRPC by the one that is chosen. JSON works by both."""
 _HTTP2: Final = b"PRI "
 _TCP_OPTIONS: Final = (
     (socket.IPPROTO_TCP, "TCP_NODELAY", 1),

@@ -150,7 +150,7 @@ async def test_a_deadline_ends_a_call():
         (RANGE, bytes(5), {"grpc-encoding": "gzip"}, 12, "compression"),
         (RANGE, b"\1\0\0\0\0", {}, 12, "compression"),
         (RANGE, bytes(5), {"grpc-timeout": "soon"}, 13, "grpc-timeout"),
-        (RANGE, bytes(5), {"content-type": "application/json"}, 3, "HTTP/1.1"),
+        (RANGE, bytes(5), {"content-type": "application/json"}, 3, "JSON below /v3/"),
         (RANGE, b"\0\0\0\0\1\xff", {}, 13, "unmarshalling"),
         (RANGE, b"\0\0\0\0\2\0", {}, 3, "not whole"),
         (RANGE, b"", {}, 13, "without a request"),

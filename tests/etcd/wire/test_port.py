@@ -39,11 +39,11 @@ async def test_with_tls_both_see_the_certificate_and_each_gets_its_protocol():
         for each in (papers(cluster, "listener"), papers(cluster))
     )
     async with staged(tls=Tls(mine, None)) as stage:
-        theirs.client.set_alpn_protocols(["h2"])
+        theirs.client.set_alpn_protocols(["http/1.1", "h2"])  # as a proxy may
         async with raw(stage, theirs.client, window=1 << 30) as grpc:
             assert await grpc.ask() == await grpc.ask(limit=3 << 20) == (0, "")
             assert b"https://localhost" in grpc.data[1]
-            theirs.client.set_alpn_protocols(["h2", "http/1.1"])
+            theirs.client.set_alpn_protocols(["http/1.1"])
             async with http(stage, theirs.client) as json:
                 assert (await json.ask("/v3/kv/range"))[0] == 200
                 sessions = {visitor.is_grpc: visitor.session for visitor in stage.visitors}

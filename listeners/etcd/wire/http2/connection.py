@@ -315,9 +315,22 @@ class Http2:
         flags = END_HEADERS | END_STREAM if is_last else END_HEADERS
         self._output.append(frame(HEADERS, flags, stream.id, self._before_block + block))
         self._before_block = b""
-        if is_last and stream.is_half_closed:
+        if is_last:
+            self._close(stream)
+
+    def end(self, stream: Http2Stream) -> None:
+        """End a response that has no trailers."""
+        self._output.append(frame(DATA, END_STREAM, stream.id, b""))
+        self._close(stream)
+
+    def break_off(self, stream: Http2Stream) -> None:
+        """End a response that is not whole."""
+        self._reset(stream.id, Fault.INTERNAL_ERROR)
+
+    def _close(self, stream: Http2Stream) -> None:
+        if stream.is_half_closed:
             del self.streams[stream.id]
-        elif is_last:
+        else:
             self._reset(stream.id, Fault.NO_ERROR)
 
     def send_data(self, stream: Http2Stream, data: bytes) -> None:

@@ -406,6 +406,13 @@ def test_8_1_a_client_is_asked_to_stop_only_after_the_whole_response(server):
     assert server.take() == frame(HEADERS, OPEN, OK, WHOLE | END) + reset(OPEN, 0)
 
 
+def test_8_1_a_response_without_trailers_is_ended_or_broken_off(server):
+    server.end(server.streams[HALF_CLOSED])
+    server.break_off(server.streams[OPEN])
+    assert server.take() == frame(DATA, HALF_CLOSED, b"", END) + reset(OPEN, Fault.INTERNAL_ERROR)
+    assert not server.streams
+
+
 def test_10_5_a_turn_ends_at_its_cost_and_only_an_unfinished_frame_is_kept(server):
     server.feed(frame(DATA, OPEN) * 100 + FULL[:100])
     assert [len(list(server.events(64))) for _ in range(3)] == [64, 36, 0]

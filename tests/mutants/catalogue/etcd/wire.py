@@ -37,8 +37,8 @@ MUTANTS = (
         "etcd-wire-any-refusal-is-forgotten",
         "a caller that is refused starts no call",
         CALLS,
-        "RpcCaller(board.admit(self.visitor), url",
-        "RpcCaller(None, url",
+        "grant = board.admit(self.visitor)",
+        "grant = None",
         TESTS + "test_who_is_no_longer_admitted_loses_open_calls_and_what_they_queued",
     ),
     one(
