@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import codecs
 import datetime as dt
 import json
@@ -214,6 +215,15 @@ async def test_a_password_may_be_sent_as_latin_1_or_with_the_mark_of_its_file(fi
     file.write_bytes(users.encode_users({"ann": as_0_2_0}))
     known = Logins(file, "--http")
     assert known.bearer(await outcome(known, "ann", marked)) == ANN
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
+async def test_a_name_may_be_sent_as_latin_1(file, encoding):
+    trex_user(file, "add jürgen --role reader", "grün")
+    guard = replace(GUARD, users=Logins(file, "--http"))
+    login = base64.b64encode("jürgen:grün".encode(encoding)).decode()
+    shown = await guard.with_token(Presented(None, None, None, authorization=f"Basic {login}"))
+    assert guard.admit(shown).grant == Grant("jürgen", "reader")
 
 
 def test_the_command_keeps_the_file_secret_and_changes_nothing_if_it_refuses(file):

@@ -35,7 +35,7 @@ from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.certificates import Foreigner, foreigner_of
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.http.logins import CHALLENGE, Logins
+from trex_paxos.runtime.http.logins import CHALLENGE, Logins, name_of
 from trex_paxos.runtime.http.refusals import RefusalLog
 
 AGAIN_S: Final = 0.5
@@ -119,7 +119,7 @@ class Guard:
             return shown
         try:
             name, _, password = base64.b64decode(encoded).partition(b":")
-            token = await self.users.token_for(name.decode(), password, shown.address)
+            token = await self.users.token_for(name_of(name), password, shown.address)
         except ValueError:
             return shown  # it has no token either, so it is refused
         return shown._replace(authorization=token)

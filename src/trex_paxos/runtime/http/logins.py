@@ -168,6 +168,14 @@ class Logins:
         log_event(LOG, logging.INFO, "users.read", {"users": len(users)})
 
 
+def name_of(sent: bytes) -> str:
+    """The name in HTTP's Basic. Most clients send UTF-8, but Python's ``requests`` Latin-1."""
+    try:
+        return sent.decode()
+    except UnicodeDecodeError:
+        return sent.decode("latin-1")
+
+
 def _matches(password: bytes, known: Password | None) -> bool:
     """Whether ``password`` is ``known``: as it was sent, without the byte order mark of the file
     that it was read from, or as Latin-1, in which Python's ``requests`` sends it."""
