@@ -16,6 +16,7 @@ from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.listeners.etcd.rpc import AT_ONCE_BYTES_MAX, Code, Proto, RpcError
 from trex_paxos.listeners.etcd.wire.calls import (
     MESSAGE_BYTES_MAX,
+    REFUSAL_S,
     OpenCall,
     Switchboard,
     Visitor,
@@ -182,7 +183,34 @@ class _Http2JsonCall(JsonCall, _StreamCall):
     is_head = False
     refused: Response | None = None
     """The response, if the request names no method that it may call."""
+    waits_for_body = True
+    """Whether a final response waits for the end of the request, for ``REFUSAL_S`` at most. curl
+    reports only a broken stream if it is asked to stop sending."""
+    _waiting: asyncio.TimerHandle | None = None
     _is_between_lines = True
+
+    def wake(self) -> None:
+        is_final = self.status is not None or not self.method.streaming
+        if self.has_begun or self.stream.is_half_closed or not (is_final and self.waits_for_body):
+            super().wake()
+            return
+        self.want_more()
+        if self._waiting is None:
+            self._waiting = self._loop.call_later(REFUSAL_S, self._stop_waiting)
+
+    def _stop_waiting(self) -> None:
+        self.waits_for_body = False
+        self.wake()
+
+    def feed(self, data: bytes, *, is_last: bool = False) -> None:
+        super().feed(data, is_last=is_last)
+        if self._waiting is not None:
+            self.wake()
+
+    def close(self) -> None:
+        super().close()
+        if self._waiting is not None:
+            self._waiting.cancel()
 
     def queue(self, response: bytes) -> None:
         if not self.is_head:
@@ -423,11 +451,12 @@ class GrpcConnection(asyncio.Protocol):
         call.begin = encoded((b":status", b"200"), (b"content-type", call.media_type))
         call.is_head = fields[b":method"] == b"HEAD"
         self._calls[stream.id] = call
-        if isinstance(found, Response):
+        if len(self._calls) > STREAMS_MAX:
+            call.waits_for_body = False
+            call.end(_too_many_streams())
+        elif isinstance(found, Response):
             call.refused = found
             call.end(RpcError(Code.UNIMPLEMENTED, "the gateway has no such call"))
-        elif len(self._calls) > STREAMS_MAX:
-            call.end(_too_many_streams())
         else:
             call.run()
 

@@ -14,7 +14,7 @@ from tests.etcd.wire.test_gateway import CREATED, WATCH_ONE
 from tests.listeners.backbone import make_cluster
 from trex_paxos.core.credentials import CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire import calls
+from trex_paxos.listeners.etcd.wire import calls, grpc
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls
 
@@ -58,6 +58,19 @@ async def test_the_guard_sees_the_headers_and_a_refusal_waits_for_no_window():
         stage.refusal = DENIED
         assert await answer(client, client.call("/v3/kv/put", b"{}", FORM | shown)) == (403, b"")
         assert stage.visitors[0][1:6] == ("localhost", "https://site", False, True, "token")
+
+
+async def test_a_refusal_waits_for_the_end_of_the_request_but_not_for_ever(monkeypatch):
+    monkeypatch.setattr(grpc, "REFUSAL_S", 3600)
+    monkeypatch.setattr(grpc, "STREAMS_MAX", 1)
+    async with staged() as stage, raw(stage) as client:
+        stage.refusal = DENIED
+        first, second = (client.call("/v3/kv/put", b"{", FORM, end=False) for _ in "12")
+        assert (await answer(client, second))[0] == 429 and not client.headers[first]
+        client.send(*client.data_frames(first, b"}", end=True))
+        assert (await answer(client, first))[0] == 403
+        monkeypatch.setattr(grpc, "REFUSAL_S", 0)
+        assert (await answer(client, client.call("/v3/kv/put", b"{", FORM, end=False)))[0] == 403
 
 
 async def test_a_stream_ends_with_its_error_or_is_broken_off_within_a_line(monkeypatch):
