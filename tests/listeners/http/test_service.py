@@ -252,6 +252,22 @@ async def test_a_revocation_ends_streams_and_polls_before_they_show_more(
     assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
 
 
+async def test_a_removed_token_gets_no_further_change(
+    backbone, listener, serving, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(auth, "AGAIN_S", 3600)
+    file = token_file(tmp_path, TOKEN)
+    async with (
+        serving(Tokens(file)) as web,
+        web.open("/v1/changes?prefix=new", authorization=f"Bearer {TOKEN}") as stream,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        file.write_text("the-next-one-of-them\n")
+        await fixed(backbone, listener, put("new", "secret"))
+        with pytest.raises(asyncio.IncompleteReadError):
+            await stream.reader.readuntil(b"secret")
+
+
 @pytest.mark.slow
 async def test_elsewhere_a_token_does_too_and_a_certificate_can_be_ones_own(
     backbone, serving, tmp_path

@@ -14,7 +14,6 @@ IN_USE = "runtime/test_authorities.py::test_"
 OPEN = IN_USE + "an_open_or_resumed_connection_needs_its_authority"
 BUNDLE = IN_USE + "no_authority_of_a_bundle_is_skipped_in_silence"
 DATES = IN_USE + "the_dates_of_the_ports_certificate_are_logged_once"
-ENDS = "e2e/security/test_rights_end.py::test_every_end_of_a_right_against_all_that_is_open"
 PORTS_SETUP = "listeners/children/ports.py"
 PORTS = "runtime/test_ports.py::test_"
 PLAIN = PORTS + "other_machines_get_plain_text_only_with_the_option"
@@ -80,7 +79,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("authority-skipped", "no authority of a bundle is skipped", AUTHORITIES, "if _REMAINS.search(", "if False and _REMAINS.search(", BUNDLE),
     ("mounted-singly", "a file that was replaced behind its mount is refused", CURRENT, "status.st_nlink == 0 and", "False and", IN_USE + "a_file_that_is_mounted_singly_and_was_replaced_is_not_believed"),
     ("token-exposed", "the file of tokens stays secret", CREDENTIALS, "if why := why_exposed(", "if why := False and why_exposed(", IN_USE + "tokens_that_would_be_refused_at_the_start_admit_nobody"),
-    ("token-stream", "a removed token gets no further change", AUTH, "if caller.proof is not None:", "if caller.grant is not None:", ENDS),
+    ("token-stream", "a removed token gets no further change", AUTH, "if caller.proof is not None:", "if caller.grant is not None:", "listeners/http/test_service.py::test_a_removed_token_gets_no_further_change"),
     ("port-expired", "a port with an expired certificate is not ready", CREDENTIALS, "if tls and not tls.validity.is_valid():", "if False:", DATES),
     ("port-intermediate", "the intermediates of a port's certificate expire", VALIDITY, "self.until_s = min(", "self.until_s = max(", DATES),
     ("starts-unusable", "a listener does not start with a file that it cannot use", PORTS_SETUP, "        read_users(users)\n", "        pass\n", USELESS),
