@@ -11,6 +11,7 @@ from numbers import Real
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.calls import Moved
 from trex_paxos.core.replica import LevelNotReached
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NotReadyError, replica_for
@@ -29,7 +30,7 @@ DEADLINE_S: Final = 5.0
 T = TypeVar("T")
 
 
-class BucketNotServedError(RuntimeError):
+class BucketNotServedError(RuntimeError, BaseTrexError):
     """The group that a read replica follows does not serve the bucket of a query now."""
 
 

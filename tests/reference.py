@@ -16,6 +16,7 @@ from itertools import zip_longest
 from typing import Any, NamedTuple
 
 from tests.readme import API
+from trex_paxos.core.errors import BaseTrexError
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 RETURNED = {
@@ -42,6 +43,7 @@ INTERNAL = {
 }
 """Members without an underscore that only other modules of TRex use."""
 WIDTH = 100
+_ERRORS = "An `except` clause for a class also catches all the classes that are indented below it."
 
 
 class Entry(NamedTuple):
@@ -156,7 +158,7 @@ def undocumented() -> list[str]:
 
 def reference() -> str:
     """All public names, by module."""
-    parts, described = [], set()
+    parts, described = ["## The tree of errors", _ERRORS, "\n".join(_errors(BaseTrexError))], set()
     for module, names in public().items():
         entries = [definition(module, name) for name in sorted(names, key=str.lower)]
         if entries:
@@ -167,6 +169,22 @@ def reference() -> str:
     parts += ["## Returned objects", "You get these from the names above, and do not import them."]
     parts += [_section(each) for each in titles() if each not in described]
     return "\n\n".join(parts) + "\n"
+
+
+def _errors(kind: type, depth: int = 0) -> Iterator[str]:
+    """``kind`` and the public errors below it, as the lines of a nested list."""
+    built_in = next(each for each in kind.__mro__ if each.__module__ == "builtins")
+    also = "" if built_in is Exception else f", also a built-in `{built_in.__name__}`"
+    yield f"{'    ' * depth}- {_link(kind.__name__)}{also}"
+    for each in sorted(_public_errors(), key=lambda each: each.__name__):
+        if next((base for base in each.__mro__[1:] if base in _public_errors()), None) is kind:
+            yield from _errors(each, depth + 1)
+
+
+@cache
+def _public_errors() -> set[type]:
+    things = (getattr(import_module(entry.module), entry.name) for entry in titles())
+    return {each for each in things if isinstance(each, type) and issubclass(each, BaseException)}
 
 
 def _section(entry: Entry) -> str:

@@ -1,4 +1,4 @@
-"""Every public error arrives in another process as it was raised."""
+"""The public errors: their tree, and that each arrives in another process as it was raised."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 import trex_paxos
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
+from trex_paxos import BaseTrexError
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.voters import OutcomeUnknown, TrexError, connect
 from trex_paxos.voters.client import plan_steps  # noqa: F401 - it has subclasses of Rejected
@@ -30,6 +31,51 @@ EXAMPLES = {
 }
 """An argument for each annotation in the errors' constructors."""
 
+RELEASED = {
+    "voters.Behind": "TrexError TimeoutError OSError",
+    "voters.Compacted": "TrexError",
+    "voters.CompactedError": "LookupError",
+    "voters.ConfigError": "ValueError",
+    "voters.Failed": "Rejected TrexError",
+    "voters.Fenced": "TrexError",
+    "voters.JournalError": "",
+    "voters.NoQuorum": "TrexError",
+    "voters.NotGranted": "TrexError TimeoutError OSError",
+    "voters.OutcomeUnknown": "TrexError",
+    "voters.Rejected": "TrexError",
+    "voters.ResultLost": "TrexError",
+    "voters.StartError": "",
+    "voters.TooLarge": "TrexError",
+    "voters.TooOld": "",
+    "voters.TrexError": "",
+    "voters.Unauthorized": "TrexError",
+    "voters.Unavailable": "TrexError",
+    "voters.VoterFailedError": "",
+    "listeners.BucketNotServedError": "RuntimeError",
+    "listeners.ContradictionError": "",
+    "listeners.DeadlineError": "TimeoutError OSError",
+    "listeners.LevelNotReached": "",
+    "listeners.ListenerStoppedError": "RuntimeError",
+    "listeners.NoCaptureError": "RuntimeError",
+    "listeners.NoRingError": "KeyError LookupError",
+    "listeners.NoStoreError": "RuntimeError",
+    "listeners.NotReadyError": "RuntimeError",
+    "listeners.SourceError": "OSError",
+    "listeners.SqlBusyError": "SqlError",
+    "listeners.SqlDeadlineError": "SqlError",
+    "listeners.SqlError": "",
+    "listeners.SqlInvalidError": "SqlError",
+    "listeners.SqlMemoryError": "SqlError",
+    "listeners.SqlRefusedError": "SqlError",
+    "listeners.SqlTooLargeError": "SqlError",
+    "listeners.SqlUnavailableError": "SqlError",
+    "listeners.StoreError": "",
+    "service.ServiceError": "TypeError",
+    "testing.NotDeterministic": "AssertionError",
+    "testing.NotRestorable": "AssertionError",
+}
+"""The public errors of version 0.2.0, each with all its bases below Exception, in their order."""
+
 
 def errors():
     """The errors in ``__all__`` of any package, and all subclasses of TrexError."""
@@ -41,6 +87,17 @@ def errors():
         package = importlib.import_module(name)
         found += (getattr(package, each) for each in getattr(package, "__all__", ()))
     return {each for each in found if isinstance(each, type) and issubclass(each, BaseException)}
+
+
+@pytest.mark.slow
+def test_every_public_error_has_the_one_root():
+    assert [kind for kind in errors() if not issubclass(kind, BaseTrexError)] == []
+
+
+def test_a_released_except_clause_catches_what_it_caught():
+    for name, released in RELEASED.items():
+        bases = pkgutil.resolve_name(f"trex_paxos.{name}").__mro__[1:-3]
+        assert [each.__name__ for each in bases if each is not BaseTrexError] == released.split()
 
 
 def example_of(kind):

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import OutcomeStatus
 
 RESULT_BYTES_MAX: Final = 1 << 20
@@ -37,7 +38,7 @@ def service_machine(name: str) -> str:
     return SERVICE_PREFIX + name
 
 
-class TooOld(Exception):  # noqa: N818 - an established name
+class TooOld(BaseTrexError):  # noqa: N818 - an established name
     """A fixed slot needs a higher feature level than this program supports.
 
     The replica must stop and be upgraded. If it rejected the command, it would diverge from newer
@@ -56,11 +57,11 @@ class TooOld(Exception):  # noqa: N818 - an established name
         return type(self), (self._what,), vars(self)
 
 
-class QueryFailed(Exception):  # noqa: N818 - reports a failure of the user's code
+class QueryFailed(BaseTrexError):  # noqa: N818 - reports a failure of the user's code
     """A user's ``query`` raised an exception. The message is the exception's class name."""
 
 
-class StateUnwritable(ValueError):  # noqa: N818 - reports a failure of the user's code
+class StateUnwritable(ValueError, BaseTrexError):  # noqa: N818 - reports a failure of the user's code
     """A service's state gives no snapshot that could be loaded. The message names the attribute."""
 
 

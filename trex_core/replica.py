@@ -14,6 +14,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import (
     OWN_MACHINE,
     SERVICE_PREFIX,
@@ -76,7 +77,7 @@ def _hashes_of(machine: Machine) -> OwnHashes:
     return OwnHashes(name_of(machine))
 
 
-class LevelNotReached(Exception):  # noqa: N818 - its name is what the client gets
+class LevelNotReached(BaseTrexError):  # noqa: N818 - its name is what the client gets
     """A client's command needs a higher feature level than the cluster has."""
 
 

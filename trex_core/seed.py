@@ -14,6 +14,7 @@ import msgspec
 
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import is_service, split_state
 from trex_paxos.core.metadata.commands import CommandError, decode_command
@@ -107,7 +108,7 @@ class Merged(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, last_slot=max(self.last_slot, slot))
 
 
-class SeedError(ValueError):
+class SeedError(ValueError, BaseTrexError):
     """The seeds do not belong together. The message names them."""
 
 

@@ -25,6 +25,7 @@ from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import KEYS_FILE
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.frames import Frame, FrameError, Identity, decode_catchup
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
@@ -63,7 +64,7 @@ _BEYOND: Final = 1 << 62
 CatchupAnswer: TypeAlias = CatchupEntries | SnapshotOffer | AskOther
 
 
-class CatchupError(Exception):
+class CatchupError(BaseTrexError):
     """A catch-up request to ``helper`` failed for ``reason``. Another helper may succeed."""
 
     def __init__(self, helper: int, reason: str) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Protocol, TypeAlias, runtime_checkable
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import (
     ListenerReport,
     RepairRequest,
@@ -26,7 +27,7 @@ Heard: TypeAlias = tuple[int, StreamMessage]
 """The sender's voter id (0 for a listener's repair request or report), and the message."""
 
 
-class SourceError(OSError):
+class SourceError(OSError, BaseTrexError):
     """The multicast group cannot be joined. The message explains what to check."""
 
     def __str__(self) -> str:

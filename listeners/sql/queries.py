@@ -46,6 +46,7 @@ import anyio
 import anyio.abc
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.portable import IS_LINUX
@@ -105,7 +106,7 @@ _FILLED_LATER: Final = frozenset(("commits", "history"))
 # --- errors ---------------------------------------------------------------------------------
 
 
-class SqlError(Exception):
+class SqlError(BaseTrexError):
     """A query failed, and nothing was changed. The subclass gives the reason, and the message what
     to do."""
 

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias
 
 import duckdb
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import LEVEL, STATE_BYTES_MAX
 from trex_paxos.core.metadata.ring import EMPTY_RING
 from trex_paxos.core.metadata.state import MetadataState
@@ -71,7 +72,7 @@ _log = logging.getLogger("trex.listener")
 Connection: TypeAlias = duckdb.DuckDBPyConnection
 
 
-class StoreError(Exception):
+class StoreError(BaseTrexError):
     """The store cannot be used. The message names the file, the reason and what to do. Data that
     was stored earlier is intact, unless the message calls the file damaged."""
 

@@ -1,15 +1,18 @@
 """The way of a method's exception to its caller."""
 
 import datetime as dt
+import hashlib
 import json
 from dataclasses import dataclass
 
 import pytest
 
+from trex_paxos import BaseTrexError
 from trex_paxos.core.metadata.calls import SERVICES_LEVEL
 from trex_paxos.service import command
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.outcomes import error_of, raised_of
+from trex_paxos.voters import ConfigError, Fenced
 
 
 class BankError(Exception):
@@ -104,3 +107,29 @@ def test_below_its_level_the_result_is_that_of_the_last_release():
         ),
         "92a57475706c659292a57475706c659192a474696d65c409a830303a30303a303092a46469637490",
     ]
+
+
+class ListsAll(Bank):
+    raises = (Exception,)
+
+
+class ListsTheRoot(Bank):
+    raises = (BaseTrexError,)
+
+
+@pytest.mark.parametrize(
+    ("kind", "digest"), [(ConfigError, "9ab0311001a55f99"), (Fenced, "caf21f4b4535abe6")]
+)
+def test_an_error_of_trex_is_logged_with_the_bytes_of_version_0_2_0(kind, digest):
+    raised = raised_of(kind("x"), service_of(ListsAll), level=SERVICES_LEVEL)
+    assert hashlib.sha256(raised.arguments).hexdigest().startswith(digest)
+
+
+def test_a_service_may_list_the_root_of_the_errors():
+    class LocalError(BaseTrexError):
+        pass
+
+    service = service_of(ListsTheRoot)
+    raised = raised_of(LocalError("x"), service, level=SERVICES_LEVEL)
+    LocalError.__qualname__ = "Another"  # as for a caller that has not loaded it
+    assert type(error_of(raised, service)) is BaseTrexError

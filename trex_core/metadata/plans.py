@@ -31,6 +31,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import (
     Change,
     ConfigEntry,
@@ -60,7 +61,7 @@ Step: TypeAlias = Literal["prepared", "started"]
 _Position: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
-class PlanError(ValueError):
+class PlanError(ValueError, BaseTrexError):
     """A plan cannot be read or made. The message has the reason."""
 
 

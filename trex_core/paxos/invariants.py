@@ -11,6 +11,7 @@ from __future__ import annotations
 from trex_paxos.core import eras as era_rules
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
     Candidate,
@@ -33,7 +34,7 @@ from trex_paxos.core.paxos.state import (
 from trex_paxos.core.wire.messages import Accept, Accepted, Fetch, Heartbeat, Prepare, Promise
 
 
-class InvariantViolation(Exception):  # noqa: N818 - the field's own word
+class InvariantViolation(BaseTrexError):  # noqa: N818 - the field's own word
     """A step broke a protocol rule. The process must exit without carrying out its effects."""
 
 

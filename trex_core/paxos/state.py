@@ -14,6 +14,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start, genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.quorum import Majority, QuorumSystem
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
@@ -485,7 +486,7 @@ def contiguous(
     return tuple(values)
 
 
-class ReplayError(ValueError):
+class ReplayError(ValueError, BaseTrexError):
     """The journal's records contradict each other. The journal must be rejected, not repaired."""
 
 

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun, chain_run
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.messages import Ballot, SignedTip, StreamRun, StreamTip
 
@@ -34,7 +35,7 @@ Verify = Callable[[int, Ballot, int, bytes, bytes], bool]
 """A callback that checks a tip's signature, given voter, ballot, slot, chain and signature."""
 
 
-class ContradictionError(Exception):
+class ContradictionError(BaseTrexError):
     """Voters' signatures contradict each other or the listener's data: ``slot`` would have both
     ``chains``, of which the first is the one held here. ``tips`` are the evidence: they are at that
     slot, or their chain passes through it. The applied state may be wrong, and no further input can

@@ -35,6 +35,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import (
     DATAGRAM_BYTES_MAX,
     PEER_DATAGRAMS_MAX,
@@ -89,7 +90,7 @@ class Channel:
     JOURNAL: Final = 5
 
 
-class FrameError(ValueError):
+class FrameError(ValueError, BaseTrexError):
     """The bytes are not a valid frame for this receiver. ``reason`` is one of: short, magic,
     version, cluster, channel, length, checksum, body, sender, part. For encrypted frames also:
     sealed (encrypted where plain was expected, or the reverse), epoch (unknown key), tag, replay,

@@ -8,11 +8,13 @@ from __future__ import annotations
 # ruff: noqa: N818 - these names are public API
 from typing import TYPE_CHECKING, ClassVar
 
+from trex_paxos.core.errors import BaseTrexError
+
 if TYPE_CHECKING:
     from trex_paxos.voters.driver.pipeline import Ticket
 
 
-class TrexError(Exception):
+class TrexError(BaseTrexError):
     """A request to the cluster failed, or may have failed. ``retry_safe`` is true if it can be
     repeated without the risk of being applied twice. ``ran`` is whether the method of a service or
     machine has run: None if that is unknown, or the error is about something else."""

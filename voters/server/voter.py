@@ -36,6 +36,7 @@ from trex_paxos.core.access import nothing_named
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, address_mark
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -140,7 +141,7 @@ NO_QUORUM_TIMEOUTS: Final = 2
 quorum" instead of "not the leader"."""
 
 
-class HaltedError(Exception):
+class HaltedError(BaseTrexError):
     """The algorithm requires this voter to stop permanently (``State.halted``)."""
 
 

@@ -39,6 +39,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_start
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.monitoring.vitals import Histogram
 from trex_paxos.core.paxos.state import (
     Record,
@@ -95,7 +96,7 @@ _FORMAT_NAME: Final = "format.tmp"
 _LOCK_NAME: Final = "lock"
 
 
-class JournalFailedError(Exception):
+class JournalFailedError(BaseTrexError):
     """A write or sync failed while the voter was running. This is fatal: the voter must stop."""
 
 

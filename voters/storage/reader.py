@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
     FixedRecord,
@@ -57,7 +58,7 @@ READ_BYTES: Final = 1 << 17
 """Minimum number of bytes read from a segment at a time."""
 
 
-class DamagedError(Exception):
+class DamagedError(BaseTrexError):
     """A part of the journal that must be readable is not. The voter reports it when it next
     starts."""
 

@@ -62,6 +62,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
     FixedRecord,
@@ -101,7 +102,7 @@ KEEP: Final = (
 assert HEADER_BYTES + _OVERHEAD_BYTES < SECTOR_BYTES, "a frame's header spans two sectors at most"
 
 
-class JournalError(Exception):
+class JournalError(BaseTrexError):
     """The journal cannot be used. The message names the file and the position, and what to do.
 
     ``path`` is the file or directory. ``offset`` is the byte position, or None for the whole file.
@@ -271,7 +272,7 @@ def place(
 # --- decoding and recovery ------------------------------------------------------------------
 
 
-class UnreadableError(Exception):
+class UnreadableError(BaseTrexError):
     """No entry can be read at this offset. ``end_at`` is the frame's end, if its length is
     certain."""
 

@@ -17,6 +17,7 @@ from typing import Final, Literal, TypeVar
 import anyio
 import anyio.to_thread
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus
@@ -137,7 +138,7 @@ class BlockingNode(Closable):
         self._thread.run(self._node.wait_removed)
 
 
-class _AsyncGivenError(TypeError):
+class _AsyncGivenError(TypeError, BaseTrexError):
     """A function of the program has only made a coroutine, and done nothing."""
 
 

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 import anyio
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.voters.client.leases import HeldLease
@@ -27,7 +28,7 @@ class NotAcknowledged(TrexError, TimeoutError):
     """A write must not be acknowledged. Some owners may have it, so it may still be read."""
 
 
-class MemberGoneError(ConnectionError):
+class MemberGoneError(ConnectionError, BaseTrexError):
     """A member has gone down during a call to it."""
 
 

@@ -6,6 +6,7 @@ from typing import Final, TypeAlias, get_args, get_type_hints
 
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Change
 
 KINDS: Final[tuple[str, ...]] = get_args(get_type_hints(Change)["kind"])
@@ -51,7 +52,7 @@ Delivery: TypeAlias = SlotChanges | Reset | Lagged | Progress
 """What a subscription or a watch yields."""
 
 
-class CompactedError(LookupError):
+class CompactedError(LookupError, BaseTrexError):
     """The changes since the requested slot are no longer kept. ``first_slot`` is the oldest slot
     that is available."""
 

@@ -13,6 +13,8 @@ from functools import WRAPPER_ASSIGNMENTS
 from types import FunctionType
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, TypeVar, overload
 
+from trex_paxos.core.errors import BaseTrexError
+
 MARK: Final = "__trex_method__"
 """The attribute of a function that holds its :class:`MethodMark`."""
 LEVEL_MAX: Final = 1_000_000
@@ -21,7 +23,7 @@ _P = ParamSpec("_P")
 _R_co = TypeVar("_R_co", covariant=True)
 
 
-class ServiceError(TypeError):
+class ServiceError(TypeError, BaseTrexError):
     """A class cannot be replicated. The message names the attribute or method, and the remedy."""
 
     @classmethod

@@ -21,6 +21,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import RESULT_BYTES_MAX, message_of
 from trex_paxos.core.metadata.calls import SERVICES_LEVEL, Raised
 from trex_paxos.service.codec import Codec
@@ -114,6 +115,8 @@ def _is_built_in(kind: type) -> bool:
 def _lineage(kind: type, service: Service) -> Iterator[_Place]:
     """The places of ``kind`` and of its bases that ``raises`` covers, the nearest first."""
     for each in kind.__mro__:
+        if each is BaseTrexError and each not in service.raises.values():
+            continue  # version 0.2.0 has no such class, and every voter must log the same result
         if base := next((b for b in each.__mro__ if service.raises.get(b.__name__) is b), None):
             yield _place(each, base)
 

@@ -27,6 +27,7 @@ import anyio
 import trex_paxos
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.credentials import FOLDER
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import SERVICE_PREFIX, Machine
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
 from trex_paxos.core.metadata.commands import LeaseExpire, Reason
@@ -74,7 +75,7 @@ T = TypeVar("T")
 Options: TypeAlias = dict[str, Any]
 
 
-class NotRestorable(AssertionError):  # noqa: N818 - a finding, not an error of the program
+class NotRestorable(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of the program
     """A command has left a state that a snapshot cannot bring back. The message names the method
     and the value.
 

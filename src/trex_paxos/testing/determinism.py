@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition import service_of
 from trex_paxos.testing import surroundings
@@ -32,7 +33,7 @@ _UNKNOWN_CAUSE: Final = (
 )
 
 
-class NotDeterministic(AssertionError):  # noqa: N818 - a finding, not an error of the program
+class NotDeterministic(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of the program
     """Replicas of a service would differ. The message names the call, the value and the cause."""
 
 

@@ -22,6 +22,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 import anyio
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.forks import why_not_here
 
 CALLS_S: Final = 1.0
@@ -40,7 +41,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class LoopEndedError(RuntimeError):
+class LoopEndedError(RuntimeError, BaseTrexError):
     """The event loop is not running. ``begun`` is true if the call may have had an effect."""
 
     def __init__(self, message: str, *, begun: bool = False) -> None:

@@ -22,6 +22,7 @@ from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.stream.roster import helper_address
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import (
@@ -77,7 +78,7 @@ assert CARRIED_MAX * (RECEIVED_BYTES_MAX + 16) < _BODY_BYTES_MAX, "a Carried fit
 assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives renews in time"
 
 
-class AskedOtherError(ConnectionError):
+class AskedOtherError(ConnectionError, BaseTrexError):
     """The node accepts no more followers, or none at the moment. ``addresses`` ("host:port") are
     listeners to try instead."""
 

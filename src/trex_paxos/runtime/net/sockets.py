@@ -19,6 +19,7 @@ from typing import Final
 
 from trex_paxos.core.addresses import is_address, is_ipv6, is_loopback, is_network
 from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import PACKET_BYTES_MAX
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
@@ -45,7 +46,7 @@ _ENTRY_BYTES: Final = 16 + struct.calcsize("LLHBBB0L")
 """Size of one SIOCGIFCONF entry (``struct ifreq``): a name of 16 bytes, then a union."""
 
 
-class AddressError(OSError):
+class AddressError(OSError, BaseTrexError):
     """A host name, an address or an interface is missing now, but may appear later. Retry."""
 
 

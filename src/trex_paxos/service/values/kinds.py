@@ -23,6 +23,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.service.values.packing import FoldedTime, decode_as, encode_unsorted
 from trex_paxos.service.values.zones import AnyTime, encode_zone, zoned
 
@@ -33,7 +34,7 @@ _ALIKE: Final = (list, tuple, set, frozenset, bytes, bytearray)
 """Easily taken for each other."""
 
 
-class Unfaithful(ValueError):  # noqa: N818 - reports a fault in the user's values
+class Unfaithful(ValueError, BaseTrexError):  # noqa: N818 - reports a fault in the user's values
     """The value at index ``at`` of a column would not come back as it is. ``path`` leads from it to
     the part that is at fault. Each container and object on the way out moves both to itself."""
 
