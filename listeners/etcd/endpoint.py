@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from trex_paxos.listeners.children.etcd_launcher import VERSION
 from trex_paxos.listeners.etcd.api import backup, cluster, kv, leases, locks, probes
-from trex_paxos.listeners.etcd.api.chores import Chores
+from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.api.gate import gated, gated_short_cuts
 from trex_paxos.listeners.etcd.api.members import Members
 from trex_paxos.listeners.etcd.rpc import AtOnce, Handlers
@@ -68,12 +68,12 @@ async def open_endpoint(
         await stack.enter_async_context(refilling(history, replica_of(listener)))
         watches = await stack.enter_async_context(open_hub(keyspace))
         handlers |= streams.handlers(watches)
-        chores = Chores()
-        stack.push_async_callback(chores.aclose)
-        handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
+        background = BackgroundTasks()
+        stack.push_async_callback(background.aclose)
+        handlers |= leases.handlers(keyspace, background) | locks.handlers(keyspace, background)
         handlers |= cluster.handlers(keyspace, name, options.advertise, options.version, members)
         handlers = gated(keyspace, handlers)
-        handlers |= probes.handlers(keyspace, chores, options.version, options.knows_users)
+        handlers |= probes.handlers(keyspace, background, options.version, options.knows_users)
 
         short_cuts = gated_short_cuts(keyspace, kv.short_cuts(keyspace))
         yield EtcdEndpoint(keyspace, handlers, watches, members, options.knows_users, short_cuts)

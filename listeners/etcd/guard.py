@@ -8,7 +8,7 @@ from __future__ import annotations
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store.errors import denied
-from trex_paxos.listeners.etcd.wire.calls import Admit, Visitor
+from trex_paxos.listeners.etcd.wire.calls import Admit, CallerInfo
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.errors import RefusedError
@@ -40,7 +40,7 @@ def admitting(
         is_plain=is_plain,
     )
 
-    def admit(visitor: Visitor) -> Grant | None:
+    def admit(visitor: CallerInfo) -> Grant | None:
         named = None if visitor.is_grpc else visitor.host
         shown = Presented(
             visitor.session,

@@ -43,7 +43,7 @@ from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
@@ -89,12 +89,12 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     else:
         if since is None:  # a listener that is not ready cannot tell which changes are new
             since = watch.listener.applied if await watch.is_ready() else 0
-        stream = events(watch, stored, since, about, Sight(request.scope))
+        stream = events(watch, stored, since, about, ReadAccess(request.scope))
     headers = {**PLAIN, **_UNBUFFERED, **slot_headers(watch.listener.applied)}
     return StreamingResponse(stream, 200, headers, EVENTS)
 
 
-_KEEP_TO_SIGHT: Final = {
+_LIMIT_THEIR_READS: Final = {
     "GET": ("/v1/changes", KEY_NODES.path, *(each.path for each in RESOURCES)),
     "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
@@ -103,11 +103,11 @@ _KEEP_TO_SIGHT: Final = {
 """The operations that keep to a limit on reading. Any other refuses a caller that has one."""
 
 
-async def _in_sight(
+async def _if_readable(
     operation: Operation, answer: Answer, watch: Watch, request: Request
 ) -> ASGIApp:
-    if operation.path not in _KEEP_TO_SIGHT.get(operation.method, ()):
-        Sight(request.scope).need("", f"{operation.path}, which may show anything")
+    if operation.path not in _LIMIT_THEIR_READS.get(operation.method, ()):
+        ReadAccess(request.scope).need("", f"{operation.path}, which may show anything")
     return await answer(watch, request)
 
 
@@ -191,7 +191,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
         *writes.calls,
     ]
     described = document(operation for operation, _ in served)
-    served = [(each, partial(_in_sight, each, answer)) for each, answer in served]
+    served = [(each, partial(_if_readable, each, answer)) for each, answer in served]
 
     async def openapi(request: Request) -> Response:
         servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted

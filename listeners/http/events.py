@@ -23,7 +23,7 @@ from trex_paxos.listeners.http.history import NotStoredError, StoredChanges
 from trex_paxos.listeners.http.parameters import Since
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 
 EVENTS: Final = "text/event-stream"
 HEARTBEAT_S: Final = 15.0
@@ -39,11 +39,11 @@ escapes."""
 
 
 async def events(
-    watch: Watch, stored: StoredChanges, since: int, about: Since, sight: Sight
+    watch: Watch, stored: StoredChanges, since: int, about: Since, access: ReadAccess
 ) -> AsyncIterator[bytes]:
     """An event stream of the changes after slot ``since`` (0: the whole state first) that match
-    ``about`` and are in ``sight``. It ends when the listener is closed, and raises the error that
-    stopped the listener.
+    ``about`` and are readable with ``access``. It ends when the listener is closed, and raises
+    the error that stopped the listener.
 
     If the listener has just started, the stream itself waits for it, because a browser does not
     reconnect after an error response.
@@ -54,25 +54,27 @@ async def events(
             yield b": no voter was heard yet\n\n"
         while (is_ours := await watch.is_ours(since)) is None:
             yield b": the voters have not confirmed this slot yet\n\n"
-        async for piece in _following(watch, stored, since if is_ours else 0, about, sight):
+        async for piece in _following(watch, stored, since if is_ours else 0, about, access):
             yield piece
 
 
 async def _following(
-    watch: Watch, stored: StoredChanges, since: int, about: Since, sight: Sight
+    watch: Watch, stored: StoredChanges, since: int, about: Since, access: ReadAccess
 ) -> AsyncIterator[bytes]:
     """The events and heartbeats after ``since``, a slot that the listener has reached."""
     listener, kind, prefix = watch.listener, about.kind, about.prefix
 
     def wanted(change: Change) -> bool:
-        return kind in (None, change.kind) and change.key.startswith(prefix) and sight.shows(change)
+        return (
+            kind in (None, change.kind) and change.key.startswith(prefix) and access.shows(change)
+        )
 
     changes, gap = _resumed(listener, since) if since else (None, None)
     sent_s, looked, held = anyio.current_time(), 0, bytearray()
     while True:
         if changes is None:
             changes = listener.changes(listener.applied)
-            whole = map(responses.change, _whole(listener.state, kind, prefix, sight))
+            whole = map(responses.change, _whole(listener.state, kind, prefix, access))
             parts = event("reset", listener.applied, whole)
         else:
             delivery, gap = gap or changes.take(), None
@@ -90,7 +92,7 @@ async def _following(
                     continue
                 case Lagged():
                     try:
-                        async for page in stored.pages(delivery, about, sight):
+                        async for page in stored.pages(delivery, about, access):
                             held += b"".join(p for each in page for p in event("change", *each))
                             yield bytes(held)
                             held.clear()
@@ -143,9 +145,11 @@ def _in_one_line(piece: bytes) -> bytes:
     return piece
 
 
-def _whole(state: MetadataState, kind: str | None, prefix: str, sight: Sight) -> Iterator[Change]:
-    """All rows of ``state`` that are in ``sight``, as insertions."""
-    keys, ids = sight.names(state.keys, prefix), sight.names(state.ids, prefix)
+def _whole(
+    state: MetadataState, kind: str | None, prefix: str, access: ReadAccess
+) -> Iterator[Change]:
+    """All rows of ``state`` that are readable with ``access``, as insertions."""
+    keys, ids = access.names(state.keys, prefix), access.names(state.ids, prefix)
     rows: tuple[tuple[RowKind, Callable[[], Iterable[tuple[str, Row]]]], ...] = (
         ("config", lambda: ((key, state.config[key]) for key in keys)),
         ("member", lambda: ((each, state.members[each]) for each in ids)),
@@ -158,5 +162,5 @@ def _whole(state: MetadataState, kind: str | None, prefix: str, sight: Sight) ->
     for name, all_of in rows:
         if kind in (None, name):
             for key, row in all_of():
-                if key.startswith(prefix) and sight.shows(change := Change(name, key, None, row)):
+                if key.startswith(prefix) and access.shows(change := Change(name, key, None, row)):
                     yield change

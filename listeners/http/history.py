@@ -19,7 +19,7 @@ from trex_paxos.listeners.http.parameters import Level, Since
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import SqlError
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 
 GAP_SLOTS_MAX: Final = 100_000
 """The longest gap that is read from the store, in slots."""
@@ -64,8 +64,8 @@ class StoredChanges:
         self._sql = sql
         self._turn = anyio.Lock()
 
-    async def pages(self, gap: Lagged, about: Since, sight: Sight) -> AsyncIterator[Page]:
-        """The changes of ``gap`` that match ``about`` and are in ``sight``. Raises
+    async def pages(self, gap: Lagged, about: Since, access: ReadAccess) -> AsyncIterator[Page]:
+        """The changes of ``gap`` that match ``about`` and are readable with ``access``. Raises
         :class:`NotStoredError`, possibly after some pages."""
         first, last = gap.from_slot, gap.to_slot
         if last - first >= GAP_SLOTS_MAX:
@@ -79,7 +79,7 @@ class StoredChanges:
             raise NotStoredError
         for end in ends or ():
             rows = await self._rows(_PAGE.format(first=first, last=end, wanted=wanted), end)
-            if shown := [row for row in rows if _is_in(sight, *row[1:5])]:
+            if shown := [row for row in rows if _is_in(access, *row[1:5])]:
                 yield _page(shown)
             first = end + 1
 
@@ -98,9 +98,9 @@ class StoredChanges:
 
 
 def _is_in(
-    sight: Sight, kind: str, key: str, old: dict[str, Any] | None, new: dict[str, Any] | None
+    access: ReadAccess, kind: str, key: str, old: dict[str, Any] | None, new: dict[str, Any] | None
 ) -> bool:
-    return sight.has_row(kind, (new or old or {}).get("name", "") if kind == "claim" else key)
+    return access.has_row(kind, (new or old or {}).get("name", "") if kind == "claim" else key)
 
 
 def _page(rows: Sequence[Sequence[Any]]) -> Page:

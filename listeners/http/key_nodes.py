@@ -22,7 +22,7 @@ from trex_paxos.listeners.http.responses import KeyNodesAnswer, NodeContact, enc
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 
 
 async def key_nodes(watch: Watch, request: Request) -> Response:
@@ -35,7 +35,7 @@ async def key_nodes(watch: Watch, request: Request) -> Response:
     listener, about = watch.listener, asked(request, OfKeyNodes)
     await watch.reach(about, anyio.current_time() + about.wait_s)
     key, ring = about.key, OfRing(ring=about.ring)
-    Sight(request.scope).need(*ring_needs(listener, ring))
+    ReadAccess(request.scope).need(*ring_needs(listener, ring))
     owners = ring_asked(listener, ring).replicas(key)
     view = replica_of(listener).node_ring(ring.name)
     if not all(view.members[name].node for name in owners):

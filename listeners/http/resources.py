@@ -35,7 +35,7 @@ from trex_paxos.listeners.http.parameters import (
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 
 _TAG: Final = re.compile(f'"{SLOT_IN_TAG}"')
 
@@ -49,18 +49,18 @@ class Resource(NamedTuple):
 
     ``needs`` gives the name or prefix that a caller must be able to read, and words for it. By
     default that is everything. With None all may ask, and ``touches`` and ``content`` cut to the
-    caller's sight.
+    caller's read access.
     """
 
     path: str
     question: type[Anything]
     answer: Any
-    touches: Callable[[Listener, Any, Sight], Touches]
-    content: Callable[[Listener, Any, Sight], Content]
+    touches: Callable[[Listener, Any, ReadAccess], Touches]
+    content: Callable[[Listener, Any, ReadAccess], Content]
     needs: Callable[[Listener, Any], tuple[str, str]] | None = lambda *_: ("", "the whole state")
 
 
-def _config_key(listener: Listener, about: OfKey, _sight: Sight) -> Content:
+def _config_key(listener: Listener, about: OfKey, _access: ReadAccess) -> Content:
     """Read a configuration key."""
     found = listener.state.config.get(about.key)
     if found is None:
@@ -68,14 +68,14 @@ def _config_key(listener: Listener, about: OfKey, _sight: Sight) -> Content:
     return responses.entry_answer(found, listener.applied)
 
 
-def _config(listener: Listener, about: OfPrefix, sight: Sight) -> Content:
+def _config(listener: Listener, about: OfPrefix, access: ReadAccess) -> Content:
     """Read all configuration keys with a prefix."""
     state = listener.state
-    rows = (responses.entry(state.config[key]) for key in sight.names(state.keys, about.prefix))
+    rows = (responses.entry(state.config[key]) for key in access.names(state.keys, about.prefix))
     return responses.listed(listener.applied, "entries", rows)
 
 
-def _member(listener: Listener, about: OfMember, _sight: Sight) -> Content:
+def _member(listener: Listener, about: OfMember, _access: ReadAccess) -> Content:
     """Read a member."""
     found = listener.state.members.get(about.id)
     if found is None:
@@ -83,23 +83,23 @@ def _member(listener: Listener, about: OfMember, _sight: Sight) -> Content:
     return responses.member_answer(found, listener.applied)
 
 
-def _members(listener: Listener, _about: Anything, sight: Sight) -> Content:
+def _members(listener: Listener, _about: Anything, access: ReadAccess) -> Content:
     """Read all members."""
     state = listener.state
-    rows = (responses.member(state.members[each]) for each in sight.names(state.ids))
+    rows = (responses.member(state.members[each]) for each in access.names(state.ids))
     return responses.listed(listener.applied, "members", rows)
 
 
-def _rings(listener: Listener, _about: Anything, sight: Sight) -> Content:
+def _rings(listener: Listener, _about: Anything, access: ReadAccess) -> Content:
     """List the rings, with their prefixes and settings."""
     state = listener.state
     rows = [responses.ring(DEFAULT_RING, "", settings_in(state))]
     rows += (responses.ring(each.name, each.prefix, each.settings) for each in state.rings.values())
-    seen = tuple(row for row in rows if sight.has(row.prefix))
+    seen = tuple(row for row in rows if access.has(row.prefix))
     return responses.RingsAnswer(listener.applied, seen)
 
 
-def _ring(listener: Listener, about: OfRing, _sight: Sight) -> Content:
+def _ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Content:
     """Read a whole ring: the token ranges and the members that hold them."""
     ranges = ring_asked(listener, about).ranges()
     return responses.listed(listener.applied, "ranges", map(responses.ring_range, ranges))
@@ -124,7 +124,7 @@ def ring_needs(listener: Listener, about: OfRing) -> tuple[str, str]:
     return _prefix_of(listener, about.name), f"the ring {about.ring!r}"
 
 
-def _owner(listener: Listener, about: OfRingKey, _sight: Sight) -> Content:
+def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content:
     """Find the members that hold a key of your application."""
     replicas = ring_asked(listener, about).replicas(about.key)
     owner = replicas[0] if replicas else None
@@ -132,19 +132,21 @@ def _owner(listener: Listener, about: OfRingKey, _sight: Sight) -> Content:
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
 
 
-def _targets(listener: Listener, _about: Anything, sight: Sight) -> Content:
+def _targets(listener: Listener, _about: Anything, access: ReadAccess) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
     state = listener.state
-    members = (state.members[each] for each in sight.names(state.ids))
+    members = (state.members[each] for each in access.names(state.ids))
     return responses.pieces(b"[", responses.targets(members), b"]")
 
 
-def _of_prefix(_listener: Listener, about: OfPrefix, sight: Sight) -> Touches:
-    return sight.cut(lambda change: change.kind == "config" and change.key.startswith(about.prefix))
+def _of_prefix(_listener: Listener, about: OfPrefix, access: ReadAccess) -> Touches:
+    return access.cut(
+        lambda change: change.kind == "config" and change.key.startswith(about.prefix)
+    )
 
 
-def _of_members(_listener: Listener, _about: Anything, sight: Sight) -> Touches:
-    return sight.cut(lambda change: change.kind == "member")
+def _of_members(_listener: Listener, _about: Anything, access: ReadAccess) -> Touches:
+    return access.cut(lambda change: change.kind == "member")
 
 
 def _ring_set_by(change: Change) -> str | None:
@@ -155,7 +157,7 @@ def _ring_set_by(change: Change) -> str | None:
     return parts[0] if parts else ""
 
 
-def _of_rings(listener: Listener, _about: Anything, sight: Sight) -> Touches:
+def _of_rings(listener: Listener, _about: Anything, access: ReadAccess) -> Touches:
     def touches(change: Change) -> bool:
         name = _ring_set_by(change)
         if name is None:
@@ -164,12 +166,12 @@ def _of_rings(listener: Listener, _about: Anything, sight: Sight) -> Touches:
         if change.key == key_of(name, PREFIX):  # the ring may be gone by now
             rows = (change.old, change.new)
             prefixes = [row.value for row in rows if isinstance(row, ConfigEntry)]
-        return any(map(sight.has, prefixes))
+        return any(map(access.has, prefixes))
 
     return touches
 
 
-def _of_ring(listener: Listener, about: OfRing, _sight: Sight) -> Touches:
+def _of_ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Touches:
     name = about.name
 
     def touches(change: Change) -> bool:
@@ -199,7 +201,9 @@ RESOURCES: Final = (
         "/v1/config/{key}",
         OfKey,
         responses.EntryAnswer,
-        lambda _, about, _sight: lambda change: change.key == about.key and change.kind == "config",
+        lambda _, about, _access: (
+            lambda change: change.key == about.key and change.kind == "config"
+        ),
         _config_key,
         lambda _listener, about: (about.key, f"the key {about.key!r}"),
     ),
@@ -215,7 +219,7 @@ RESOURCES: Final = (
         "/v1/members/{id}",
         OfMember,
         responses.MemberAnswer,
-        lambda _, about, _sight: lambda change: change.key == about.id and change.kind == "member",
+        lambda _, about, _access: lambda change: change.key == about.id and change.kind == "member",
         _member,
         lambda _listener, about: (about.id, f"the member {about.id!r}"),
     ),
@@ -239,19 +243,19 @@ RESOURCES: Final = (
 
 async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     """Answer a request for ``resource``."""
-    listener, sight = watch.listener, Sight(request.scope)
+    listener, access = watch.listener, ReadAccess(request.scope)
     about = asked(request, resource.question)
     until_s = anyio.current_time() + about.wait_s
     await watch.reach(about, until_s)
-    _check(resource, listener, about, sight)
-    touches = resource.touches(listener, about, sight)
+    _check(resource, listener, about, access)
+    touches = resource.touches(listener, about, access)
     if about.after is not None:
         changed = await watch.touched(about.after, touches, until_s)
         if not changed and listener.applied < about.after:
             raise watch.behind(f"slot {about.after} has not come in {about.wait}")
-        _check(resource, listener, about, sight)  # what a name stands for may have changed
+        _check(resource, listener, about, access)  # what a name stands for may have changed
     slot = listener.applied
-    content = resource.content(listener, about, sight)
+    content = resource.content(listener, about, access)
     tags = ",".join(request.headers.getlist("if-none-match"))
     if tags == "*":  # it exists
         return Response(None, 304, {**PLAIN, **slot_headers(slot)})
@@ -262,9 +266,9 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     return answer(request, slot, content)
 
 
-def _check(resource: Resource, listener: Listener, about: Anything, sight: Sight) -> None:
+def _check(resource: Resource, listener: Listener, about: Anything, access: ReadAccess) -> None:
     if resource.needs is not None:
-        sight.need(*resource.needs(listener, about))
+        access.need(*resource.needs(listener, about))
 
 
 def answer(request: Request, slot: int, content: Content) -> Response:

@@ -36,7 +36,7 @@ from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, RefusedError
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 
 REPORT_BYTES_MAX: Final = 8 << 20
 """Maximum size of a request for work. Its ticket has about 26 bytes for each range to copy."""
@@ -78,7 +78,7 @@ class NodeRoutes:
         new = await self._aside(json_of, body, NodeFields)
         order, until_s = hold_node(about.id, new), anyio.current_time() + about.wait_s
         await watch.reach(Level(read="linearizable", wait=about.wait), until_s)
-        view = ring_of(watch.listener, about.id, Sight(request.scope))
+        view = ring_of(watch.listener, about.id, ReadAccess(request.scope))
         if new.has_data and about.id not in view.members and not view.layout.ring.members:
             # It would count as having all keys, and the others would delete theirs.
             why = (
@@ -102,7 +102,7 @@ class NodeRoutes:
         body = await body_of(request, REPORT_BYTES_MAX, BODY_S)
         report = await self._aside(json_of, body, WorkReport)
         ticket = await self._aside(ticket_after, about.id, report)
-        caller, sight = grant_in(request.scope), Sight(request.scope)
-        work = WorkRequest(self._sender, self._aside, caller, sight, ticket, about.wait_s)
+        caller, access = grant_in(request.scope), ReadAccess(request.scope)
+        work = WorkRequest(self._sender, self._aside, caller, access, ticket, about.wait_s)
         answer = await work.answer()
         return uncached(encode(answer), answer.as_of)

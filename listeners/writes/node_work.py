@@ -31,7 +31,7 @@ from trex_paxos.listeners.writes.orders import Order
 from trex_paxos.listeners.writes.parameters import REQUEST_S, CopyWanted, WorkAnswer
 from trex_paxos.listeners.writes.sender import WriteSender, no_lease
 from trex_paxos.runtime.http.errors import Failure, RefusedError
-from trex_paxos.runtime.http.sight import Sight
+from trex_paxos.runtime.http.read_access import ReadAccess
 from trex_paxos.voters import do
 
 ASK_S: Final = 1.0
@@ -43,11 +43,11 @@ Aside: TypeAlias = Callable[..., Awaitable[Any]]
 """Calls a function with its arguments in a thread, so that the service still renews leases."""
 
 
-def ring_of(listener: Listener, name: str, sight: Sight) -> NodeRing:
-    """The ring of the node ``name``. Raises :class:`RefusedError` unless it is all in ``sight``."""
+def ring_of(listener: Listener, name: str, access: ReadAccess) -> NodeRing:
+    """The ring of the node ``name``. Raises :class:`RefusedError` unless all of it is readable."""
     ring = ring_name_of(listener.state.rings, name)
     prefix, _ = ring_needs(listener, OfRing(ring=ring))
-    sight.need(prefix, f"the whole ring of {name!r}")
+    access.need(prefix, f"the whole ring of {name!r}")
     return replica_of(listener).node_ring(ring)
 
 
@@ -60,14 +60,14 @@ class WorkRequest:
         sender: WriteSender,
         aside: Aside,
         caller: Grant | None,
-        sight: Sight,
+        access: ReadAccess,
         ticket: WorkTicket,
         wait_s: float,
     ) -> None:
         self._sender = sender
         self._aside = aside
         self._caller = caller
-        self._sight = sight
+        self._access = access
         self._ticket = ticket
         self._name = ticket.name
         self._until_s = anyio.current_time() + wait_s
@@ -111,7 +111,7 @@ class WorkRequest:
     def _view(self) -> NodeRing:
         """The ring now, in which the node is held over HTTP on the lease of the ticket."""
         listener, name, lease = self._sender.watch.listener, self._name, self._ticket.lease
-        view = ring_of(listener, name, self._sight)
+        view = ring_of(listener, name, self._access)
         row = view.members.get(name)
         if lease not in listener.state.leases:
             raise no_lease(lease)

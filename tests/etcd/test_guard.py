@@ -24,7 +24,7 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire.calls import Visitor
+from trex_paxos.listeners.etcd.wire.calls import CallerInfo
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.http import guard
@@ -264,7 +264,7 @@ def showing(folder):
     """A visitor with the certificate in ``folder``."""
     certificate = ssl.PEM_cert_to_DER_cert((folder / "node.pem").read_text())
     session = SimpleNamespace(getpeercert=lambda **_: certificate)
-    return Visitor(session, "node1:2379", None, is_grpc=True)
+    return CallerInfo(session, "node1:2379", None, is_grpc=True)
 
 
 def verdict(keeper, visitor):
@@ -315,7 +315,7 @@ async def test_web_pages_are_refused_and_any_authority_of_grpc_is_not():
             admitting(here.listener, host, is_local=True) for host in ("127.0.0.1", "")
         )
         proxied = admitting(here.listener, "127.0.0.1", is_local=True, hosts=("a.example",))
-    page = Visitor(None, "localhost", None, is_grpc=False, is_page=True)
+    page = CallerInfo(None, "localhost", None, is_grpc=False, is_page=True)
     assert verdict(loopback, page) == Code.PERMISSION_DENIED
     for keeper, host, origin, is_grpc, expected in (
         (loopback, "localhost:2379", None, False, None),
@@ -332,7 +332,7 @@ async def test_web_pages_are_refused_and_any_authority_of_grpc_is_not():
         (loopback, "localhost:2379", "null", False, Code.PERMISSION_DENIED),
         (unix, "localhost", "http://a.example", False, Code.PERMISSION_DENIED),
     ):
-        assert verdict(keeper, Visitor(None, host, origin, is_grpc)) == expected, (host, origin)
+        assert verdict(keeper, CallerInfo(None, host, origin, is_grpc)) == expected, (host, origin)
 
 
 def test_a_certificate_for_etcd_keeps_its_kind_of_key_and_its_hosts(tmp_path):

@@ -47,7 +47,7 @@ async def waiting(here, lease, method="Lock", **fields):
 
 
 async def settle(here):
-    """Wait until the calls and their chores have acted on all that has happened."""
+    """Wait until the calls and their background tasks have acted on all that has happened."""
     for _ in range(3):
         await here.put(b"settle")
         await here.keyspace.linearizable()

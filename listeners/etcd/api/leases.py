@@ -15,7 +15,7 @@ from trex_paxos.core.metadata.kv.commands import TTL_S_MAX, TTL_S_MIN, KvGrant, 
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.listeners.etcd.api.chores import Chores
+from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.rpc import (
     Code,
     Handlers,
@@ -39,9 +39,9 @@ EXPIRING_S: Final = 0.05
 """The pause before a lease is tried again that the leader is about to end, in seconds."""
 
 
-def handlers(keyspace: Keyspace, chores: Chores) -> Handlers:
+def handlers(keyspace: Keyspace, background: BackgroundTasks) -> Handlers:
     """The handlers of the Lease service."""
-    service = LeaseService(keyspace, chores)
+    service = LeaseService(keyspace, background)
     return {
         "/etcdserverpb.Lease/LeaseGrant": service.grant,
         "/etcdserverpb.Lease/LeaseRevoke": service.revoke,
@@ -54,9 +54,9 @@ def handlers(keyspace: Keyspace, chores: Chores) -> Handlers:
 class LeaseService:
     """The calls on leases. They name a lease by its etcd id; the voters know it by its slot."""
 
-    def __init__(self, keyspace: Keyspace, chores: Chores) -> None:
+    def __init__(self, keyspace: Keyspace, background: BackgroundTasks) -> None:
         self._keyspace = keyspace
-        self._chores = chores
+        self._background = background
         self._wanted: set[int] = set()
         """The slots of the leases for the next renewal."""
         self._next: asyncio.Task[frozenset[int]] | None = None
@@ -173,7 +173,7 @@ class LeaseService:
         """Have these leases in a renewal that is sent later. Returns all that it found alive."""
         self._wanted.update(slots)
         if self._next is None:
-            self._next = self._chores.start(self._send())
+            self._next = self._background.start(self._send())
         return await asyncio.shield(self._next)
 
     async def _send(self) -> frozenset[int]:

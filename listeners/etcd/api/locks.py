@@ -23,7 +23,7 @@ from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvGrant, K
 from trex_paxos.core.metadata.kv.keys import entries_in
 from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.listeners.etcd.api.chores import Chores
+from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.api.inboxes import KeyInboxes
 from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError, RpcStream
 from trex_paxos.listeners.etcd.store import errors
@@ -43,9 +43,9 @@ _Rank: TypeAlias = tuple[int, bytes]
 """The revision that created a key, and the key. A queue is in this order."""
 
 
-def handlers(keyspace: Keyspace, chores: Chores) -> Handlers:
+def handlers(keyspace: Keyspace, background: BackgroundTasks) -> Handlers:
     """The handlers of the Lock and Election services."""
-    service = LockService(keyspace, chores)
+    service = LockService(keyspace, background)
     return {
         "/v3lockpb.Lock/Lock": service.lock,
         "/v3lockpb.Lock/Unlock": service.unlock,
@@ -69,9 +69,9 @@ class _QueuePlace(NamedTuple):
 class LockService:
     """The calls on locks and elections."""
 
-    def __init__(self, keyspace: Keyspace, chores: Chores) -> None:
+    def __init__(self, keyspace: Keyspace, background: BackgroundTasks) -> None:
         self._keyspace = keyspace
-        self._chores = chores
+        self._background = background
         self._inboxes = KeyInboxes(keyspace.history)
 
     async def lock(self, request: Proto, caller: RpcCaller) -> bytes:
@@ -158,13 +158,13 @@ class LockService:
         _check_queue(request.name, caller)
         lease, joined = request.lease, False
         while True:
-            joining = self._chores.start(self._join(request.name, lease, value, caller))
+            joining = self._background.start(self._join(request.name, lease, value, caller))
             try:
                 with _as_etcds_client(lost if joined else None):
                     place = await asyncio.shield(joining)
                 created = await self._wait(place, caller)
             except BaseException:
-                self._chores.start(self._leave(joining, caller))
+                self._background.start(self._leave(joining, caller))
                 raise
             if created == 0:
                 raise RpcError(Code.UNKNOWN, lost)

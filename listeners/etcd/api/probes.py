@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.listeners.etcd.api.chores import Chores
+from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.messages import HEALTH_CHECK, HealthCheckResponse
@@ -23,10 +23,10 @@ HEALTH_S: Final = 1.0
 
 
 def handlers(
-    keyspace: Keyspace, chores: Chores, version: str, knows_users: Callable[[], bool]
+    keyspace: Keyspace, background: BackgroundTasks, version: str, knows_users: Callable[[], bool]
 ) -> Handlers:
     """The handlers of the probes, and of ``/version``, which reports ``version``."""
-    probes = _Probes(keyspace, chores, version, knows_users)
+    probes = _Probes(keyspace, background, version, knows_users)
     return {
         "/version": probes.version,
         "/health": probes.health,
@@ -38,11 +38,15 @@ def handlers(
 
 class _Probes:
     def __init__(
-        self, keyspace: Keyspace, chores: Chores, version: str, knows_users: Callable[[], bool]
+        self,
+        keyspace: Keyspace,
+        background: BackgroundTasks,
+        version: str,
+        knows_users: Callable[[], bool],
     ) -> None:
         self._knows_users = knows_users
         self._keyspace = keyspace
-        self._chores = chores
+        self._background = background
         self._version = version
         self._looks: dict[bool, asyncio.Task[str]] = {}
 
@@ -82,7 +86,7 @@ class _Probes:
             return "its file of users cannot be used"
         look = self._looks.get(needs_leader)
         if look is None or look.done():
-            look = self._chores.start(self._look(needs_leader=needs_leader))
+            look = self._background.start(self._look(needs_leader=needs_leader))
             self._looks[needs_leader] = look
         return await asyncio.shield(look)
 

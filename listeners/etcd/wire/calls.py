@@ -69,7 +69,7 @@ _TIMEOUT: Final = re.compile(r"[0-9]{1,9}[HMSmun]")
 _HOST: Final = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?", re.ASCII)
 
 
-class Visitor(NamedTuple):
+class CallerInfo(NamedTuple):
     """What is known of a caller before it is admitted."""
 
     session: ssl.SSLObject | None
@@ -87,14 +87,14 @@ class Visitor(NamedTuple):
     is_before_login: bool = False
     address: str = ""
 
-    def at(self, transport: asyncio.BaseTransport, method: RpcMethod) -> Visitor:
-        """This visitor, as it calls ``method`` on that connection."""
+    def at(self, transport: asyncio.BaseTransport, method: RpcMethod) -> CallerInfo:
+        """This caller, as it calls ``method`` on that connection."""
         path = method.path
-        return Visitor(*self[:6], path in PROBES, path in BEFORE_LOGIN, address_of(transport))
+        return CallerInfo(*self[:6], path in PROBES, path in BEFORE_LOGIN, address_of(transport))
 
 
-Admit: TypeAlias = Callable[[Visitor], Grant | None]
-"""Returns the grant of a visitor's certificate or user (None: it has neither), or raises
+Admit: TypeAlias = Callable[[CallerInfo], Grant | None]
+"""Returns the grant of a caller's certificate or user (None: it has neither), or raises
 :class:`RpcError`. It is asked before each call, and every ``AGAIN_S`` while the call is open."""
 CallEnded: TypeAlias = Callable[[str, RpcError, float], None]
 """Is told of each call that has ended or was refused: its gRPC path ("" if that is unknown), its
@@ -214,7 +214,7 @@ class Switchboard:
         self,
         transport: asyncio.BaseTransport,
         method: RpcMethod,
-        visitor: Visitor,
+        visitor: CallerInfo,
         url: str,
         timeout: str | None,
         request: bytes,
@@ -241,7 +241,7 @@ class Switchboard:
         """End the calls that would no longer be admitted."""
         while True:
             await asyncio.sleep(AGAIN_S)
-            verdicts: dict[tuple[Visitor, Grant | None], RpcError | None] = {}
+            verdicts: dict[tuple[CallerInfo, Grant | None], RpcError | None] = {}
             late_s = asyncio.get_running_loop().time() - REQUEST_S
             for call in tuple(self.open):
                 if (caller := (call.visitor, call.grant)) not in verdicts:
@@ -249,7 +249,7 @@ class Switchboard:
                 if error := verdicts[caller] or call.overdue(late_s):
                     call.end(error)
 
-    def refusal(self, visitor: Visitor, grant: Grant | None) -> RpcError | None:
+    def refusal(self, visitor: CallerInfo, grant: Grant | None) -> RpcError | None:
         """Why ``visitor`` is no longer admitted with ``grant``; None if it is."""
         try:
             is_same = self.admit(visitor) == grant
@@ -300,7 +300,7 @@ class OpenCall(abc.ABC):
         board: Switchboard,
         transport: asyncio.BaseTransport,
         method: RpcMethod,
-        visitor: Visitor,
+        visitor: CallerInfo,
     ) -> None:
         self.transport = transport
         self.method = method

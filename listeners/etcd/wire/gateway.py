@@ -15,9 +15,9 @@ from trex_paxos.listeners.etcd.rpc import Code, Proto, RpcError
 from trex_paxos.listeners.etcd.wire.calls import (
     BLOCKED_BYTES,
     JSON_CALLS_MAX,
+    CallerInfo,
     OpenCall,
     Switchboard,
-    Visitor,
     url_of,
 )
 from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json, json_pieces
@@ -130,7 +130,7 @@ class JsonCall(OpenCall):
         host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
         is_page = method.path not in PAGES and "sec-fetch-site" in headers
         origin, token = headers.get("origin"), headers.get("authorization", "")
-        visitor = Visitor(session, host, origin, is_grpc=False, is_page=is_page, token=token)
+        visitor = CallerInfo(session, host, origin, is_grpc=False, is_page=is_page, token=token)
         super().__init__(board, transport, method, visitor.at(transport, method))
         self._headers = headers
         self._cutter = JsonCutter()

@@ -17,9 +17,9 @@ from trex_paxos.listeners.etcd.rpc import AT_ONCE_BYTES_MAX, Code, Proto, RpcErr
 from trex_paxos.listeners.etcd.wire.calls import (
     MESSAGE_BYTES_MAX,
     REFUSAL_S,
+    CallerInfo,
     OpenCall,
     Switchboard,
-    Visitor,
     not_grpc,
     too_large,
     url_of,
@@ -121,7 +121,7 @@ class _Route(NamedTuple):
     """What the headers of a call say. ``head`` begins a response that has only a status."""
 
     method: RpcMethod
-    visitor: Visitor
+    visitor: CallerInfo
     url: str
     timeout: str | None
     needs_leader: bool
@@ -384,7 +384,7 @@ class GrpcConnection(asyncio.Protocol):
         token = (headers.get(b"token") or headers.get(b"authorization", b"")).decode("latin-1")
         method = METHODS.get(headers.get(b":path", b"").decode("latin-1"), _UNKNOWN)
         session = transport.get_extra_info("ssl_object")
-        visitor = Visitor(session, host, origin, is_grpc=True, token=token).at(transport, method)
+        visitor = CallerInfo(session, host, origin, is_grpc=True, token=token).at(transport, method)
         refusal, head = None, _BEGIN
         if foreign := not_grpc(headers):
             head = encoded((b":status", b"%d" % foreign[0]), (b"allow", b"POST"), _MEDIA)

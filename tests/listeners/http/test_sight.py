@@ -215,7 +215,7 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
     whole = next(each for each in resources.RESOURCES if each.path == "/v1/ring")
     new = resources.Resource("/v1/new", *whole[1:5])
     monkeypatch.setattr(app, "RESOURCES", (*resources.RESOURCES, new))
-    monkeypatch.setitem(app._KEEP_TO_SIGHT, "GET", (*app._KEEP_TO_SIGHT["GET"], new.path))
+    monkeypatch.setitem(app._LIMIT_THEIR_READS, "GET", (*app._LIMIT_THEIR_READS["GET"], new.path))
     statuses = {}
     async with limited(backbone, tmp_path) as here:
         for path, methods in (await here.web.ask("/v1/openapi.json")).json["paths"].items():

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-SIGHT = "src/trex_paxos/runtime/http/sight.py"
+SIGHT = "src/trex_paxos/runtime/http/read_access.py"
 RESOURCES = "listeners/http/resources.py"
 EVENTS = "listeners/http/events.py"
 LISTS = "test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_not"
@@ -28,7 +28,7 @@ MUTANTS = (
         "sql",
         "SQL is refused",
         "listeners/http/app.py",
-        'Sight(request.scope).need("", ',
+        'ReadAccess(request.scope).need("", ',
         "print(",
         LISTS,
     ),
@@ -36,8 +36,8 @@ MUTANTS = (
         "wait",
         "a hidden change ends no wait",
         RESOURCES,
-        'sight.cut(lambda change: change.kind == "config"',
-        '(lambda change: change.kind == "config"',
+        "access.cut(\n        lambda",
+        "(\n        lambda",
         "test_hidden_changes_neither_change_a_tag_nor_end_a_wait",
     ),
     _of(
@@ -48,13 +48,13 @@ MUTANTS = (
         "None",
         "test_no_route_shows_anything_hidden_and_a_new_one_is_closed",
     ),
-    _of("events", "live changes are cut", EVENTS, " and sight.shows(change)\n", "\n", CHANGES),
-    _of("reset", "a reset is cut", EVENTS, "and sight.shows(change :=", "and (change :=", CHANGES),
+    _of("events", "live changes are cut", EVENTS, " and access.shows(change)\n", "\n", CHANGES),
+    _of("reset", "a reset is cut", EVENTS, "and access.shows(change :=", "and (change :=", CHANGES),
     _of(
         "stored",
         "stored changes are cut",
         "listeners/http/history.py",
-        " if _is_in(sight, *row[1:5])",
+        " if _is_in(access, *row[1:5])",
         "",
         CHANGES,
     ),
@@ -74,12 +74,12 @@ MUTANTS = (
         'return "app/", f',
         RINGS,
     ),
-    _of("rings", "the list of rings is cut", RESOURCES, " if sight.has(row.prefix))", ")", RINGS),
+    _of("rings", "the list of rings is cut", RESOURCES, " if access.has(row.prefix))", ")", RINGS),
     _of(
         "rings-wait",
         "a hidden ring changes no tag",
         RESOURCES,
-        "any(map(sight.has, prefixes))",
+        "any(map(access.has, prefixes))",
         "True",
         RINGS,
     ),
@@ -87,7 +87,7 @@ MUTANTS = (
         "ring-after-wait",
         "a ring is checked again after a wait",
         RESOURCES,
-        "_check(resource, listener, about, sight)  #",
+        "_check(resource, listener, about, access)  #",
         "#",
         "test_a_ring_that_gets_a_hidden_prefix_during_a_wait_is_refused",
     ),

@@ -19,7 +19,7 @@ from trex_paxos.runtime.http.auth import CEILING, grant_in
 from trex_paxos.runtime.http.errors import RefusedError
 
 
-class Sight:
+class ReadAccess:
     """What the request of ``scope`` may read."""
 
     def __init__(self, scope: Scope) -> None:

@@ -1,4 +1,4 @@
-"""Chores: work that goes on when the call that began it is cancelled."""
+"""Background tasks: work that goes on when the call that began it is cancelled."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trex_paxos.listeners.etcd.store.errors import LOG
 T = TypeVar("T")
 
 
-class Chores:
+class BackgroundTasks:
     """The tasks of an endpoint that belong to no call. They end with :meth:`aclose`."""
 
     def __init__(self) -> None:
