@@ -41,6 +41,7 @@ import msgspec
 from trex_paxos.core.access import REVOKED_KEY, revoked_in
 from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -633,7 +634,7 @@ class ListenerReplica:
                             self._plans_changed = True
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
-                elif not self.revisions_from[0] and machine.level >= 4:
+                elif not self.revisions_from[0] and machine.level >= ETCD_LEVEL:
                     self.revisions_from = slot, ()
                 if storage is not None:
                     storage.add(replica, data, changes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
-from trex_paxos.core.metadata.commands import LEVEL
+from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport
 from trex_paxos.listeners.replica import ListenerReplica

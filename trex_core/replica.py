@@ -15,6 +15,7 @@ import msgspec
 from trex_paxos.core.chain import FixedRun, genesis_of
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.levels import NAMES_LEVEL
 from trex_paxos.core.machine import (
     OWN_MACHINE,
     SERVICE_PREFIX,
@@ -30,7 +31,6 @@ from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
 from trex_paxos.core.sessions_fastpath import Delivery
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import (
-    NAMES_LEVEL,
     NO_BALLOT,
     Eras,
     Genesis,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld
 from trex_paxos.core.metadata.commands import (
     CommandError,
@@ -35,7 +36,7 @@ def is_named(name: str, wanted: str) -> bool:
 def command_bytes_max(command: bytes, name: str = METADATA) -> int:
     """The limit on the size of ``command`` for the machine ``name``. Only etcd's commands have the
     higher one. A leader proposes none of them before the raise, so no older node meets one."""
-    is_of_etcd = name != OWN_MACHINE and level_of(command) == 4
+    is_of_etcd = name != OWN_MACHINE and level_of(command) == ETCD_LEVEL
     return KV_COMMAND_BYTES_MAX if is_of_etcd else COMMAND_BYTES_MAX
 
 

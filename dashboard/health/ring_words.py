@@ -6,7 +6,8 @@ import shlex
 from collections.abc import Iterator
 from typing import Final
 
-from trex_paxos.core.metadata.commands import NODES_LEVEL, Member
+from trex_paxos.core.levels import NODES_LEVEL
+from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, ShortShares
 from trex_paxos.core.metadata.nodes.status import status_of

@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.access import RESERVED_PREFIX, may_read, why_unreadable
+from trex_paxos.core.levels import BYTES_LEVEL, ETCD_LEVEL, RINGS_LEVEL, TXN_LEVEL
 from trex_paxos.core.metadata.commands import (
     BYTES_PREFIX,
     KEY_BYTES_MAX,
@@ -40,7 +41,7 @@ from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, Kv
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.ring import SETTING_PREFIX
-from trex_paxos.core.metadata.rings.specs import RINGS_LEVEL, key_fault, parts_of
+from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
@@ -68,12 +69,6 @@ COMPARED_LINES_MAX: Final = 2000
 EDIT_BYTES: Final = 32
 """Overhead of one key in a transaction, in bytes, on top of its name (twice) and its value."""
 _PART_BYTES_MAX: Final = COMMAND_BYTES_MAX - EDIT_BYTES
-TXN_LEVEL: Final = 2
-"""The feature level from which there are transactions."""
-BYTES_LEVEL: Final = 3
-"""The feature level from which values may be binary."""
-ETCD_LEVEL: Final = 4
-"""The feature level from which there are etcd's commands."""
 _PLACE: Final = re.compile(r"then\[(\d+)\]")
 """How the reason of a rejected transaction names the operation."""
 _LOST: Final = (Unavailable, NoQuorum, OutcomeUnknown)

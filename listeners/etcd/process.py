@@ -23,6 +23,7 @@ from typing import Final
 import anyio
 import msgspec
 
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.monitoring.metrics import ETCD
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, REPORT_S, EtcdState, EtcdVitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
@@ -56,7 +57,7 @@ def _state(endpoint: EtcdEndpoint, writer: FolderWriter, tls: Tls | None) -> Etc
         return EtcdState.STARTS
     if not endpoint.knows_users():
         return EtcdState.BAD_USERS
-    state = EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state()
+    state = EtcdState.LOW_LEVEL if listener.state.level < ETCD_LEVEL else writer.state()
     if state in ETCD_TROUBLES:
         return state
     return port_trouble(tls) or state

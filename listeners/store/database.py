@@ -32,6 +32,7 @@ import msgspec
 
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata.commands import row_bytes
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.sessions import Sessions
@@ -745,7 +746,7 @@ class Store:
 def _move_cursor(cursor: tuple[object, ...], metadata: MetadataState, stored: int) -> Statement:
     """The statement that stores ``cursor`` and the revisions of ``metadata``. The file has those of
     slot ``stored``, so the deleted keys, which may be megabytes, are written once."""
-    if metadata.level < 4:
+    if metadata.level < ETCD_LEVEL:
         return Statement(MOVE_CURSOR, cursor)
     deleted = msgspec.msgpack.encode(metadata.deleted) if metadata.revision > stored else None
     return Statement(MOVE_CURSOR_4, (*cursor, metadata.revision, metadata.compacted, deleted))

@@ -18,7 +18,8 @@ from typing import Any, Final, TypeAlias
 import duckdb
 
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.core.metadata.commands import LEVEL, STATE_BYTES_MAX
+from trex_paxos.core.levels import LEVEL
+from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
 from trex_paxos.core.metadata.ring import EMPTY_RING
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import Eras

@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.levels import BYTES_LEVEL, ETCD_LEVEL, NODES_LEVEL, TXN_LEVEL
 from trex_paxos.core.metadata.commands import (
-    NODES_LEVEL,
     AliasedLease,
     Claim,
     Lease,
@@ -100,7 +100,7 @@ def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
     )
     leased: dict[str, int] = {}
     claims: tuple[Claim, ...] = ()
-    if file.level >= 2:
+    if file.level >= TXN_LEVEL:
         leased.update(file.rows("SELECT key, lease FROM main.leased"))
         claims = tuple(
             Claim(*row)
@@ -109,8 +109,10 @@ def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
                 " FROM internal.claims"
             )
         )
-    raw = "from_base64(value_base64)" if file.level >= 3 else "NULL"
-    counts, alias = ("created, version", "alias") if file.level >= 4 else ("slot, 1", "NULL")
+    raw = "from_base64(value_base64)" if file.level >= BYTES_LEVEL else "NULL"
+    counts, alias = (
+        ("created, version", "alias") if file.level >= ETCD_LEVEL else ("slot, 1", "NULL")
+    )
     config = tuple(
         entry_of(key, value if raw is None else raw, slot, leased.get(key, 0), created, version)
         for key, value, slot, raw, created, version in file.rows(
@@ -128,7 +130,7 @@ def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
         for name, state in file.rows("SELECT session, state FROM internal.sessions")
     )
     metadata = state_of(cursor.metadata_slot, (*config, *members, *leases, *claims), file.level)
-    if file.level >= 4:
+    if file.level >= ETCD_LEVEL:
         ((revision, compacted, deleted),) = file.rows(
             "SELECT revision, compacted, deleted FROM internal.cursor"
         )

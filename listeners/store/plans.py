@@ -10,7 +10,8 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from trex_paxos.core.metadata.commands import NODES_LEVEL, Change, Member
+from trex_paxos.core.levels import NODES_LEVEL
+from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.metadata.nodes.health import PlanWait, ordinary_wait, plan_waits
 from trex_paxos.core.metadata.nodes.status import changes_node
 from trex_paxos.core.metadata.nodes.view import KeptViews

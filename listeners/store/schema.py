@@ -77,9 +77,16 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from trex_paxos.core.levels import (
+    BYTES_LEVEL,
+    ETCD_LEVEL,
+    NAMES_LEVEL,
+    NODES_LEVEL,
+    RINGS_LEVEL,
+    TXN_LEVEL,
+)
 from trex_paxos.core.metadata.calls import describe_request, is_service
 from trex_paxos.core.metadata.commands import (
-    NODES_LEVEL,
     BytesEntry,
     Change,
     Claim,
@@ -92,7 +99,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.ring import Range, RingSettings
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
-from trex_paxos.core.wire.messages import NAMES_LEVEL, Kind, Seat, Value
+from trex_paxos.core.wire.messages import Kind, Seat, Value
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
 """Approximate limit on the text of one insert statement, in bytes."""
@@ -380,7 +387,7 @@ _BLOCK_BYTES: Final = (
 
 def state_on_disk(level: int) -> str:
     """A query for the bytes that the state takes in the file, with its deleted rows."""
-    tables = (*STATE_TABLES, NAMED_RANGES) if level >= 5 else STATE_TABLES
+    tables = (*STATE_TABLES, NAMED_RANGES) if level >= RINGS_LEVEL else STATE_TABLES
     return f"""SELECT count(DISTINCT block) * {_BLOCK_BYTES}
     FROM (SELECT unnest(blocks) AS block FROM ({_segments(tables)})) WHERE block >= 0"""  # noqa: S608
 
@@ -569,17 +576,17 @@ class LevelStep(NamedTuple):
 
 
 LEVEL_STEPS: Final = {
-    2: LevelStep(
+    TXN_LEVEL: LevelStep(
         (LEASED, CLAIMS),
         (LEASED.create, CLAIMS.create),
         (_claims("locks", "lock", CLAIMS.name), _claims("elections", "election", CLAIMS.name)),
     ),
-    3: LevelStep(
+    BYTES_LEVEL: LevelStep(
         (CONFIG_3,),
         ("ALTER TABLE main.config ADD COLUMN value_base64 VARCHAR",),
         (_at("config_at", CONFIG_3, "config"),),
     ),
-    4: LevelStep(
+    ETCD_LEVEL: LevelStep(
         (CONFIG_4, LEASES_4),
         (
             "ALTER TABLE main.config ADD COLUMN created BIGINT",
@@ -592,8 +599,8 @@ LEVEL_STEPS: Final = {
         ),
         (_at("config_at", CONFIG_4, "config"),),
     ),
-    5: LevelStep((RINGS, NAMED_RANGES), (RINGS.create, NAMED_RANGES.create), _RING_VIEWS),
-    6: LevelStep(
+    RINGS_LEVEL: LevelStep((RINGS, NAMED_RANGES), (RINGS.create, NAMED_RANGES.create), _RING_VIEWS),
+    NAMES_LEVEL: LevelStep(
         (),
         (
             *(
@@ -604,7 +611,7 @@ LEVEL_STEPS: Final = {
         ),
         tuple(map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG)),
     ),
-    7: LevelStep(
+    NODES_LEVEL: LevelStep(
         (MEMBERS_7, PLANS),
         ("ALTER TABLE main.members ADD COLUMN node JSON", PLANS.create),
         (_at("members_at", MEMBERS_7, "member"), *_RING_MEMBERS, *_NODE_VIEWS),
@@ -923,12 +930,14 @@ def members_table(level: int) -> _Table:
 
 def config_table(level: int) -> _Table:
     """The table ``config`` at a feature level."""
-    return CONFIG_4 if level >= 4 else CONFIG_3 if level == 3 else CONFIG
+    if level >= ETCD_LEVEL:
+        return CONFIG_4
+    return CONFIG_3 if level == BYTES_LEVEL else CONFIG
 
 
 def leases_table(level: int) -> _Table:
     """The table ``leases`` at a feature level."""
-    return LEASES_4 if level >= 4 else LEASES
+    return LEASES_4 if level >= ETCD_LEVEL else LEASES
 
 
 def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:

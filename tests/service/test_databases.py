@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from tests.service.local import Local
-from trex_paxos.core.metadata.calls import SERVICES_LEVEL
+from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service import command
 from trex_paxos.service.databases import begun, ended, load_pages, settings_of, why_lost

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from trex_paxos import BaseTrexError
-from trex_paxos.core.metadata.calls import SERVICES_LEVEL
+from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.service import command
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.outcomes import error_of, raised_of

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from typing import Final, TypeAlias
 
 from trex_paxos.core.access.grants import RESERVED_PREFIX, ROLES, Grant, voter_of
+from trex_paxos.core.levels import TXN_LEVEL
 from trex_paxos.core.metadata.calls import is_for_admins, is_service
 from trex_paxos.core.metadata.commands import Named, level_of, prefix_end
 from trex_paxos.core.wire.messages import (
@@ -49,7 +50,7 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
     """Why ``grant`` does not allow a client's ``request``, or "" if it does. ``voters`` are the ids
     of the voters that have a seat now. An unknown kind of request is denied."""
     if type(request) is Submit and grant.role == "admin":
-        if level_of(request.command) < 2:  # it has no range, so it need not be decoded
+        if level_of(request.command) < TXN_LEVEL:  # it has no range, so it need not be decoded
             return ""
         if is_service(request.command):
             return ""

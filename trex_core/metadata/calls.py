@@ -21,15 +21,6 @@ from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.wire.messages import Number
 
-SERVICES_LEVEL: Final = 6
-"""From this feature level on, a service's arguments are decoded without running the user's hooks
-again, SQLite is rolled back after a command that raises, and an exception carries its listed base
-classes and all its fields."""
-
-MASKED_LEVEL: Final = 7
-"""From this feature level on, a command may be ``is_masked``. An older voter would ignore that, and
-so keep another result."""
-
 BUCKETS: Final = 256
 """The number of instances of a sharded class."""
 

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.levels import ETCD_LEVEL, LEVEL
 from trex_paxos.core.machine import TooOld
-from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
     Row,
     decode_rows,
@@ -39,7 +39,7 @@ def state_chunks(state: MetadataState) -> Iterator[bytes]:
     """Encode a state as chunks. Equal states give equal bytes. Each chunk takes under 1 ms to
     produce. A single row may be larger than CHUNK_BYTES."""
     yield piece_of(_encoder.encode((state.level, state.slot)))
-    if state.level >= 4:
+    if state.level >= ETCD_LEVEL:
         yield piece_of(_encoder.encode((state.revision, state.compacted, state.deleted)))
     yield from _pieces(state.leases[name] for name in sorted(state.leases))
     yield from _pieces(map(state.config.__getitem__, chain.from_iterable(state.keys.chunks)))
@@ -74,10 +74,10 @@ def state_from(data: bytes) -> MetadataState:
         level, slot = _head.decode(next(bodies, b""))
         if level < 1:
             raise StateError(f"no metadata state has feature level {level}")
-        if level > limits.LEVEL:
-            raise TooOld(f"a state of feature level {level}, known are 1..{limits.LEVEL}")
+        if level > LEVEL:
+            raise TooOld(f"a state of feature level {level}, known are 1..{LEVEL}")
         revision, compacted, deleted = (
-            _revisions.decode(next(bodies, b"")) if level >= 4 else (0, 0, ())
+            _revisions.decode(next(bodies, b"")) if level >= ETCD_LEVEL else (0, 0, ())
         )
         state = state_of(slot, (row for body in bodies for row in decode_rows(body)), level)
         return msgspec.structs.replace(

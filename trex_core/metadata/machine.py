@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.levels import ETCD_LEVEL, LEVEL
 from trex_paxos.core.machine import METADATA, OnError
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
@@ -49,7 +50,7 @@ class MetadataMachine:
     paths.
     """
 
-    level_known: Final = limits.LEVEL
+    level_known: Final = LEVEL
     """The highest feature level that this machine supports."""
     name: str = METADATA
 
@@ -78,7 +79,7 @@ class MetadataMachine:
                 config=before.config.update(self._written),
                 keys=before.keys.merged(sorted(self._added)) if self._added else before.keys,
                 row_bytes=self._row_bytes,
-                revision=self._slot if before.level >= 4 else 0,
+                revision=self._slot if before.level >= ETCD_LEVEL else 0,
                 deleted=(),
             )
         return self._state
@@ -117,7 +118,7 @@ class MetadataMachine:
             return False
         if old is None:
             self._added.append(key)
-        if old is None or self._state.level < 4:
+        if old is None or self._state.level < ETCD_LEVEL:
             new = ConfigEntry(key, value, slot)
         else:
             new = CountedEntry(key, value, slot, 0, old.created, old.version + 1)

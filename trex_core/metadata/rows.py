@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.claims import ended
 from trex_paxos.core.metadata.commands import (
@@ -45,7 +46,7 @@ def value_of(entry: ConfigEntry) -> str | bytes:
 def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> Applied:
     """Write a key. From level 4 on, its version counts the slots that have written it."""
     old = state.config.get(key)
-    if old is None or state.level < 4:
+    if old is None or state.level < ETCD_LEVEL:
         new = entry_of(key, value, state.slot, lease)
     else:
         version = old.version + (old.slot != state.slot)
@@ -182,7 +183,8 @@ def without_lease(state: MetadataState, lease: int) -> Applied:
     changes = [Change("member", each.id, each, down.get(each.id)) for each in on_it]
     if lease in state.leased:
         names = list(state.leased[lease])
-        if state.level >= 4 and any(name.startswith(limits.BYTES_PREFIX) for name in names):
+        reserved = (name.startswith(limits.BYTES_PREFIX) for name in names)
+        if state.level >= ETCD_LEVEL and any(reserved):
             names.sort(key=lambda name: etcd_key(name) or name.encode())  # as etcd's events are
         after, keys = without_keys(after, tuple(state.config[name] for name in names))
         changes += keys

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias, TypeVar
 
 import msgspec
 
+from trex_paxos.core.levels import LARGE_DELETES_LEVEL
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
     GRANTED,
@@ -178,7 +179,8 @@ class _Work:
                 ids = between(state.ids, start, end)
                 return MemberPage(*self._listed((state.members[id_] for id_ in ids), limit))
             case ConfigDeleteRange(start=start, end=end):
-                if state.level < 6:  # reject a range that is too long before deleting anything
+                if state.level < LARGE_DELETES_LEVEL:
+                    # Reject a range that is too long before deleting anything.
                     self._count_rows(state.keys.count(start, end or None, limits.TXN_ROWS_MAX))
                 return Deleted(self._write(operation))
             case LeaseGrant():

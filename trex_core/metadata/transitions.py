@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.claims import claimed
@@ -102,7 +103,7 @@ def apply(
             nodes.check_changes(before, after, decoded, changes)
     except Rejection as rejection:
         return before, encode_result(rejection.result), ()
-    if after.level >= 4 and keys:
+    if after.level >= ETCD_LEVEL and keys:
         deleted = tuple([each.key for each in keys if each.new is None])
         kept = deleted if len(deleted) <= limits.TXN_ROWS_MAX else None
         after = msgspec.structs.replace(after, revision=slot, deleted=kept)
@@ -115,7 +116,7 @@ def _of_later_level(
     """As :func:`apply`, for a command that needs a level above 1. Raises :class:`Rejection`."""
     result = Done(state.slot)
     if isinstance(command, LevelRaise):
-        if state.level < 4 <= command.level:
+        if state.level < ETCD_LEVEL <= command.level:
             strays = strays_in(state.keys)
             state = msgspec.structs.replace(state, revision=state.slot, strays=strays)
         level = max(state.level, command.level)
@@ -206,7 +207,7 @@ def _config_put(state: MetadataState, key: str, given: str | bytes, lease: int =
         fault = key_fault(key, value, state.level)
         if fault:
             raise Rejection(Reason.INVALID, f"{key}: {fault}")
-    if state.level >= 4 and key.startswith(limits.BYTES_PREFIX):
+    if state.level >= ETCD_LEVEL and key.startswith(limits.BYTES_PREFIX):
         raise Rejection(
             Reason.INVALID, f"key: only etcd's clients write the keys in {limits.BYTES_PREFIX}"
         )

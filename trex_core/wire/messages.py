@@ -32,8 +32,6 @@ KV_COMMAND_BYTES_MAX: Final = (16 << 20) // 10
 """The same for the commands of feature level 4. Each holds a request to etcd, of up to 1.5 MiB."""
 VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX + 128 + 512
 """Largest encoded :class:`Value`, in bytes: a command, its envelope and the name of a caller."""
-NAMES_LEVEL: Final = 6
-"""The feature level from which on a value may name a caller, and listeners show who wrote."""
 PACKET_BYTES_MAX: Final = 1280
 """Largest IP packet sent, in bytes. It is the smallest MTU that IPv6 allows, so nothing depends on
 fragments or on ICMP, which many networks drop."""

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.access import may_read, why_unreadable
+from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.metadata.commands import (
-    NODES_LEVEL,
     TXN_COMPARES_MAX,
     TXN_ROWS_MAX,
     Change,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import (
-    NODES_LEVEL,
     Done,
     Reason,
     RingInfo,
@@ -17,7 +17,6 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, settings_of
 from trex_paxos.core.metadata.rings.specs import (
     PREFIX,
-    RINGS_LEVEL,
     info_of,
     key_fault,
     key_of,

@@ -30,6 +30,7 @@ import msgspec
 from trex_paxos.core.access import Grant
 from trex_paxos.core.access.vouching import vouched
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
+from trex_paxos.core.levels import AWAIT_LEVEL, LEASE_QUERY_LEVEL
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
@@ -92,10 +93,6 @@ PAUSE_S_MAX: Final = 0.2
 FOLLOWER_S: Final = (0.001, 0.003)
 """Pauses, in seconds, before a local read is retried because the voter has not applied the wanted
 slot. After the last retry the read goes to the leader."""
-AWAIT_LEVEL: Final = 2
-"""The feature level from which every voter supports waiting for a change."""
-LEASE_QUERY_LEVEL: Final = 4
-"""The same for asking how long a lease has left."""
 LOOK_S: Final = 10.0
 """Seconds between status requests, which refresh the leader and the voters, while a driver sends
 requests or its state is watched. An idle driver that lost its connection asks within this time."""

@@ -19,6 +19,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.levels import ETCD_LEVEL, KEPT_LEVEL
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine, StateUnwritable
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
@@ -45,7 +46,7 @@ from trex_paxos.core.snapshot import (
 from trex_paxos.core.wire.messages import Kind
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.replays.code import code_of
-from trex_paxos.service.replays.kept_calls import KEPT_LEVEL, KeptCall, KeptCalls, checksum_of
+from trex_paxos.service.replays.kept_calls import KeptCall, KeptCalls, checksum_of
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
@@ -248,7 +249,7 @@ def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
     For the same reason, no node of a store counts as a source."""
     head, metadata, service = split_state(data)
     state = state_from(metadata)
-    if state.level < 4:
+    if state.level < ETCD_LEVEL:
         return [data]
     state = msgspec.structs.replace(state, slot=slot, revision=slot, compacted=slot, deleted=())
     chunks = state_chunks(without_sources(state, time.time_ns() // 1_000_000))

@@ -24,6 +24,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.levels import NAMES_LEVEL
 from trex_paxos.core.machine import METADATA, QueryFailed, message_of
 from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import LeaseExpire, encode_command
@@ -34,7 +35,6 @@ from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import LEADER, Delivered
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
-    NAMES_LEVEL,
     QUERY_RAISED,
     Answer,
     Await,

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata.commands import ConfigEntry, Lease
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.state import MetadataState
@@ -83,7 +84,7 @@ class KeyHistory:
         self._old_states: dict[int, MetadataState] = {}
         self._encoded: dict[tuple[bytes, int], bytes] = {}
         self._encoded_bytes = 0
-        if self.state.level >= 4:
+        if self.state.level >= ETCD_LEVEL:
             self._begin(self.state.revision, self.state.deleted, [])
 
     # --- reading ----------------------------------------------------------------------------
@@ -249,7 +250,7 @@ class KeyHistory:
         start, deleted = self._begun
         is_lost = skipped and not is_snapshot and start <= skipped
         revisions = revisions_of(slots, self.state, skipped if is_lost else before.revision, start)
-        if self.state.level < 4:
+        if self.state.level < ETCD_LEVEL:
             self._had_keys |= bool(revisions)
             return
         if is_lost:

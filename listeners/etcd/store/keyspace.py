@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.access import Grant, why_denied
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import (
     RejectedResult,
@@ -142,7 +143,7 @@ class Keyspace:
         """A state with every write that this endpoint has answered. It needs no voter, once the
         endpoint has caught up."""
         if not self._is_usable:
-            if not self._replica.ready.is_set() or self.state.level < 4:
+            if not self._replica.ready.is_set() or self.state.level < ETCD_LEVEL:
                 return await self.linearizable()
             self._usable()
         return await self.applied(self._written, self.request_s)
@@ -166,7 +167,7 @@ class Keyspace:
         if not self._is_usable:
             if self._replica.machine == OWN_MACHINE:
                 raise etcd_error(Code.FAILED_PRECONDITION, NO_METADATA)
-            if state.level < 4:
+            if state.level < ETCD_LEVEL:
                 raise etcd_error(
                     Code.UNAVAILABLE,
                     f"etcd's API needs feature level 4, and the cluster is at level {state.level}. "

@@ -12,7 +12,8 @@ from typing import Final, Literal, TypeVar
 
 import anyio
 
-from trex_paxos.core.metadata.commands import NODES_LEVEL, Member, NodeHold, Reason
+from trex_paxos.core.levels import NODES_LEVEL
+from trex_paxos.core.metadata.commands import Member, NodeHold, Reason
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing

@@ -15,7 +15,7 @@ from functools import partial
 from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from trex_paxos.core.metadata.calls import SERVICES_LEVEL
+from trex_paxos.core.levels import BEGINS_AGAIN_LEVEL, SERVICES_LEVEL
 
 if TYPE_CHECKING:
     from sqlite3 import Connection
@@ -24,8 +24,6 @@ Settings: TypeAlias = dict[str, object]
 """What a connection holds, by its name in a message, such as "the temporary table x"."""
 _Ask: TypeAlias = Callable[[str], list[Any]]
 
-_BEGINS_AGAIN_LEVEL: Final = 7
-"""The feature level from which :func:`_begin_again` is used. It changes the results of commands."""
 _OURS: Final = "trex_scratch"
 """The name of a database that TRex attaches, and of its table."""
 _PRAGMAS: Final = (
@@ -70,7 +68,7 @@ def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVIC
     """Commit what a command has left open, or roll it back unless it ``is_kept``. Below
     SERVICES_LEVEL all is kept. A commit that fails raises, and leaves no transaction open."""
     is_old = level < SERVICES_LEVEL
-    for database in databases if level >= _BEGINS_AGAIN_LEVEL else ():
+    for database in databases if level >= BEGINS_AGAIN_LEVEL else ():
         _begin_again(database)
     try:
         for database in databases if is_kept or is_old else ():

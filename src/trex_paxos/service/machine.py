@@ -15,9 +15,9 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
+from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.machine import TooOld, message_of, service_machine
 from trex_paxos.core.metadata.calls import (
-    SERVICES_LEVEL,
     CallResult,
     Declined,
     Lost,

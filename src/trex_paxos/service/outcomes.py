@@ -22,8 +22,9 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.machine import RESULT_BYTES_MAX, message_of
-from trex_paxos.core.metadata.calls import SERVICES_LEVEL, Raised
+from trex_paxos.core.metadata.calls import Raised
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import Service
 from trex_paxos.service.values.packing import decode_untyped, encode_unsorted

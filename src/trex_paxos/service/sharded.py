@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from trex_paxos.core.levels import STABLE_SHAPE_LEVEL
 from trex_paxos.core.machine import StateUnwritable, message_of
 from trex_paxos.core.metadata.calls import (
     Bucket,
@@ -72,8 +73,6 @@ EXPORT_KEPT_S: Final = 60.0
 PARTS_KEPT_MS: Final = 3_600_000
 """How long a group keeps the parts of a bucket after the newest one, by the time in its log."""
 
-_STABLE_SHAPE_LEVEL: Final = 7
-"""Below this feature level, parts must have the shape that older voters compute."""
 _STATE, _PART = 0, 1
 _HELD: Final = ("serving", "frozen")
 _WRONG_DIGEST: Final = Declined("the bucket's data does not match its digest")
@@ -395,7 +394,7 @@ class ShardedMachine(ServiceMachine):
             case ShardsAsk():
                 keys = {name: method.key or "" for name, method in service.methods.items()}
                 levels = self.service_level, service.level_known
-                is_old = self.level < _STABLE_SHAPE_LEVEL
+                is_old = self.level < STABLE_SHAPE_LEVEL
                 shape = service.shape_below_7 if is_old else self.shape
                 report = GroupReport(held.table, service.name, *levels, shape, keys, self.shape)
                 return Returned(encode_unsorted(report))

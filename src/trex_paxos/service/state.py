@@ -7,11 +7,12 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
+from trex_paxos.core.levels import OBJECTS_LEVEL
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.service.comparing.own_snapshots import own_chunks
 from trex_paxos.service.definition import AS_OBJECTS, Service
 from trex_paxos.service.forms import sizes, typed
-from trex_paxos.service.forms.pieces import OBJECTS_LEVEL, image_of, named_pieces, unwritable
+from trex_paxos.service.forms.pieces import image_of, named_pieces, unwritable
 from trex_paxos.service.forms.restoring import (
     Loaded,
     StoredObjects,

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.levels import LARGE_DELETES_LEVEL, REVOKE_PREFIXES_LEVEL
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata import rows
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Reason, Rejection
@@ -126,7 +127,7 @@ class KvWork:
             self.state, changes = rows.with_key(self.state, name, value, lease)
         elif isinstance(step, KvDelete):
             gone = tuple([entry for _, entry in entries_in(self.state, step.key, step.end)])
-            if self.state.level < 6:
+            if self.state.level < LARGE_DELETES_LEVEL:
                 self._count(len(gone))
             self.state, changes = rows.without_keys(self.state, gone)
             self.deleted.append(len(gone))
@@ -178,7 +179,8 @@ class KvWork:
     def _count(self, count: int) -> None:
         self._rows += count
         if self._rows > limits.TXN_ROWS_MAX:
-            raise Rejection(Reason.INVALID, ROWS_LIMIT if self.state.level < 6 else COMPARED_LIMIT)
+            is_old = self.state.level < LARGE_DELETES_LEVEL
+            raise Rejection(Reason.INVALID, ROWS_LIMIT if is_old else COMPARED_LIMIT)
 
 
 def _check_size(txn: KvTxn) -> None:
@@ -213,7 +215,7 @@ def _revoke(state: MetadataState, revoke: KvRevoke) -> rows.Applied:
         keys = map(etcd_key, state.leased.get(lease, ()))
         claims = (state.claims.rows[each] for each in state.claims.on_lease.get(lease, ()))
         names = (*state.held.get(lease, ()), *(claim.name for claim in claims))
-        allowed = revoke.prefixes if state.level >= 5 else ()  # level 4 allows only keys
+        allowed = revoke.prefixes if state.level >= REVOKE_PREFIXES_LEVEL else ()
         holds_others = not all(name.startswith(allowed) for name in names)
         if holds_others or not all(key and key.startswith(prefixes) for key in keys):
             raise Rejection(Reason.DENIED, "the lease holds something outside of these prefixes")

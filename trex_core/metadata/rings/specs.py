@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
@@ -40,8 +41,6 @@ from trex_paxos.core.metadata.ring import (
     with_setting,
 )
 
-RINGS_LEVEL: Final = 5
-"""The feature level that named rings need."""
 NAMED_SETTINGS: Final = RingSettings(tokens_per_weight=384)
 """The defaults of a named ring; a part of level 5. Of ten equal members, one owns over 1.5 times as
 much as another for 1 set of names in 100,000. With 256 tokens it would be 1 in 6,000."""
@@ -132,7 +131,7 @@ def key_fault(key: str, value: str, level: int) -> str:
         return "" if 0 < text_bytes(value) <= most else f"must have 1 to {most} bytes"
     if part == "tokens_per_weight":
         return integer_fault(value, limits.NAMED_TOKENS_PER_WEIGHT_MAX)
-    known = ALL_SETTINGS if level >= limits.NODES_LEVEL else SETTINGS
+    known = ALL_SETTINGS if level >= NODES_LEVEL else SETTINGS
     if part in known:
         return _default_fault(key_of("", part), value, level)
     return f"no such setting; a named ring has {PREFIX}, {', '.join(known)}"
@@ -140,7 +139,7 @@ def key_fault(key: str, value: str, level: int) -> str:
 
 def _default_fault(key: str, value: str, level: int) -> str:
     """As :func:`key_fault`, for a key of the default ring."""
-    if level < limits.NODES_LEVEL:
+    if level < NODES_LEVEL:
         return setting_fault(key, value)
     match key.removeprefix(SETTING_PREFIX):
         case "min_current":

@@ -20,6 +20,7 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.eras import ERA_SLOTS, era_value, why_no_effect
+from trex_paxos.core.levels import ADDRESSES_LEVEL
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import (
     Ack,
@@ -278,7 +279,10 @@ class Reconfiguration:
         if (
             not isinstance(role, Leader)
             or eras is None
-            or not (self._has_moved(eras.now) or (level > 1 and _lacks_addresses(eras.now)))
+            or not (
+                self._has_moved(eras.now)
+                or (level >= ADDRESSES_LEVEL and _lacks_addresses(eras.now))
+            )
         ):
             self._moved_s = None
             return None

@@ -21,10 +21,6 @@ from trex_paxos.service.definition import Service
 from trex_paxos.service.sqlite_pages import scrubbing
 from trex_paxos.service.values.packing import encode_unsorted
 
-OBJECTS_LEVEL: Final = 7
-"""The feature level from which a state may be kept as objects, and its typed form keeps zones and
-an ``int`` in a ``float``."""
-
 LAYOUT: Final = ""
 """The name in the first piece of a moving bucket, which holds its layout."""
 NEEDS_LEVEL_7: Final = "\x7f7"

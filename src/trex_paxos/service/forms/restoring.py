@@ -9,7 +9,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextvars import Context
 from typing import Any, Final, TypeAlias, TypeVar
 
-from trex_paxos.core.metadata.calls import SERVICES_LEVEL
+from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service.context import MOMENT, CommandMoment, with_room
 from trex_paxos.service.databases import load_pages
@@ -19,7 +19,6 @@ from trex_paxos.service.forms.pieces import (
     LAYOUT,
     NEEDS_LEVEL_7,
     OBJECTS,
-    OBJECTS_LEVEL,
     NamedPiece,
 )
 from trex_paxos.service.objects.names import UnlistedError

@@ -7,10 +7,10 @@ import types
 from itertools import islice
 from typing import Any, Final
 
+from trex_paxos.core.levels import OBJECTS_LEVEL
 from trex_paxos.service.databases import size_of
 from trex_paxos.service.definition import Service
 from trex_paxos.service.forms import typed
-from trex_paxos.service.forms.pieces import OBJECTS_LEVEL
 from trex_paxos.service.values.containers import COLLECTIONS
 from trex_paxos.service.values.locks import local_kind
 from trex_paxos.service.values.packing import encode_unsorted, field_names, field_of

@@ -19,8 +19,8 @@ from functools import cached_property
 from itertools import chain
 from typing import Any, Final, Protocol
 
+from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
 from trex_paxos.core.machine import StateUnwritable
-from trex_paxos.core.metadata.calls import SERVICES_LEVEL
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.monitoring.fingerprints import BasisChunk
 from trex_paxos.service.definition import AS_OBJECTS, Service
@@ -29,7 +29,6 @@ from trex_paxos.service.forms.pieces import (
     LAYOUT,
     NEEDS_LEVEL_7,
     OBJECTS,
-    OBJECTS_LEVEL,
     database_pieces,
     image_of,
     named_pieces,

@@ -12,9 +12,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.levels import MASKED_LEVEL, SERVICES_LEVEL, STORED_FIELDS_LEVEL
 from trex_paxos.core.metadata.calls import (
-    MASKED_LEVEL,
-    SERVICES_LEVEL,
     ServiceCall,
     ServiceParse,
     ServiceParseJson,
@@ -38,8 +37,6 @@ SMALL_BYTES: Final = 4 << 10
 QUICK_JSON_VALUES: Final = 200
 """The same for JSON, and for the words of a command line."""
 
-_STORED_FIELDS_LEVEL: Final = 7
-"""From this feature level on, the descriptor of an argument's field does not run at the voters."""
 
 _WithArguments: TypeAlias = ServiceCall | ServiceParse | ServiceParseJson
 _Arguments: TypeAlias = tuple[list[Any], dict[str, Any]]
@@ -130,7 +127,7 @@ class RequestReader:
             if slot in prepared:
                 return prepared[slot]
         method = self._service.methods[call.method]
-        if level >= _STORED_FIELDS_LEVEL:
+        if level >= STORED_FIELDS_LEVEL:
             return method.decode_call(call, is_logged=True)
         return _with_setters(method, call, is_logged=True, is_below_6=level < SERVICES_LEVEL)
 
@@ -169,7 +166,7 @@ def _arguments_of(method: Method, call: ServiceCall, level: int) -> object:
         raise TypeError(f"this call needs feature level {MASKED_LEVEL}: run `trex upgrade raise`")
     arguments = method.decode_call(call)
     # It must be readable at each level that may have been reached when it is applied.
-    if method.is_command and level < _STORED_FIELDS_LEVEL and method.takes_objects:
+    if method.is_command and level < STORED_FIELDS_LEVEL and method.takes_objects:
         _with_setters(method, call, is_logged=False, is_below_6=False)
     if method.is_command and level < SERVICES_LEVEL:
         _with_setters(method, call, is_logged=False, is_below_6=True)

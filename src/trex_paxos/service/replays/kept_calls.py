@@ -18,8 +18,6 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service.replays.code import Code, changed_parts, code_of, parts_in_words
 
-KEPT_LEVEL: Final = 7
-"""The feature level that this form needs."""
 KEPT_LAYOUT: Final = b"calls"
 """The ``StateHead.layout`` of this form. The mark is in the head, because the bytes of a class's
 own ``snapshot`` may be anything that a caller has stored."""

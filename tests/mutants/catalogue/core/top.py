@@ -103,8 +103,8 @@ MUTANTS = (
         "an-admins-range-is-not-checked",
         "no admin deletes the cluster's keys by an empty prefix",
         ACCESS,
-        "        if level_of(request.command) < 2:",
-        "        if level_of(request.command) < 3:",
+        "        if level_of(request.command) < TXN_LEVEL:",
+        "        if level_of(request.command) <= TXN_LEVEL:",
         "core/metadata/test_transactions.py::test_no_range_takes_the_clusters_keys_along_with_others",
     ),
     one(

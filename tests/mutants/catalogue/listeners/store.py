@@ -127,7 +127,7 @@ MUTANTS = (
         "bytes-are-not-stored",
         "a value that is not text is stored, too",
         SCHEMA,
-        "CONFIG_3 if level == 3 else CONFIG\n",
+        "CONFIG_3 if level == BYTES_LEVEL else CONFIG\n",
         "CONFIG\n",
         "listeners/store/test_database.py::test_the_column_for_bytes_comes_with_level_3",
     ),
