@@ -1,0 +1,34 @@
+"""Where the packages are. Everything else is in pyproject.toml.
+
+In a checkout, four parts of ``src/trex_paxos`` are symbolic links to the folders at the top. A ZIP
+file has no links, and neither has a clone on Windows. There, the parts are taken from the folders
+themselves: else the build would succeed without them.
+"""
+
+import sys
+from pathlib import Path
+
+from setuptools import find_packages, setup
+
+PARTS = {
+    "core": "trex_core",
+    "voters": "voters",
+    "listeners": "listeners",
+    "dashboard": "dashboard",
+}
+
+packages = find_packages("src")
+package_dir = {"": "src"}
+for part, folder in PARTS.items():
+    name = f"trex_paxos.{part}"
+    if name in packages:
+        continue  # the link works. Type checkers follow it, which they cannot do with a mapping
+    if not Path(folder, "__init__.py").is_file():
+        sys.exit(
+            f"TRex cannot be built, because its folder {folder}/ is missing. "
+            "Clone or unpack the whole repository, and install from there."
+        )
+    packages += [name, *(f"{name}.{each}" for each in find_packages(folder))]
+    package_dir[name] = folder
+
+setup(packages=packages, package_dir=package_dir)
