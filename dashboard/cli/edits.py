@@ -44,12 +44,6 @@ def carry_out(
     def so_far() -> str:
         return f"{len(slots)} of {len(planned)} keys are written"
 
-    def stop(error: bulk.StoppedError) -> NoReturn:
-        if not isinstance(error.cause, (OutcomeUnknown, NoQuorum, Unavailable)):
-            end(REFUSED, f"{error}. {so_far()}")
-        code = UNKNOWN if isinstance(error.cause, OutcomeUnknown) else NO_QUORUM
-        end(code, f"{error}. At least {so_far()}. {COMPLETES}")
-
     async def work(client: Client) -> None:
         nonlocal planned
         planned = await bulk.plan(client, wanted, prune)
@@ -72,7 +66,7 @@ def carry_out(
                 with _progress(len(planned)) as report_progress:
                     passed = await bulk.write(client, planned, slots, report_progress)
         except bulk.StoppedError as error:
-            stop(error)
+            _end_stopped(error, so_far())
         finally:
             if call.as_json:
                 with reader_may_leave():
@@ -100,6 +94,13 @@ def carry_out(
         return f"At least {so_far()}. {COMPLETES}" if planned else "Nothing was written"
 
     call.run(work, interrupted)
+
+
+def _end_stopped(error: bulk.StoppedError, so_far: str) -> NoReturn:
+    if not isinstance(error.cause, (OutcomeUnknown, NoQuorum, Unavailable)):
+        end(REFUSED, f"{error}. {so_far}")
+    code = UNKNOWN if isinstance(error.cause, OutcomeUnknown) else NO_QUORUM
+    end(code, f"{error}. At least {so_far}. {COMPLETES}")
 
 
 def _print_difference(planned: tuple[Edit, ...]) -> None:

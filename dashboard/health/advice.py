@@ -162,10 +162,14 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
     elif leader and not leads and (voter.heard_ms or 0) < led_since_ms(view, leader) + LINK_MS:
         hears.pop(leader.voter, None)  # sent before this leader could have reached it
         role = ""
+    if leads:
+        role = "leader"
+    elif role == "leader":
+        role = "follower"
     just_started = digest.has_room and not rules.knows_free_space(digest)
     return Known(
         voter=voter.voter,
-        role="leader" if leads else "follower" if role == "leader" else role,
+        role=role,
         ballot=_ballot(voter),
         differs=rules.differs(digest),
         promised=digest.promised,
@@ -339,7 +343,7 @@ def _in_short(found: Iterable[Finding]) -> str:
         elif kind == "listener":
             who = f"listener{'s' if len(names) > 1 else ''} {', '.join(names)}"
         else:
-            who = "" if kind == "cluster" else "this machine" if kind == "here" else kind
+            who = {"cluster": "", "here": "this machine"}.get(kind, kind)
         text = f"{who}: {short}" if who else short
         parts.append(f". {text[:1].upper()}{text[1:]}")
     return "".join(parts)

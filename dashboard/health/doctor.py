@@ -799,7 +799,11 @@ def _listeners(evidence: Evidence) -> Iterator[Finding]:
         return
     # The heartbeats could not list all listeners in that time, so use a voter's totals.
     words = f"{plural(most.known, 'listener')} known, {most.behind} behind, {most.silent} silent"
-    level: Level = "warn" if most.behind else "note" if most.silent else "ok"
+    level: Level = "ok"
+    if most.behind:
+        level = "warn"
+    elif most.silent:
+        level = "note"
     yield Finding("listeners", level, "cluster", words, "`trex-dash`, key 2, lists them.")
 
 

@@ -28,6 +28,7 @@ import anyio
 import anyio.from_thread
 import anyio.lowlevel
 import msgspec
+from anyio.abc import TaskGroup
 
 from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import is_address
@@ -104,98 +105,17 @@ async def gather(
     mode = cluster.stream.mode
     ways: tuple[Way, ...] = ("multicast", "unicast") if mode == "auto" else (mode,)
     receivers = [_StreamProbe(cluster, held, way) for way in ways]
-    replies: dict[int, Reply] = {}
-    answered: dict[int, int] = {}
-    places: list[Place] = []
-    here: list[Here] = []
-    unreachable: dict[int, str] = {}
-    asked: set[VoterEntry] = set()
-    today, known_to = cluster, 0
-
-    def ask_all() -> None:
-        for entry in today.voters:
-            if entry not in asked:
-                asked.add(entry)
-                group.start_soon(ask, entry.id)
-
-    def update_voters(status: Status) -> None:
-        """Switch to the current voters, as ``status`` lists them."""
-        nonlocal today, known_to
-        if status.eras is None or status.fixed < known_to:
-            return
-        known_to = status.fixed
-        with suppress(ValueError):  # their addresses are unknown
-            today = cluster.with_seats(status.eras.now.seats)
-            for each in receivers:
-                each.follow(status.eras)
-            ask_all()
-
-    def patience_s() -> float:
-        return max(STATUS_S, round(ends_s - anyio.current_time(), 1))
-
-    async def ask(voter: int) -> None:
-        host = today.voter(voter).host
-        address = await _resolved(host)
-        if address is None:
-            why = f"the name {host} has no address here"
-            replies[voter] = Reply(voter, None, 0, why)
-            return
-        there = _moved(today, voter, address)
-        driver = Driver(there, credentials)
-        began_s = time.monotonic()
-        status, why = None, ""
-        silence: Silence = "unknown"
-        try:
-            status = await driver.status(voter, patience_s())
-        except TrexError as error:
-            why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
-            silence = silence_of(error)
-        took_s = time.monotonic() - began_s
-        if status is not None and status.time_ms:  # assume it answered half way through
-            answered[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
-        archive = ""
-        if status is not None:
-            update_voters(status)
-        if status is not None and not no_stream:
-            archive = await _ask_archive(there, held, status, patience_s())
-            if archive and anyio.current_time() < ends_s:
-                await anyio.sleep_until(ends_s)  # its process may just be starting: once more
-                archive = await _ask_archive(there, held, status, STATUS_S)
-        elif status is None and voter in replies:
-            return  # it was found elsewhere meanwhile
-        replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive, silence)
-
-    async def look() -> None:
-        drops = _udp_drops()
-        here.append(await _apart(lambda: _here(cluster), Here(product_version())))
-        await anyio.sleep_until(ends_s)
-        before, after = drops, _udp_drops()
-        if before is not None and after is not None:
-            here.append(msgspec.structs.replace(here.pop(), drops=after - before))
-
-    async def measure() -> None:
-        directories = _directories(cluster, base, directory)
-        await _apart(lambda: _measure(directories, places), None)
-        hung = f"the disk did not answer in {PROBE_S:g} s"
-        for subject, where in directories[len(places) :]:
-            places.append(Place(subject, str(where), trouble=hung))
-
-    async def check_names() -> None:
-        def look_up() -> dict[int, str]:
-            return {voter: loopback_trouble(cluster, voter) for voter in cluster.voter_ids}
-
-        nothing: dict[int, str] = {}
-        found = await _apart(look_up, nothing)
-        unreachable.update({voter: why for voter, why in found.items() if why})
-
     ends_s = anyio.current_time() + listen_s
+    machine = _MachineProbe(cluster)
     async with anyio.create_task_group() as group:
         for each in () if no_stream else receivers:
             group.start_soon(each.listen, listen_s)
-        ask_all()
-        group.start_soon(look)
-        group.start_soon(check_names)
-        group.start_soon(measure)
+        voters = _VoterProbe(cluster, credentials, held, receivers, group, ends_s)
+        voters.ask_all()
+        group.start_soon(machine.look, ends_s)
+        group.start_soon(machine.check_names)
+        group.start_soon(machine.measure, base, directory)
+    today, replies = voters.today, voters.replies
     answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
     best = max(receivers, key=lambda each: len(each.heard))  # multicast, if it brought as much
     # Last, since a large ring keeps the loop busy, which would make the voters look slow.
@@ -206,9 +126,11 @@ async def gather(
         view=best.view(),
         listened_ms=int(listen_s * 1000),
         replies=tuple(replies[voter] for voter in today.voter_ids),
-        offsets_ms={**best.offsets_ms, **answered},
-        places=tuple(places),
-        here=msgspec.structs.replace(here[0], trouble=best.trouble, unreachable=unreachable),
+        offsets_ms={**best.offsets_ms, **voters.offsets_ms},
+        places=tuple(machine.places),
+        here=msgspec.structs.replace(
+            machine.here, trouble=best.trouble, unreachable=machine.unreachable
+        ),
         certificate_until_s=held.holder.not_after_s,
         revoked=await revoked_voters(today, credentials, answers),
         missed_revocations=await missed_revocations(today, credentials, answers),
@@ -223,6 +145,129 @@ async def gather(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
     )
+
+
+class _VoterProbe:
+    """Asks each voter and its archive, also the voters that only the answers name."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        credentials: Path,
+        held: Credentials,
+        receivers: list[_StreamProbe],
+        group: TaskGroup,
+        ends_s: float,
+    ) -> None:
+        self.today = cluster
+        """The cluster with the voters of the newest answer."""
+        self.replies: dict[int, Reply] = {}
+        self.offsets_ms: dict[int, int] = {}
+        """How far each voter's clock is ahead of this machine's."""
+        self._cluster = cluster
+        self._credentials = credentials
+        self._held = held
+        self._receivers = receivers
+        self._group = group
+        self._ends_s = ends_s
+        self._asked: set[VoterEntry] = set()
+        self._known_to = 0
+
+    def ask_all(self) -> None:
+        """Start a task for each voter that has not been asked at its present address."""
+        for entry in self.today.voters:
+            if entry not in self._asked:
+                self._asked.add(entry)
+                self._group.start_soon(self._ask, entry.id)
+
+    def _update_voters(self, status: Status) -> None:
+        """Switch to the current voters, as ``status`` lists them."""
+        if status.eras is None or status.fixed < self._known_to:
+            return
+        self._known_to = status.fixed
+        with suppress(ValueError):  # their addresses are unknown
+            self.today = self._cluster.with_seats(status.eras.now.seats)
+            for each in self._receivers:
+                each.follow(status.eras)
+            self.ask_all()
+
+    def _patience_s(self) -> float:
+        return max(STATUS_S, round(self._ends_s - anyio.current_time(), 1))
+
+    async def _ask(self, voter: int) -> None:
+        host = self.today.voter(voter).host
+        address = await _resolved(host)
+        if address is None:
+            why = f"the name {host} has no address here"
+            self.replies[voter] = Reply(voter, None, 0, why)
+            return
+        there = _moved(self.today, voter, address)
+        driver = Driver(there, self._credentials)
+        began_s = time.monotonic()
+        status, why = None, ""
+        silence: Silence = "unknown"
+        try:
+            status = await driver.status(voter, self._patience_s())
+        except TrexError as error:
+            why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
+            silence = silence_of(error)
+        took_s = time.monotonic() - began_s
+        archive = ""
+        if status is not None:
+            if status.time_ms:  # assume it answered half way through
+                self.offsets_ms[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
+            self._update_voters(status)
+            archive = await self._archive_trouble(there, status)
+        elif voter in self.replies:
+            return  # it was found elsewhere meanwhile
+        self.replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive, silence)
+
+    async def _archive_trouble(self, there: ClusterConfig, status: Status) -> str:
+        if why_no_stream(self._held.grant):
+            return ""  # this certificate may not ask an archive
+        trouble = await _ask_archive(there, self._held, status, self._patience_s())
+        if trouble and anyio.current_time() < self._ends_s:
+            await anyio.sleep_until(self._ends_s)  # its process may just be starting: once more
+            trouble = await _ask_archive(there, self._held, status, STATUS_S)
+        return trouble
+
+
+class _MachineProbe:
+    """Examines this machine. Each method is a task of its own, and fills one attribute."""
+
+    def __init__(self, cluster: ClusterConfig) -> None:
+        self._cluster = cluster
+        self.here = Here(product_version())
+        self.places: list[Place] = []
+        self.unreachable: dict[int, str] = {}
+
+    async def look(self, ends_s: float) -> None:
+        """Read the machine's settings, and count the datagrams that it drops until ``ends_s``."""
+        before = _udp_drops()
+        self.here = await _apart(lambda: _here(self._cluster), self.here)
+        await anyio.sleep_until(ends_s)
+        after = _udp_drops()
+        if before is not None and after is not None:
+            self.here = msgspec.structs.replace(self.here, drops=after - before)
+
+    async def measure(self, base: Path, directory: Path | None) -> None:
+        """Measure the disks of the directories."""
+        directories = _directories(self._cluster, base, directory)
+        await _apart(lambda: _measure(directories, self.places), None)
+        hung = f"the disk did not answer in {PROBE_S:g} s"
+        for subject, where in directories[len(self.places) :]:
+            self.places.append(Place(subject, str(where), trouble=hung))
+
+    async def check_names(self) -> None:
+        """Find the voters whose names lead to loopback here."""
+        cluster = self._cluster
+
+        def look_up() -> dict[int, str]:
+            return {voter: loopback_trouble(cluster, voter) for voter in cluster.voter_ids}
+
+        nothing: dict[int, str] = {}
+        found = await _apart(look_up, nothing)
+        self.unreachable = {voter: why for voter, why in found.items() if why}
 
 
 async def _rings(

@@ -318,9 +318,10 @@ def passing_of(moved: Iterable[Move]) -> Passing:
         lost, gained = move.lost, move.gained
         ranges += 1
         tokens += size * len(gained)
+        first_owner = move.before[0] if move.before else ""
         for at in range(max(len(lost), len(gained))):
             taker = gained[at] if at < len(gained) else ""
-            giver = lost[at] if at < len(lost) else (move.before[0] if move.before else "")
+            giver = lost[at] if at < len(lost) else first_owner
             held = sums.setdefault((giver, taker), [0, 0])
             held[0] += size
             held[1] += 1

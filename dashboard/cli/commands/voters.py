@@ -135,7 +135,6 @@ def remove(
 def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -> None:
     """Add the voters at ``places`` and remove those in ``gone``. A place of None is the address of
     the removed voter."""
-    from trex_paxos.core.addresses import with_port
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, Rejected, Unavailable
     from trex_paxos.voters.client.change_voters import address_of, change_voters
@@ -160,15 +159,7 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
             progress.waits("no leader was found yet. `trex status` says why")
             leader = await client.driver.find_leader(deadline_s - LEADER_S)
         before = leader.eras
-        if None in places and gone[0] not in client.driver.cluster.voter_ids:
-            known = ", ".join(map(str, client.driver.cluster.voter_ids))
-            raise Rejected("refused", f"There is no voter {gone[0]}. The voters are {known}")
-        add = []
-        for place in places:
-            entry = None if place is not None else client.driver.cluster.voter(gone[0])
-            add.append(
-                with_port(entry.host, entry.client_port) if entry is not None else str(place)
-            )
+        add = _addresses(client.driver.cluster, places, gone)
         eras = await change_voters(client.driver, add, gone, progress, deadline_s, progress.waits)
         done = True
         progress.end()
@@ -203,6 +194,26 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
         end(UNKNOWN, f"outcome unknown: {error.summary}. {SHOWN}")
     finally:
         progress.end()
+
+
+def _addresses(
+    cluster: ClusterConfig, places: list[str] | list[str | None], gone: list[int]
+) -> list[str]:
+    """``places``, with the address of the removed voter in place of None."""
+    from trex_paxos.core.addresses import with_port
+    from trex_paxos.voters.client import Rejected
+
+    addresses = []
+    for place in places:
+        if place is not None:
+            addresses.append(place)
+        elif gone[0] in cluster.voter_ids:
+            entry = cluster.voter(gone[0])
+            addresses.append(with_port(entry.host, entry.client_port))
+        else:
+            known = ", ".join(map(str, cluster.voter_ids))
+            raise Rejected("refused", f"There is no voter {gone[0]}. The voters are {known}")
+    return addresses
 
 
 class _Progress:
@@ -270,9 +281,10 @@ def _rows(
         answers = isinstance(status, Status)
         learns = any(cause.code == "voter_learns" for cause in each.causes)
         fixed = status.fixed if isinstance(status, Status) else None
+        role = status.role if isinstance(status, Status) else None
         row: dict[str, object] = {
             "voter": voter,
-            "role": "learner" if learns else status.role if isinstance(status, Status) else None,
+            "role": "learner" if learns else role,
             "address": with_port(entry.host, entry.client_port),
             "fixed": fixed,
             "behind": None if fixed is None else newest - fixed,

@@ -267,7 +267,9 @@ all keys at a past slot, use the slider of the SQL tab.
     def subject(self) -> Subject | None:
         """The key or prefix under the cursor."""
         row = self._keys.cursor
-        return None if row is None else Subject("prefix" if row.is_prefix else "key", row.path)
+        if row is None:
+            return None
+        return Subject("prefix" if row.is_prefix else "key", row.path)
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
         """Explain a key or a prefix, using the listener's state rather than the view."""

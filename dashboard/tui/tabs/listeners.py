@@ -467,7 +467,12 @@ One character for each listener, in order of name, so that each keeps its place:
 
     def _heard(self, listener: ListenerView) -> str:
         seconds = max(0, self._view.now_ms - listener.heard_ms) // 1000
-        ago = "now" if not seconds else f"{seconds} s" if seconds < 120 else age(seconds * 1000)
+        if not seconds:
+            ago = "now"
+        elif seconds < 120:
+            ago = f"{seconds} s"
+        else:
+            ago = age(seconds * 1000)
         return ago if listener.direct else f"{ago} via"
 
     def _draw_summary(self, everyone: Mapping[Key, Standing], versions: Mapping[str, int]) -> None:

@@ -648,7 +648,12 @@ def _hints_picture(candidates: tuple[str, ...], chosen: int, width: int) -> Line
     pieces: list[tuple[str, str]] = []
     first = max(0, chosen - 2)
     for at, each in enumerate(candidates[first:], first):
-        tone = "cursor" if at == chosen else "key" if at == 0 and chosen < 0 else "dim"
+        if at == chosen:
+            tone = "cursor"
+        elif at == 0 and chosen < 0:
+            tone = "key"
+        else:
+            tone = "dim"
         if width_of((*pieces, (each, tone))) > width - 6:
             pieces.append(("  …", "dim"))
             break

@@ -119,7 +119,12 @@ def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]
     pieces: list[tuple[str, str]] = []
     for slot in range(first, last + 1):
         sign = FIXED if slot <= fixed else slot_sign(view, slot)
-        style = "stand" if slot > fixed else "dim" if kinds.get(slot) == "noop" else "lead"
+        if slot > fixed:
+            style = "stand"
+        elif kinds.get(slot) == "noop":
+            style = "dim"
+        else:
+            style = "lead"
         if slot == cursor:
             pieces.append((sign, f"{style} cursor"))
         elif pieces and pieces[-1][1] == style:
