@@ -1,0 +1,61 @@
+"""The feature levels of a cluster, and what begins at each.
+
+Voters of different versions apply the same log, and must get the same results. So a change that an
+older version would misread, or would apply differently, begins at a new level, and a cluster rises
+to that level only when all its nodes know it. A released level never changes.
+
+Level 1 has keys, members, the ring and leases. Each later feature has a name here, and code
+compares with that name. CONTRIBUTING.md has the steps for a new level. The level of a user's
+service (``@command(level=2)``) is another number.
+"""
+
+from typing import Final
+
+LEVEL: Final = 7
+"""The highest feature level this program knows. Version 0.1.0 knows 1, and 0.2.0 knows 6."""
+
+TXN_LEVEL: Final = 2
+"""Transactions, locks, elections, and keys on a lease."""
+AWAIT_LEVEL: Final = 2
+"""Every voter supports waiting for a change."""
+ADDRESSES_LEVEL: Final = 2
+"""The leader writes the addresses of the voters into the log, also if none has moved."""
+
+BYTES_LEVEL: Final = 3
+"""Values that are not text in UTF-8."""
+
+ETCD_LEVEL: Final = 4
+"""The commands of etcd's API, with revisions, versions of keys, and keys that are not text."""
+LEASE_QUERY_LEVEL: Final = 4
+"""Every voter can say how long a lease has left."""
+
+RINGS_LEVEL: Final = 5
+"""Named rings."""
+REVOKE_PREFIXES_LEVEL: Final = 5
+"""A writer with prefixes may revoke a lease that holds its own members and locks, not only keys."""
+
+NAMES_LEVEL: Final = 6
+"""A value may name a caller, and listeners show who wrote."""
+LARGE_DELETES_LEVEL: Final = 6
+"""One request deletes a range of any size."""
+SERVICES_LEVEL: Final = 6
+"""A service's arguments are decoded without running the user's hooks again, SQLite is rolled back
+after a command that raises, and an exception carries its listed base classes and all its fields."""
+
+NODES_LEVEL: Final = 7
+"""Nodes of a store, their settings of a ring, and the spread ``balanced``."""
+MASKED_LEVEL: Final = 7
+"""A service's command may be ``is_masked``. An older voter would ignore that, and so keep another
+result."""
+OBJECTS_LEVEL: Final = 7
+"""A service's state may be kept as objects, and its typed form keeps zones and an ``int`` in a
+``float``."""
+STORED_FIELDS_LEVEL: Final = 7
+"""The descriptor of an argument's field does not run at the voters."""
+KEPT_LEVEL: Final = 7
+"""A service's state that cannot be written is kept as an earlier one and the commands since."""
+STABLE_SHAPE_LEVEL: Final = 7
+"""The parts of a bucket need no longer have the shape that older voters compute."""
+BEGINS_AGAIN_LEVEL: Final = 7
+"""A service's SQLite connection gets a new transaction if SQL has ended the one that Python takes
+for granted. Below this level, such a command fails."""
