@@ -46,7 +46,7 @@ odd number below it."""
 
 KNOBS: Final = {
     "stream": {
-        "interface": "network interface that each machine uses: 0.0.0.0 (the kernel chooses), its "
+        "interface": "network interface of each machine: 0.0.0.0 (the kernel chooses), its "
         "address,\n# a network such as 10.0.0.0/24, a name such as eth1, or auto (the interface "
         "that leads\n# to the voters)",
         "ttl": "how far multicast goes; 0: stays on this machine, 1: on this network, more: routed",
