@@ -15,6 +15,7 @@ MANUAL = sorted(ROOT.glob("docs/**/*.md"))
 FOLDERS = ("benchmarks", "deploy", "docs", "examples", "tests")
 PAGES = sorted([*ROOT.glob("*.md"), *(p for each in FOLDERS for p in ROOT.glob(f"{each}/**/*.md"))])
 INDEX = ROOT / "docs" / "README.md"
+CELL_WORDS_MAX = 30
 
 
 def prose(text: str) -> str:
@@ -53,6 +54,24 @@ def test_a_missing_file_or_heading_is_noticed(tmp_path):
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_to_files_and_headings_that_exist(page):
     assert dead(links(page)) == []
+
+
+def long_cells(text: str) -> list[str]:
+    """The cells of the tables in ``text`` that have too many words."""
+    rows = re.findall(r"^ *\|.*", prose(text), re.MULTILINE)
+    cells = [cell.strip() for row in rows for cell in re.split(r"(?<!\\)\|", row)]
+    return [cell for cell in cells if len(cell.split()) > CELL_WORDS_MAX]
+
+
+def test_a_long_cell_is_noticed_also_if_it_has_a_bar():
+    longest = " ".join(["word"] * CELL_WORDS_MAX)
+    too_long = longest.replace(" ", r" \| ", 1)
+    assert long_cells(f"{too_long}\n\n| {longest} | {too_long} |") == [too_long]
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_no_table_cell_is_a_paragraph(page):
+    assert long_cells(page.read_text()) == [], "explain it in prose below the table"
 
 
 def test_the_pages_that_the_product_cites_exist():
