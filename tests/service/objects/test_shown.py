@@ -44,6 +44,12 @@ def test_what_json_has_is_plain_and_the_rest_names_its_class():
     }
 
 
+def test_a_service_without_attributes_has_an_empty_state():
+    live = holding(None)
+    del live.machine.instance.held
+    assert strictly(dumped(live))["state"] == {}
+
+
 def test_an_object_in_a_cycle_is_shown_once():
     node = Node("a")
     node.links.append(node)

@@ -211,8 +211,9 @@ _json: Final = msgspec.json.Encoder().encode
 
 
 def _members(members: Iterable[tuple[str, Iterable[bytes]]], indent: bytes) -> Iterator[bytes]:
+    yield b"{"
     for at, (name, chunks) in enumerate(members):
-        yield b"%b\n%b  %b: " % (b"," if at else b"{", indent, _json(name))
+        yield b"%b\n%b  %b: " % (b"," if at else b"", indent, _json(name))
         yield from chunks
     yield b"\n%b}" % indent
 
