@@ -51,7 +51,7 @@ TRANSITIONS_PER_TIP: Final = 8
 """Number of recent role changes in each tip."""
 WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each, in ASCII characters."""
-ERROR_BYTES_MAX: Final = 160
+ERROR_BYTES_MAX: Final = 128
 """Maximum length in a tip of the reason why a snapshot failed, in bytes."""
 LATE_LEASES_S: Final = 300.0
 """For how many seconds a status reports a late lease. The log warns at most once in that time."""

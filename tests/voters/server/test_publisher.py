@@ -25,6 +25,7 @@ from trex_paxos.core.wire.messages import (
     Fingerprints,
     Kind,
     ListenerReport,
+    MissingVote,
     RepairRequest,
     StreamPart,
     StreamRun,
@@ -32,6 +33,7 @@ from trex_paxos.core.wire.messages import (
     Transition,
     Value,
     VoterDigest,
+    Waits,
     encode_value,
 )
 from trex_paxos.service.definition import NAME_CHARS_MAX
@@ -322,6 +324,7 @@ def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
         voters=(0xFFFF,) * 7,
         used=(1 << 31,) * 6,
         machine=service_machine("n" * NAME_CHARS_MAX),
+        waits=Waits(MOST, MOST, (MissingVote(0xFFFF, MOST, 1 << 21),) * 6),
     )
     stream.publisher.tip(WORST_BALLOT, True, digest, lambda most: some_roster().digest(0, most))
     (tip,) = stream.sent()
