@@ -22,7 +22,7 @@ SCREENS = (
     ("explain", "failover", 12_000, (120, 34), ("down", "down", "down", "down", "e")),
     ("listeners", "lagging", 24_000, (120, 26), ("2",)),
     ("members", "failover", 20_000, (120, 34), ("3",)),
-    ("members-nodes", "nodes", 20_000, (120, 26), ("3",)),
+    ("members-nodes", "nodes", 15_000, (120, 26), ("3",)),
     ("sql", "failover", 20_000, (120, 30), ("4", "f2", "enter")),
     ("keys", "applications", 10_500, (80, 24), ("6", "down", "right", *["down"] * 3)),
     ("keys-filter", "applications", 10_500, (80, 24), ("6", "slash", *"time", "enter")),

@@ -245,13 +245,13 @@ def test_a_step_of_a_node_that_keeps_its_status_is_no_event():
 
 @pytest.mark.slow
 async def test_a_recorded_return_is_shown_and_each_status_is_one_event(tmp_path):
-    app = DashApp(lambda: open_replay(RECORDING, directory=tmp_path, speed=0, at_ms=23_000))
+    app = DashApp(lambda: open_replay(RECORDING, directory=tmp_path, speed=0, at_ms=19_000))
     async with app.run_test(size=(80, 24)) as pilot:
         await pilot.press("3")
         with anyio.fail_after(90):
             while "Returning: node-1" not in screen_text(app):
                 await pilot.pause()
-        assert "Returning: node-1 for 2.0 s" in screen_text(app), "by the recording's clock"
+        assert "Returning: node-1 for 1.5 s" in screen_text(app), "by the recording's clock"
         logged = [each.words for each in app.view.log if each.subject == "member node-1"]
     assert [each.partition(" (slot")[0] for each in logged] == [
         "is joining in zone a as a node of a store, weight 1",
