@@ -264,8 +264,13 @@ class Shop:
         raise ValueError("x" * (next(self.texts) % 7))
 
     @command
-    def count(self, number: int | None) -> None:
+    def count(self, number: int) -> None:
         self.stock["a"] = number
+
+    @command
+    def spoil(self) -> None:
+        """No form of a snapshot can hold a generator."""
+        self.stock["a"] = (number for number in range(3))
 
 
 def call(name, *args):
@@ -299,7 +304,7 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_pa
     journal = {"segment_bytes": 1 << 16, "retain_bytes": 0, "snapshot_slots": 500}
     async with running(tmp_path, lambda: ServiceMachine(Shop), 1, **journal) as (here, driver):
         voter = here.running[1]
-        await submit(driver, call("count", None), 1600)
+        await submit(driver, call("spoil"), 1600)
         with pytest.raises(
             TrexError, match=r"could not be written: Shop\.stock\['a'\] is not of the type int"
         ):
@@ -311,7 +316,7 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_pa
         assert not list((here.path(1) / "snapshots").iterdir())
         await here.crash(1)
         await here.start(1)  # from the whole journal
-        assert here.running[1].replica.machine.instance.stock == {"a": None}
+        assert list(here.running[1].replica.machine.instance.stock) == ["a"]
         with pytest.raises(TrexError):
             await driver.snapshot_now(1, SOON_S)
         await submit(driver, call("count", 1), 1)
@@ -323,7 +328,7 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_pa
 @pytest.mark.usefixtures("eager")
 async def test_a_quiet_voter_names_such_a_state_before_a_snapshot_is_due(tmp_path):
     async with running(tmp_path, lambda: ServiceMachine(Shop), 1) as (here, driver):
-        await submit(driver, call("count", None), 1)
+        await submit(driver, call("spoil"), 1)
         await here.until(lambda: "Shop.stock" in here.running[1].status().snapshot_error)
         await submit(driver, call("count", 1), 1)
         await here.until(lambda: not here.running[1].status().snapshot_error)

@@ -29,7 +29,7 @@ from tests.voters.storage.test_journal import (
 from tests.voters.storage.test_snapshots import pieces
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record, State, first_state
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
-from trex_paxos.runtime import portable
+from trex_paxos.runtime import durable, portable
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError, format_journal, verify
 from trex_paxos.voters.storage.segments import (
@@ -177,7 +177,7 @@ class _Os:
 
 
 def _use(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (trex_paxos.voters.storage.disk, portable):
+    for module in (trex_paxos.voters.storage.disk, durable, portable):
         monkeypatch.setattr(module, "os", _Os(system))
 
 
