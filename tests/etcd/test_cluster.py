@@ -12,6 +12,7 @@ import typer
 
 from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.test_leases import error_of
+from tests.waiting import until_async
 from trex_paxos.core.monitoring.vitals import STALL_MS, EtcdState
 from trex_paxos.core.wire.messages import Waits
 from trex_paxos.dashboard.cli.__main__ import app
@@ -121,9 +122,7 @@ async def test_an_endpoint_whose_writes_do_not_reach_the_leader_is_not_healthy(h
         return await link_to(*arguments)
 
     async def until(state):
-        with anyio.fail_after(PATIENT_S):
-            while writer.state() is not state:
-                await anyio.sleep(0.01)
+        await until_async(lambda: writer.state() is state, PATIENT_S, every_s=0.01)
 
     monkeypatch.setattr(dispatcher, "_link_to", through_a_firewall)
     config, _ = read_cluster(here.cluster.config_path)

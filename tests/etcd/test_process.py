@@ -12,7 +12,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -21,6 +20,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, wait_until_gone
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
@@ -59,15 +59,6 @@ def start(cluster, *options, **environment):
 
 def event(listener, name, since=0):
     return json.loads(listener.wait_for_line(f'.*"{name}".*', SOON_S, since)[0])
-
-
-def until(look):
-    """The first true result of ``look``."""
-    ends_s = time.monotonic() + SOON_S
-    while not (found := look()):
-        assert time.monotonic() < ends_s
-        time.sleep(0.05)
-    return found
 
 
 def put(web, key=b"colour", **options):

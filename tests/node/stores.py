@@ -5,8 +5,7 @@ from __future__ import annotations
 import itertools
 from contextlib import asynccontextmanager, suppress
 
-import anyio
-
+from tests.waiting import until_async
 from trex_paxos import open_node
 from trex_paxos.voters import Rejected
 
@@ -109,9 +108,7 @@ class Stores:
 
     async def until(self, is_so):
         """Wait for what follows some change of the ring."""
-        with anyio.fail_after(SOON_S):
-            while not is_so():
-                await anyio.sleep(0.01)
+        await until_async(is_so, SOON_S, every_s=0.01)
 
 
 @asynccontextmanager

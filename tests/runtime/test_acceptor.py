@@ -9,6 +9,7 @@ import socket
 import ssl
 from collections import Counter
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
 
 import anyio
 import pytest
@@ -18,6 +19,7 @@ from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.source.test_relay import relaying, trusting
 from tests.voters.archive.test_archive import CONFIG, scene
 from tests.voters.here import SOON_S, some_cluster
+from tests.waiting import until_async
 from trex_paxos.core.wire.frames import Channel
 from trex_paxos.listeners.sql.unix_socket import serve_sql
 from trex_paxos.runtime.http import connection
@@ -130,10 +132,7 @@ async def still_open(accepted):
     return [sock for sock in accepted if sock.fileno() >= 0]
 
 
-async def until(holds):
-    async with asyncio.timeout(SOON_S):
-        while not holds():
-            await asyncio.sleep(0)
+until = partial(until_async, within_s=SOON_S, every_s=0)
 
 
 @pytest.mark.slow

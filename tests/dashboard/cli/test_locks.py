@@ -9,11 +9,12 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests import waiting
 from tests.dashboard.cli.test_cli import Ran
 from tests.voters.here import SOON_S
 from trex_paxos.dashboard.cli import common
@@ -40,11 +41,7 @@ def client(trex_cluster):
     return trex_cluster.client(deadline_s=SOON_S)
 
 
-def until(condition):
-    until_s = time.monotonic() + SOON_S
-    while not condition():
-        assert time.monotonic() < until_s
-        time.sleep(0.01)
+until = partial(waiting.until, within_s=SOON_S, every_s=0.01)
 
 
 def state(pid):

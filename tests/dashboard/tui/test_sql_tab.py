@@ -21,6 +21,7 @@ from tests.dashboard.fakes import FakeFeed, FakeListener, opens
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.test_listener import QUICK
 from tests.listeners.workload import engine, put, workload
+from tests.waiting import until_async
 from tests.work import Work
 from trex_paxos.core.metadata.commands import MemberJoin
 from trex_paxos.dashboard.health import advice
@@ -97,9 +98,7 @@ class Driver:
         """Wait until ``condition()``; it is asked again and again (a pilot would wait until nothing
         runs, queries too)."""
         try:
-            with anyio.fail_after(DEADLINE_S):
-                while not condition():
-                    await anyio.sleep(0.005)
+            await until_async(condition, DEADLINE_S, every_s=0.005)
         except TimeoutError:
             raise AssertionError(f"never {what}; on the screen:\n{self.screen}") from None
 

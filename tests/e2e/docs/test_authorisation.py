@@ -10,15 +10,16 @@ import re
 import shutil
 import sys
 import threading
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from tests import waiting
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking, connect_service_blocking
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -171,13 +172,7 @@ class Deployment:
         return body["token"]
 
 
-def until(attempt):
-    """The first true result."""
-    until_s = time.monotonic() + SOON_S
-    while not (result := attempt()):
-        assert time.monotonic() < until_s
-        time.sleep(0.05)
-    return result
+until = partial(waiting.until, within_s=SOON_S)
 
 
 class Visitors:

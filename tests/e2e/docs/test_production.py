@@ -23,7 +23,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from tests import test_deploy
+from tests import test_deploy, waiting
 from tests.company import certificate
 from tests.e2e.operations.test_kubernetes import KUBECTL, finished, give_to_group, project
 from tests.linear.hosts import Hosts, why_not
@@ -55,11 +55,14 @@ def block(language: str, word: str) -> str:
 
 def until(ask: Callable[[], subprocess.CompletedProcess[str]]) -> str:
     """The output of the first run that succeeds."""
-    ends_s = time.monotonic() + DEADLINE_S
-    while (done := ask()).returncode:
-        assert time.monotonic() < ends_s, done.stdout + done.stderr
-        time.sleep(0.2)
-    return done.stdout
+    runs = []
+
+    def succeeds() -> bool:
+        runs.append(ask())
+        return runs[-1].returncode == 0
+
+    waiting.until(succeeds, DEADLINE_S, every_s=0.2, explain=lambda: runs[-1])
+    return runs[-1].stdout
 
 
 def needs(program: str) -> None:

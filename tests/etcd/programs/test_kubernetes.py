@@ -25,6 +25,7 @@ import pytest
 
 from tests.network import make_interface, own_network
 from tests.readme import README, blocks, run_block
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import Child, LocalCluster
 
@@ -93,13 +94,15 @@ class Site:
 
     def until(self, look):
         """The first true result of ``look``. Fails at once if a program has ended."""
-        ends_s = time.monotonic() + SOON_S
-        while not (found := look()):
+
+        def look_while_all_run():
+            if found := look():
+                return found
             for child in self.cluster.children.values():
                 assert child.running, child.output[-5000:]
-            assert time.monotonic() < ends_s
-            time.sleep(0.2)
-        return found
+            return None
+
+        return until(look_while_all_run, SOON_S, every_s=0.2)
 
     def trex(self):
         return connect_blocking(self.folder / "cluster.toml", deadline_s=SOON_S)

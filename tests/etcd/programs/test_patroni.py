@@ -14,12 +14,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests import waiting
 from tests.e2e.harness import kill_all, wait_until_gone
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
@@ -64,11 +65,7 @@ def installed(pytestconfig):
     return target
 
 
-def until(look):
-    ends_s = time.monotonic() + SOON_S
-    while not look():
-        assert time.monotonic() < ends_s
-        time.sleep(0.5)
+until = partial(waiting.until, within_s=SOON_S, every_s=0.5)
 
 
 class PatroniRecipe:

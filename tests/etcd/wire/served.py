@@ -12,6 +12,7 @@ import grpc
 import hpack
 from hyperframe import frame as frames
 
+from tests.waiting import until_async
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.listeners.etcd.wire.port import serving
@@ -22,12 +23,7 @@ WATCH = "/etcdserverpb.Watch/Watch"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SOON_S = 60
-
-
-async def until(condition):
-    with anyio.fail_after(SOON_S):
-        while not condition():
-            await anyio.sleep(0.002)
+until = until_async  # all tests of the wire are asynchronous
 
 
 class Stage:

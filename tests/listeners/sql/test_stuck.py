@@ -10,12 +10,14 @@ import sys
 import threading
 from collections import defaultdict
 from contextlib import nullcontext
+from functools import partial
 
 import anyio
 import pytest
 from starlette.requests import Request
 
 from tests.conftest import ROOT
+from tests.waiting import until_async
 from trex_paxos.listeners.http import queries as http
 from trex_paxos.listeners.sql import queries as module
 from trex_paxos.listeners.sql.queries import Queries, QueryResult, SqlBusyError
@@ -26,10 +28,7 @@ pytestmark = pytest.mark.anyio
 NAP_S = 90
 
 
-async def until(condition) -> None:
-    with anyio.fail_after(NAP_S):
-        while not condition():
-            await anyio.sleep(0.001)
+until = partial(until_async, within_s=NAP_S, every_s=0.001)
 
 
 def priority(thread: threading.Thread) -> int:

@@ -16,6 +16,7 @@ from tests.credentials import folder, held, on_stream, papers, stream_opener
 from tests.e2e.harness import put
 from tests.runtime.test_fanout import CLUSTER, node
 from tests.voters.here import SOON_S, Here, some_cluster
+from tests.waiting import until_async
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body
 from trex_paxos.core.wire.messages import (
@@ -83,10 +84,7 @@ class Follower:
         self.changed.set()
 
     async def until(self, holds):
-        async with asyncio.timeout(SOON_S):
-            while not holds():
-                self.changed.clear()
-                await self.changed.wait()
+        await until_async(holds, SOON_S, woken_by=self.changed)
 
     async def until_heard(self, *voters):
         """Wait for something new of each of them."""

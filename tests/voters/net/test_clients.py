@@ -13,6 +13,7 @@ import pytest
 
 from tests.credentials import folder, issue, papers
 from tests.voters.here import SOON_S, some_cluster
+from tests.waiting import until_async
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.core.machine import METADATA, OWN_MACHINE
@@ -102,10 +103,7 @@ class Desk:
         self.changed.set()
 
     async def until(self, holds):
-        async with asyncio.timeout(SOON_S):
-            while not holds():
-                self.changed.clear()
-                await self.changed.wait()
+        await until_async(holds, SOON_S, woken_by=self.changed)
 
     async def until_gone(self):
         async with asyncio.timeout(SOON_S):

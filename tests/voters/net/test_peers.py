@@ -17,6 +17,7 @@ from tests.credentials import issue, on_stream, papers, stream_opener
 from tests.network import ip, make_interface, own_network
 from tests.slow import SlowTurns
 from tests.voters.here import SOON_S, some_cluster
+from tests.waiting import until_async
 from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.paxos.state import Receive
 from trex_paxos.core.stream.read_batching import ALONE_MAX
@@ -98,10 +99,7 @@ class Peer:
         self.changed.set()
 
     async def until(self, holds):
-        async with asyncio.timeout(SOON_S):
-            while not holds():
-                self.changed.clear()
-                await self.changed.wait()
+        await until_async(holds, SOON_S, woken_by=self.changed)
 
 
 @pytest.fixture

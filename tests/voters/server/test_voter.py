@@ -17,6 +17,7 @@ import pytest
 
 from tests.credentials import folder, issue, on_stream, papers, stream_opener
 from tests.voters.here import SOON_S, Here, some_cluster
+from tests.waiting import until_async
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text, voter_name
 from trex_paxos.core.metadata.commands import (
     LEVEL,
@@ -1379,10 +1380,7 @@ class Overheard:
             self._heard.set()
 
     async def until(self, holds):
-        async with asyncio.timeout(SOON_S):
-            while not holds(self.tips):
-                self._heard.clear()
-                await self._heard.wait()
+        await until_async(lambda: holds(self.tips), SOON_S, woken_by=self._heard)
 
     async def next_tip(self, voter, holds=lambda _: True):
         del self.tips[voter]

@@ -8,9 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import anyio
-
 from tests.linear.accounts import Accounts
+from tests.waiting import until_async
 from trex_paxos import connect_service
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.runtime.cluster_file import read_cluster
@@ -36,12 +35,6 @@ def stop_after(steps: int) -> Callable[[BucketProgress], None]:
             raise StoppedError
 
     return count
-
-
-async def until(condition: Callable[[], object]) -> None:
-    with anyio.fail_after(WAIT_S):
-        while not condition():
-            await anyio.sleep(0.002)
 
 
 @dataclass
@@ -102,7 +95,7 @@ class GroupSet:
         """Stop a group, and wait until the drivers of the admin and of ``others`` have noticed."""
         await self.clusters[number].stop(1)
         drivers = [group.driver for group in (self.groups[number], *others)]
-        await until(lambda: not any(contact_of(driver).has_leader for driver in drivers))
+        await until_async(lambda: not any(contact_of(driver).has_leader for driver in drivers))
 
     async def backup(self, number: int):
         """Copy a group's files. Returns the function that puts the copy in their place."""

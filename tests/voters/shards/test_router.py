@@ -15,7 +15,8 @@ import pytest
 
 from tests.linear.accounts import Accounts, name_in
 from tests.linear.machines import ROOT
-from tests.voters.shards.sets import WAIT_S, group_set, until
+from tests.voters.shards.sets import WAIT_S, group_set
+from tests.waiting import until_async
 from trex_paxos import connect_service, connect_service_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
@@ -82,7 +83,7 @@ async def unknown_deposit(accounts, its_router: Router) -> OutcomeUnknown:
     """The error of a deposit that was sent, and answered just after its deadline."""
     with replies_held() as held:
         call = asyncio.ensure_future(accounts.deposit(ANN))
-        await until(lambda: held)
+        await until_async(lambda: held)
         while not call.done():
             for group in its_router._groups:
                 for future in group.driver._deadlines.ends:
@@ -118,7 +119,7 @@ async def test_a_resolved_command_follows_its_bucket_once(two, routers):
     await two.freeze(0, 0, 1)
     error = await unknown_deposit(accounts, routers[0])
     cancelled = asyncio.ensure_future(resolve_call(accounts, error))
-    await until(lambda: error.routed.ticket is None)
+    await until_async(lambda: error.routed.ticket is None)
     with pytest.raises(OutcomeUnknown):
         await resolve_call(accounts, error, deadline_s=0.01)  # it waits behind the first
     cancelled.cancel()
@@ -135,7 +136,7 @@ async def test_a_command_that_was_resolved_as_not_applied_never_is(two, routers)
     await (accounts := await two.proxy()).deposit(ANN)
     await two.freeze(0, 0, 1)
     error = await unknown_deposit(accounts, routers[0])
-    await until(error.token.done.is_set)
+    await until_async(error.token.done.is_set)
     with pytest.raises((Unavailable, NoQuorum)):
         await resolve_call(accounts, error, deadline_s=0.05)
     await two.finish(0, 0, 1)
@@ -151,7 +152,7 @@ async def test_calls_for_a_frozen_bucket_wait_within_their_deadline(two, routers
     await (accounts := await two.proxy()).deposit(ANN)
     await two.freeze(0, 0, 1)
     waiting = asyncio.gather(accounts.deposit(ANN), accounts.all_balances())
-    await until(lambda: routers[0]._groups[0].table.places[0].status == "frozen")
+    await until_async(lambda: routers[0]._groups[0].table.places[0].status == "frozen")
     assert await accounts.deposit(name_in(1)) == 1
     await runs_out(routers[0], accounts.deposit, ANN, "Unavailable: bucket 0 is moving from")
     assert not waiting.done()
@@ -185,7 +186,7 @@ async def test_the_highest_epoch_wins_also_if_its_group_answers_last(two, router
         old, new = (routers[-1]._groups[at] for at in order)
 
         async def ask_late(old=old, ask=new.ask):
-            await until(lambda: old.report)
+            await until_async(lambda: old.report)
             await asyncio.sleep(0.05)  # a call that does not wait has time to be wrong
             return await ask()
 
