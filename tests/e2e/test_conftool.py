@@ -4,19 +4,18 @@ importer that is killed on the way."""
 from __future__ import annotations
 
 import re
-import sys
 from pathlib import Path
 
 import anyio
 import pytest
 
 from benchmarks.recorded import replayed, stored
+from tests.command import TREX
 from tests.e2e.harness import Child, LocalCluster, config_of
 from trex_paxos.core.metadata.commands import ConfigGet, encode_question
 from trex_paxos.listeners.sql.unix_socket import query_socket
 from trex_paxos.voters.driver.driver import open_driver
 
-TREX = Path(sys.executable).with_name("trex")
 ANYTHING = encode_question(ConfigGet("anything"))
 
 pytestmark = pytest.mark.anyio

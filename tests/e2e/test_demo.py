@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import signal
-import subprocess
-import sys
 import tempfile
 import uuid
 from pathlib import Path
 
 import pytest
 
+from tests.command import TREX, trex
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
 
 ROOT = Path(__file__).parents[2]
-TREX = Path(sys.executable).with_name("trex")
 SOON_S = 200.0
 """A demo takes half a minute, and many times as long on a busy machine."""
 
@@ -52,15 +49,11 @@ def test_two_demos_at_once_both_tell_the_truth_and_one_can_be_attached_to(start_
 
     attach = kept.wait_for_line(r"export (TREX_CONFIG)=(\S+)", SOON_S)
     kept.wait_for_line("Ctrl-C ends it all", SOON_S)
-    environment = {**os.environ, attach.group(1): attach.group(2)}
-    status = subprocess.run(
-        [TREX, "status", "--json"], env=environment, capture_output=True, text=True, timeout=60
-    )
+    environment = {attach.group(1): attach.group(2)}
+    status = trex("status", "--json", env=environment)
     assert status.returncode == 0, status.stderr
-    counted = subprocess.run(
-        [TREX, "sql", "--listener", "observer", "--json", "SELECT count(*) AS n FROM members"],
-        env=environment, capture_output=True, text=True, timeout=60,
-    )  # fmt: skip
+    query = "SELECT count(*) AS n FROM members"
+    counted = trex("sql", "--listener", "observer", "--json", query, env=environment)
     assert counted.returncode == 0, counted.stderr
     assert '"n": 4' in counted.stdout or '"n":4' in counted.stdout, "a member and three nodes"
 
@@ -103,9 +96,7 @@ def test_a_demo_that_cannot_be_is_refused_in_words(tmp_path):
         (["--dir", __file__], "cannot be used"),
         (["--dir", str(ROOT)], "not empty"),
     ):
-        told = subprocess.run(
-            [TREX, "demo", *arguments], capture_output=True, text=True, timeout=60, cwd=ROOT
-        )
+        told = trex("demo", *arguments, cwd=ROOT)
         assert told.returncode in (1, 2), told.stdout + told.stderr
         assert (told.stdout, told.stderr.count("\n")) == ("", 1), told
         assert words in told.stderr

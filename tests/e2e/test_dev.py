@@ -8,8 +8,6 @@ import re
 import shutil
 import signal
 import socket
-import subprocess
-import sys
 import tempfile
 import time
 import uuid
@@ -18,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.command import TREX, trex
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
 from tests.readme import README, run_block
 from trex_paxos import connect_blocking
@@ -27,7 +26,6 @@ from trex_paxos.dashboard.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
 from trex_paxos.dashboard.dev.run import DevCluster
 
 pytestmark = pytest.mark.e2e
-TREX = Path(sys.executable).with_name("trex")
 SOON_S = 120.0
 DETACHED = ("/usr/bin/env", "--default-signal=HUP", "setsid")
 ETCDCTL = shutil.which("etcdctl") is not None
@@ -273,11 +271,7 @@ def test_bad_arguments_are_refused_in_one_line(place):
         (["--dir", __file__], 1, "cannot be used|too long"),
         (["--service", "no_such_module:Class"], 1, "no module no_such_module"),
     ):
-        told = subprocess.run(
-            [TREX, "dev", *arguments],
-            env={**os.environ, "TMPDIR": str(place)},
-            capture_output=True, text=True, timeout=SOON_S,
-        )  # fmt: skip
+        told = trex("dev", *arguments, env={"TMPDIR": str(place)}, timeout=SOON_S)
         assert (told.returncode, told.stdout, told.stderr.count("\n")) == (code, "", 1), told
         assert re.search(words, told.stderr)
     assert list(place.iterdir()) == []

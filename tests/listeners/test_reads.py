@@ -10,7 +10,7 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.e2e.harness import config_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import (

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.command import Ran
 from tests.dashboard.admin.test_restore_machines import (
     PATIENT,
     in_a_new_life,
@@ -9,7 +10,6 @@ from tests.dashboard.admin.test_restore_machines import (
     salvaged,
     state_in,
 )
-from tests.dashboard.cli.test_cli import Ran
 from tests.dashboard.with_machine import running
 from tests.service.groups import BUCKET, KEY, Diaries, LocalGroup, cut, value_in
 from tests.voters.here import SOON_S

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
-import sys
 import tempfile
 import threading
 from pathlib import Path
 
 import pytest
 
+from tests.command import trex
 from tests.voters.here import SOON_S
 from trex_paxos import connect_blocking, read_cluster
 from trex_paxos.testing import cluster as in_process
@@ -203,8 +202,7 @@ async def test_a_wait_ends_at_the_deadline_and_says_for_what():
 @pytest.mark.slow
 def test_the_command_trex_reaches_the_cluster_of_the_fixture(trex_client):
     trex_client.put("a", "found", deadline_s=SOON_S)
-    command = [sys.executable, "-m", "trex_paxos.dashboard.cli", "config", "get", "a"]
-    assert "found" in subprocess.check_output([*command, "--deadline", str(SOON_S)], text=True)
+    assert "found" in trex("config", "get", "a", "--deadline", SOON_S, check=True).stdout
 
 
 @pytest.mark.slow

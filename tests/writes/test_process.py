@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
 from contextlib import suppress
-from pathlib import Path
 
 import httpx
 import pytest
 
+from tests.command import trex
 from tests.e2e.harness import wait_until_gone
-from tests.etcd.test_process import SOON_S, cluster, event, start, until
+from tests.etcd.test_process import SOON_S, cluster, event, start
+from tests.waiting import until
 from trex_paxos.core.access import Grant
 from trex_paxos.runtime.process import REFUSED
 
@@ -61,15 +60,14 @@ def test_it_is_not_ready_with_revoked_credentials_or_before_its_service_has_caug
             return web.get("http://localhost/readyz").text
         return ""
 
-    def trex(*words):
-        command = Path(sys.executable).with_name("trex"), *words, "--config", cluster.config_path
-        return " ".join(subprocess.run(command, capture_output=True, text=True).stdout.split())
+    def printed(*words):
+        return " ".join(trex(*words, "--config", cluster.config_path).stdout.split())
 
     with web:
         until(lambda: readiness().strip() == "ok")
-        trex("cert", "revoke", "etcd")
+        printed("cert", "revoke", "etcd")
         until(lambda: "expired, revoked or damaged" in readiness())
-        until(lambda: "HTTP service that cannot write" in trex("doctor"))
+        until(lambda: "HTTP service that cannot write" in printed("doctor"))
         cluster.voter(1).kill()
         os.kill(pid, signal.SIGKILL)
         until(lambda: "HTTP service has not caught up" in readiness())

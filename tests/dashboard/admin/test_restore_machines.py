@@ -9,7 +9,7 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.dashboard.with_machine import Counter, running
 from tests.releases import SECOND, check_out, environment_of
 from tests.voters.here import SOON_S

@@ -11,7 +11,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.releases import RELEASES, check_out, environment_of
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text

@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 import anyio.from_thread
 import pytest
 
+from tests.command import Ran
 from tests.credentials import folder
-from tests.dashboard.cli.test_cli import Ran
 from tests.voters.client.test_proxies import Accounts
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_voter import no_archive

@@ -18,8 +18,8 @@ import anyio.from_thread
 import msgspec
 import pytest
 import typer.main
-from typer.testing import CliRunner
 
+from tests.command import Ran, trex
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_serials, revoked_text
@@ -62,24 +62,6 @@ def fake(portal, tmp_path, monkeypatch):
         monkeypatch.setenv("TREX_CONFIG", str(tmp_path / "cluster.toml"))
         monkeypatch.setenv("TREX_CREDENTIALS", str(folder(cluster.config)))
         yield cluster
-
-
-class Ran:
-    """What one run of ``trex`` printed, and its exit code."""
-
-    def __init__(self, *arguments: str, stdin: bytes | None = None, app=cli.app) -> None:
-        result = CliRunner().invoke(app, list(arguments), input=stdin, prog_name="trex")
-        if result.exception is not None and not isinstance(result.exception, SystemExit):
-            raise result.exception
-        self.code = result.exit_code
-        self.out = result.stdout
-        self.bytes = result.stdout_bytes
-        self.err = result.stderr
-
-    @property
-    def rows(self) -> list[dict]:
-        assert self.code == 0, self.err
-        return json.loads(self.out)
 
 
 # --- init -----------------------------------------------------------------------------------
@@ -743,20 +725,11 @@ def test_the_verbs_that_are_meant_exist():
             command = command.commands[word]
 
 
-def trex(*words: str, **given) -> subprocess.CompletedProcess[bytes]:
-    """The real command, in a process of its own."""
-    environment = {**os.environ, **given.pop("env", {})}
-    return subprocess.run(
-        [sys.executable, "-m", "trex_paxos.dashboard.cli", *words],
-        stderr=subprocess.PIPE, timeout=120, env=environment, **given,
-    )  # fmt: skip
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("more", [(), ("--json",)])
 def test_an_answer_that_cannot_be_written_is_one_line_and_says_that_the_work_is_done(fake, more):
     with open("/dev/full", "w") as full:  # noqa: PTH123 - a device
-        ran = trex("config", "put", "a", "b", *more, stdout=full)
+        ran = trex("config", "put", "a", "b", *more, stdout=full, text=False)
     assert (ran.returncode, ran.stderr.count(b"\n")) == (common.BROKEN, 1), ran.stderr
     assert b"The command was carried out" in ran.stderr
     assert fake.machine.state.config["a"].value == "b"
@@ -767,7 +740,7 @@ def test_an_answer_that_cannot_be_written_is_one_line_and_says_that_the_work_is_
 def test_what_an_encoding_lacks_is_escaped_and_the_exit_code_tells_of_the_work(fake, encoding):
     value = "é ✓ 🦖"
     words = ("config", "put", "a", value)
-    said = {"env": {"PYTHONIOENCODING": encoding}, "stdout": subprocess.PIPE}
+    said = {"env": {"PYTHONIOENCODING": encoding}, "text": False}
     ran = trex(*words, **said)
     assert (ran.returncode, ran.stderr) == (0, b"") and rb"\u2713" in ran.stdout
     ran = trex(*words, "--json", **said)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests import waiting
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.voters.here import SOON_S
 from trex_paxos.dashboard.cli import common
 from trex_paxos.dashboard.cli.wrapper.job import LOST

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 
 SOON_S = 60
 ID = "cache/7"

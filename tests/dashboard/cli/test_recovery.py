@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from trex_paxos.core.metadata.calls import StateHead, joined_state
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.encoding import piece_of

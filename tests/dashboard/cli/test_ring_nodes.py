@@ -16,7 +16,8 @@ from types import SimpleNamespace
 import anyio.from_thread
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran, patient
+from tests.command import Ran
+from tests.dashboard.cli.test_cli import patient
 from tests.dashboard.with_machine import running
 from tests.node.stores import SOON_S, open_stores
 from trex_paxos import connect

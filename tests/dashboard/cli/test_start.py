@@ -13,7 +13,8 @@ import pytest
 import typer.main
 from typer.testing import CliRunner
 
-from tests.dashboard.cli.test_cli import Ran, fake, portal  # noqa: F401 - fixtures
+from tests.command import Ran
+from tests.dashboard.cli.test_cli import fake, portal  # noqa: F401 - fixtures
 from tests.versions import REQUIRED
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli import commands, tables

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.command import Ran, trex
 from tests.dashboard.cli import test_cli
-from tests.dashboard.cli.test_cli import Ran, trex
 from trex_paxos.core.seed import decode_seed
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli.common import BROKEN, CRASHED, REFUSED, USAGE
@@ -71,7 +71,7 @@ def test_a_backup_and_a_seed_go_through_pipes(tmp_path, monkeypatch, left):
         cluster.start_voter(1)
         assert Ran("config", "put", "a", "b").code == 0
         for name in ("-", "link"):
-            saved = trex("snapshot", "save", name, stdout=subprocess.PIPE)
+            saved = trex("snapshot", "save", name, text=False)
             assert saved.returncode == 0 and b"cluster id" in saved.stderr, saved.stderr
             assert Ran("snapshot", "verify", "-", "--json", stdin=saved.stdout).rows[0]["keys"] == 1
         assert trex("snapshot", "save", "-", stdout=left).returncode == BROKEN
@@ -94,13 +94,13 @@ def test_a_recording_is_read_from_a_pipe(tmp_path):
 def test_an_exit_code_that_is_an_answer_means_nothing_else(tmp_path, monkeypatch, left):
     def txn(exists, *more, **how):
         asked = {"compare": [{"config": "a", "exists": exists}], "then": [{"list": {}}]}
-        return trex("txn", "-", *more, input=json.dumps(asked).encode(), **how).returncode
+        return trex("txn", "-", *more, input=json.dumps(asked), **how).returncode
 
     monkeypatch.setenv("TREX_DEADLINE", "60")
     assert txn(False, "--config", str(tmp_path / "none")) == USAGE
     assert txn(True, stdout=left) == 1
     assert txn(False, stdout=left, env={"COLUMNS": "30"}) == 0
-    tried = trex("config", "apply", "-", "--dry-run", input=b"a = 1", stdout=left)
+    tried = trex("config", "apply", "-", "--dry-run", input="a = 1", stdout=left)
     assert tried.returncode == 1
 
 
@@ -128,8 +128,8 @@ def test_a_version_that_cannot_be_printed_is_one_line(program, tmp_path):
 def test_the_command_of_a_lock_gets_the_cluster_file(trex_cluster):
     folder = trex_cluster.config_path.parent.resolve()
     words = ("lock", "a", "--config", "cluster.toml", "--", "printenv", "TREX_CONFIG")
-    ran = trex(*words, cwd=folder, stdout=subprocess.PIPE, env={"TREX_CONFIG": "other"})
-    assert ran.stdout.decode() == f"{folder / 'cluster.toml'}\n", ran.stderr
+    ran = trex(*words, cwd=folder, env={"TREX_CONFIG": "other"})
+    assert ran.stdout == f"{folder / 'cluster.toml'}\n", ran.stderr
 
 
 @pytest.mark.slow

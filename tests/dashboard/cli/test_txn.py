@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from trex_paxos.core.metadata.commands import GRANTED
 from trex_paxos.voters import do, when
 from trex_paxos.voters.txnfile import FileError, read_txn

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 import socket
 import ssl
-import subprocess
-import sys
 import threading
 import time
 from pathlib import Path
@@ -17,6 +14,7 @@ import anyio
 import msgspec
 import pytest
 
+from tests.command import trex
 from tests.credentials import folder
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.monitoring.vitals import EtcdState
@@ -651,10 +649,7 @@ async def test_the_disk_probe_leaves_nothing_behind(tmp_path):
 def run_doctor(*arguments, **environment):
     """The real command; its process and how long it took, in seconds."""
     began_s = time.monotonic()
-    ran = subprocess.run(
-        [sys.executable, "-m", "trex_paxos.dashboard.cli", "doctor", *map(str, arguments)],
-        capture_output=True, text=True, timeout=60, env={**os.environ, **environment},
-    )  # fmt: skip
+    ran = trex("doctor", *arguments, env=environment, timeout=60)
     return ran, time.monotonic() - began_s
 
 

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd.test_process import SOON_S, until
+from tests.etcd.test_process import SOON_S
 from tests.readme import README, blocks, run_block
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster

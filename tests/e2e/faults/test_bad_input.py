@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.command import TREX
 from tests.e2e.harness import LocalCluster, all_config, config_of, put
 from tests.impatient import impatient
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
@@ -19,7 +20,6 @@ from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.driver.errors import OutcomeUnknown, TooLarge
 
 REFUSED, USAGE, BROKEN, NO_QUORUM = 1, 2, 3, 4
-TREX = Path(sys.executable).with_name("trex")
 
 
 def told(command, cluster, timeout_s=60, **environment) -> tuple[int, str]:

@@ -7,7 +7,7 @@ import json
 import os
 import signal
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.cli.commands.config import config_app
 from trex_paxos.dashboard.cli.common import INTERRUPTED

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start, until
+from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start
+from tests.waiting import until
 from trex_paxos.core.access import Grant
 
 __all__ = ["cluster", "ports"]

@@ -8,12 +8,10 @@ errors to that same party.  It stands in no log, no status, no report and no err
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import time
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -24,6 +22,7 @@ import msgspec
 import pytest
 
 import trex_paxos.core.credentials
+from tests.command import trex as run_trex
 from tests.e2e.harness import Ledger, config_of, put, write_for_ever
 from trex_paxos.core.access import Grant
 from trex_paxos.core.credentials import KEYS_FILE, parse_keys
@@ -46,12 +45,8 @@ def trex(
     cluster: LocalCluster, *arguments: str, name: str = "admin"
 ) -> subprocess.CompletedProcess:
     """Run ``trex`` with the credentials of ``name``."""
-    environment = {**os.environ, **cluster.environment}
-    environment["TREX_CREDENTIALS"] = str(cluster.credentials(name))
-    return subprocess.run(
-        [sys.executable, "-m", "trex_paxos.dashboard.cli", *arguments],
-        env=environment, capture_output=True, text=True, timeout=60,
-    )  # fmt: skip
+    credentials = {"TREX_CREDENTIALS": str(cluster.credentials(name))}
+    return run_trex(*arguments, env=cluster.environment | credentials)
 
 
 async def in_thread(*arguments, **options) -> subprocess.CompletedProcess:

@@ -14,6 +14,7 @@ from pathlib import Path
 import anyio
 import pytest
 
+from tests.command import trex
 from tests.conftest import ROOT
 from tests.e2e.harness import LocalCluster, config_of, put
 from trex_paxos.runtime.net.sockets import addresses_of
@@ -31,9 +32,7 @@ fd00::3 both.example
 
 def addresses(cluster: LocalCluster) -> list[str]:
     """Those that `trex status` shows."""
-    program = (sys.executable, "-P", "-m", "trex_paxos.dashboard.cli", "status")
-    environment = {**cluster.environment, "COLUMNS": "200"}
-    ran = subprocess.run(program, env=environment, capture_output=True, text=True)
+    ran = trex("status", env=cluster.environment | {"COLUMNS": "200"})
     assert ran.returncode == 0, ran.stdout + ran.stderr
     return re.findall(r"^ +\d  (\S+:\d+) ", ran.stdout, re.MULTILINE)
 

@@ -5,18 +5,17 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from tests.command import TREX, trex
 from tests.e2e import test_recorded as recorded
 from tests.e2e.harness import Child
 from tests.network import ip, own_network
 
-TREX = Path(sys.executable).with_name("trex")
 SOON_S = 200.0
 
 
@@ -43,10 +42,7 @@ def test_the_demo_runs_whole_without_multicast(tmp_path):
         try:
             demo.wait_for_line("Ctrl-C ends it all", SOON_S)
             config = place / "cluster.toml"
-            doctor = subprocess.run(
-                [TREX, "doctor", "--json", "--config", config],
-                capture_output=True, text=True, timeout=SOON_S,
-            )  # fmt: skip
+            doctor = trex("doctor", "--json", "--config", config, timeout=SOON_S)
             status = [json.loads(each.read_text()) for each in place.rglob("status.json")]
             demo.send(signal.SIGTERM)
             assert demo.wait(SOON_S) == 0, demo.output
