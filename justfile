@@ -13,9 +13,16 @@ install:
 demo *args:
     .venv/bin/trex demo {{args}}
 
-# the quick tests, which have every feature once with real processes; or the tests named
+# the quick tests, with every feature once; or those of a part, such as `voters`; or the paths named
 test *args:
-    .venv/bin/python -m pytest -n 4 --dist worksteal --quick {{args}}
+    #!/usr/bin/env bash
+    set -- {{args}}
+    parts=()
+    while [[ $1 =~ ^[a-z0-9]+$ && -d tests/$1 ]]; do
+        parts+=("tests/$1" -m "not slow")
+        shift
+    done
+    exec .venv/bin/python -m pytest -n 4 --dist worksteal --quick "${parts[@]}" "$@"
 
 # the tests that `test` leaves out
 test-slow *args:
