@@ -79,9 +79,14 @@ def test_only_a_claim_kills(capsys):
 
 @pytest.mark.slow
 def test_a_test_that_fails_or_is_missing_without_a_mutant_proves_nothing(capsys):
-    missing = replace(KILLED, test="tests/core/test_quorum.py::test_that_nobody_wrote")
-    assert play([missing], 1) == 1
-    assert "without any mutant" in capsys.readouterr().err
+    missing = replace(KILLED, name="lost", test="tests/core/test_quorum.py::test_that_nobody_wrote")
+    assert play([missing, KILLED], 2) == 1
+    printed = capsys.readouterr()
+    assert "without any mutant" in printed.err
+    assert printed.out.splitlines()[-2:] == [
+        "1 mutants, 1 killed, 0 survived",
+        "not tried, because their tests fail without them: lost",
+    ]
 
 
 @pytest.mark.parametrize(

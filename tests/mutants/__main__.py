@@ -16,7 +16,7 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from tests.mutants.catalogue import MUTANTS
-from tests.mutants.tree import ROOT, EditError, Mutant, Tree, Verdict, mutated
+from tests.mutants.tree import ROOT, EditError, Mutant, Tree, Verdict, is_of, mutated
 
 
 def main() -> int:
@@ -74,11 +74,13 @@ def play(mutants: Sequence[Mutant], jobs: int) -> int:
                 wrong.update(told)
             for test, why in sorted(wrong.items()):
                 print(f"without any mutant: {test}: {why}", file=sys.stderr)
-            if wrong:
-                return 1
+            # A test that fails anyway proves nothing. The other mutants are still worth the run.
+            playable = [
+                mutant for mutant in mutants if not any(is_of(test, mutant.test) for test in wrong)
+            ]
             print(f"{'mutant':<47}{'file':<36} {'outcome':<10}{'seconds':>8}  killed by")
             killed = 0
-            for mutant, verdict in zip(mutants, pool.map(try_out, mutants), strict=True):
+            for mutant, verdict in zip(playable, pool.map(try_out, playable), strict=True):
                 killed += verdict.killed
                 print(
                     f"{mutant.name:<47}{mutant.file:<36} {verdict.outcome:<10}"
@@ -87,9 +89,12 @@ def play(mutants: Sequence[Mutant], jobs: int) -> int:
                 )
                 if not verdict.killed:
                     print(f"    it breaks: {mutant.rule}\n    {verdict.words}", flush=True)
-    survived = len(mutants) - killed
-    print(f"{len(mutants)} mutants, {killed} killed, {survived} survived")
-    return 1 if survived or not mutants else 0
+    survived = len(playable) - killed
+    print(f"{len(playable)} mutants, {killed} killed, {survived} survived")
+    if wrong:
+        left_out = [mutant.name for mutant in mutants if mutant not in playable]
+        print("not tried, because their tests fail without them:", *left_out)
+    return 1 if survived or wrong or not mutants else 0
 
 
 if __name__ == "__main__":
