@@ -63,7 +63,9 @@ class Running:
         for voter in voters:
             stopped = self.voters.pop(voter)
             stopped.hand_over = anyio.lowlevel.checkpoint  # it waits for nobody
-            stopped._writer.write_last = AsyncMock(return_value="")  # and it leaves no snapshot
+            stopped._applying.writer.write_last = AsyncMock(
+                return_value=""
+            )  # and it leaves no snapshot
             self._opened.pop(voter).__exit__(None, None, None)
 
     def until(self, voter: int, holds: Callable[[], bool]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text, voter_name
 from trex_paxos.core.addresses import with_port
@@ -185,3 +185,12 @@ class DiskCheck:
             free_bytes_min=self._free_bytes_min,
         )
         return DiskRoom(has_room)
+
+
+class Checks(NamedTuple):
+    """All checks of a running voter."""
+
+    seat: SeatCheck
+    credentials: CredentialCheck
+    revocations: RevocationCheck
+    disk: DiskCheck

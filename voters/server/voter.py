@@ -13,8 +13,10 @@ Then, in this order:
    stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to its next
    request. What would take too long is left to later turns (see ``sliced``).
 
-The turn delegates to ``leadership`` (state that exists only while this voter leads), ``requests``
-(requests other than commands), ``admin``, ``publisher`` (the stream) and ``checks``.
+This module has the order of these steps. The state of each job is in a part of its own: ``loop``
+(when to take a turn, votes that wait for the disk, applying), ``leadership`` (state that exists
+only while this voter leads), ``requests`` (requests other than commands), ``admin``, ``publisher``
+(the stream) and ``checks``.
 
 This module makes no protocol decisions. Fatal errors (a broken invariant, a failed disk, a fenced
 journal, an unknown feature level) stop the voter with :class:`VoterFailedError`.
@@ -34,7 +36,6 @@ import msgspec
 
 from trex_paxos.core.access import nothing_named
 from trex_paxos.core.addresses import with_port
-from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import TooOld
@@ -43,20 +44,18 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
-from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step, window_left
+from trex_paxos.core.paxos.algorithm import step, window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation, check_step
 from trex_paxos.core.paxos.state import (
     Candidate,
     Config,
     Ended,
     Event,
-    FixedRecord,
     Follower,
     Install,
     Leader,
     Propose,
     Receive,
-    Record,
     Send,
     State,
     Tick,
@@ -66,7 +65,6 @@ from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.messages import (
-    CHAIN_CHECK_SLOTS,
     NO_BALLOT,
     REFUSALS,
     VOTES,
@@ -75,15 +73,12 @@ from trex_paxos.core.wire.messages import (
     ChainReport,
     ClientReply,
     PeerMessage,
-    Prepare,
     Refusal,
     RefusalReason,
     RevokeRequest,
     Status,
-    decode_value,
 )
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import command_id
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
@@ -94,35 +89,34 @@ from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.own_clients import OwnClients
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
-from trex_paxos.voters.server.admin.divergence import DivergenceWatch
-from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
-from trex_paxos.voters.server.admin.handover import HandOvers
-from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admin.administration import Administration
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.admin.revocations import RevocationFile
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.callers import Caller
-from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
+from trex_paxos.voters.server.checks import (
+    Checks,
+    CredentialCheck,
+    DiskCheck,
+    RevocationCheck,
+    SeatCheck,
+)
 from trex_paxos.voters.server.leadership import Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
+from trex_paxos.voters.server.loop.applying import Applying
+from trex_paxos.voters.server.loop.role_log import RoleLog
+from trex_paxos.voters.server.loop.scheduler import TurnScheduler
+from trex_paxos.voters.server.loop.vote_gate import VoteGate
+from trex_paxos.voters.server.loop.waiters import TurnWaiters
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
-from trex_paxos.voters.server.sliced.applier import Applier
 from trex_paxos.voters.server.sliced.long_calls import LongCalls
-from trex_paxos.voters.server.sliced.state_hasher import StateHasher
-from trex_paxos.voters.server.snapshot_writer import LATE, SnapshotSchedule, SnapshotWriter
-from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
+from trex_paxos.voters.server.snapshot_writer import LATE
+from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
-_NEVER_TICK: Final = 1 << 63
-FIXED_HELD_TICKS: Final = CHASE_PATIENCE_TICKS
-"""Maximum time that records of fixed slots are held back, so that they share the sync of the next
-vote. A sync of their own would delay that vote. This is safe: a majority already has the values on
-disk as accepted, and a voter that crashes meanwhile learns again that they are fixed. The limit
-exists because archives read these records from the journal, and must find them when a voter that
-missed the slots asks. Other records wait one tick."""
 APPLY_S: Final = 0.05
 """A busy follower applies fixed slots at its first tick after this many seconds."""
 APPLY_SLOTS: Final = 256
@@ -182,78 +176,47 @@ class Voter(OwnClients):
         self._on_failure: Callable[[], None] | None = None
         self._loop = asyncio.get_running_loop()
         self._journal = journal
-        self._snapshots = snapshots
-        self._results = results
-        """None for the built-in machine."""
         self._me = config.voter
-        self._timing = cluster.timing
-        self._tick_s = cluster.timing.tick_ms / 1000
-        # state of the current turn
         self._running = False
-        self._scheduled = False
-        self._is_for_votes = True
-        """Whether the only reasons for the next turn are messages from peers, a finished sync, or a
-        tick that may defer all other work."""
-        self._synced_ready = False
-        self._tick_due = False
-        self._events: deque[Event] = deque()
-        self._records: list[Record] = []
-        self._fixed: list[FixedRun] = []
-        self._votes: list[Send] = []
-        # state that lasts across turns
-        self._held: deque[tuple[int, list[Send]]] = deque()
-        self._due_tick = _NEVER_TICK
-        self._applied_s = 0.0
-        """The time of the last turn that deferred nothing."""
-        self._leadership: Leadership | None = None
-        self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
-        self._reconfiguration = Reconfiguration(
-            config,
-            cluster,
-            self._seats,
-            lambda: credentials.keys.public,
-            self._is_heard,
-            self._refuse,
+        self._turns = TurnScheduler(
+            self.turn,
+            self.count,
+            tick_s=cluster.timing.tick_ms / 1000,
+            report_s=REPORT_S,
+            checks_s=PERIOD_S,
         )
-        self._roster = Roster()
-        self._applied_waits = ListenerWaits(self._roster, self._schedule)
-        self._levels = LevelRaiser(
+        self._events: deque[Event] = deque()
+        """The input of the algorithm that is not folded yet."""
+        self._gate = VoteGate(journal, self._send_vote)
+        self._applying = Applying(
+            cluster,
             config,
+            replica,
+            journal,
+            snapshots,
+            results,
+            self._report,
+            wake=self._turns.schedule,
+            hashed=self._hashed,
+            send_to_all=self._send_to_all,
+        )
+        self._catchup_due: tuple[int, int] | None = None
+        """The voter and first slot of a catch-up that waits until the earlier slots are applied."""
+        self._leadership: Leadership | None = None
+        self._roles = RoleLog(self._me, state, self._report)
+        self._roster = Roster()
+        self._applied_waits = ListenerWaits(self._roster, self._turns.schedule)
+        self._admin = Administration(
+            cluster,
+            config,
+            credentials,
             replica,
             self._seats,
             self._roster,
-            self._is_heard,
-            lambda: int(self._loop.time() * 1000),
+            self._report,
             self._refuse,
         )
-        self._handovers = HandOvers(config, cluster.timing.tick_ms, self._heard_ms, self._is_heard)
-        self._changes: list[RoleChange] = []
-        self._leaderless_tick: int | None = state.tick
-        self._logged_other_data = False
-        """Whether it has been logged that another voter was formatted with different data."""
-        self._installed: deque[Snapshot] = deque()
-        snapshots.on_downloaded = replica.prepare_restore
-        self._applier = Applier(replica, self._schedule)
-        self._catchup_due: tuple[int, int] | None = None
-        """The voter and first slot of a catch-up that waits until the earlier slots are applied."""
-        self._snapshot_schedule = SnapshotSchedule(cluster.journal)
-        self._writer = SnapshotWriter(
-            snapshots,
-            cluster.journal.snapshots_kept,
-            journal,
-            self._report,
-            self._me,
-            self._schedule,
-            self._hashed,
-        )
-        self._divergence = DivergenceWatch(config, replica, self._report, self._send_to_all)
-        self._hasher = StateHasher(replica, self._report, self._hashed, self._writer.reader)
-        self._tick_timer: asyncio.TimerHandle | None = None
-        self._now_s = 0.0
-        """When this turn began."""
-        self._next_tick_s = 0.0
-        self._next_second_s = 0.0
-        self._next_report_s = 0.0
+        self._waiters = TurnWaiters()
         self._tasks: list[asyncio.Task[None]] = []
         self._ports = AsyncExitStack()
         """Closes the ports that :meth:`bind` has opened, also if it failed at a later one."""
@@ -262,13 +225,20 @@ class Voter(OwnClients):
 
     async def bind(self) -> None:
         """Bind all ports. Raises ``StartError``, which names the port and its configuration key."""
-        stream = self.cluster.stream
-        entry = self.cluster.voter(self._me)
+        await self._bind_peers()
+        self._prepare_stream()
+        await self._bind_clients()
+        self._revocation_file = None
+        if not isinstance(self.replica.machine, MetadataMachine):
+            directory = self._applying.snapshots.directory.parent
+            self._revocation_file = RevocationFile(self._me, directory, self._transport)
+
+    async def _bind_peers(self) -> None:
         self._catchup = VoterCatchup(
             self._seats,
             self.identity,
             self._credentials,
-            self._snapshots,
+            self._applying.snapshots,
             self.inject,
             self.install,
         )
@@ -278,12 +248,15 @@ class Voter(OwnClients):
             self._seats,
             self._credentials,
             self.count,
-            self._schedule,
+            self._turns.schedule,
             lambda voter: self.inject(Ended(voter)),
             self._turn_now,
         )
         self._ports.push_async_callback(self._transport.aclose)
         self._batcher = AcceptBatcher(self._send)
+
+    def _prepare_stream(self) -> None:
+        stream = self.cluster.stream
         self._publisher = Publisher(
             self._transport.publish,
             self.count,
@@ -300,12 +273,15 @@ class Voter(OwnClients):
             self._roster,
             self._applied_waits,
             self._report,
-            self._schedule,
+            self._turns.schedule,
         )
+
+    async def _bind_clients(self) -> None:
+        entry = self.cluster.voter(self._me)
         # The voter cannot know which keys the commands of a user's state machine change.
         names = what_changes if isinstance(self.replica.machine, MetadataMachine) else nothing_named
         self._clients = await ClientServer.open(
-            self.identity, entry, self._credentials, names, self.count, self._schedule
+            self.identity, entry, self._credentials, names, self.count, self._turns.schedule
         )
         self._ports.push_async_callback(self._clients.aclose)
         self._ports.callback(self._clients.flush)
@@ -314,46 +290,43 @@ class Voter(OwnClients):
         self._clients.machine = self._seats.machine
         self._clients.voters = lambda: voters_now(self.config, self.state)
         if isinstance(machine := self.replica.machine, ServiceMachine):
-            self._clients.divert = LongCalls(self._clients, machine, self._schedule).take
+            self._clients.divert = LongCalls(self._clients, machine, self._turns.schedule).take
         self._requests = RequestDispatcher(
             self._clients,
             self.replica,
-            handovers=self._handovers,
-            reconfiguration=self._reconfiguration,
-            levels=self._levels,
+            handovers=self._admin.handovers,
+            reconfiguration=self._admin.reconfiguration,
+            levels=self._admin.levels,
             listener_waits=self._applied_waits,
             status=self.status,
             refuse=self._refuse,
             fold=self._fold_now,
             revoke=self._revoke,
         )
-        self._revocation_file = None
-        if not isinstance(self.replica.machine, MetadataMachine):
-            directory = self._snapshots.directory.parent
-            self._revocation_file = RevocationFile(self._me, directory, self._transport)
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
         """Start taking part in the cluster, and run ``archive`` alongside. If the voter has to stop
         itself, it sets ``failure`` and calls ``on_failure``."""
         self._on_failure = on_failure
-        if self._results is not None:
-            self._results.files.flush()  # those of the replay
+        if self._applying.results is not None:
+            self._applying.results.files.flush()  # those of the replay
         self._transport.use_pair(archive.pair)
         self._archive = archive
         me, credentials, clients = self._me, self._credentials, self._clients
-        self._seat_check = SeatCheck(self.config, self.state, self._seats, clients)
-        self._credential_check = CredentialCheck(me, credentials, clients)
         parts = clients, self._transport, archive, self._catchup
-        self._revocation_check = RevocationCheck(me, credentials, parts, self._revocation_file)
-        self._disk_check = DiskCheck(me, self.cluster.journal.free_bytes_min)
+        self._checks = Checks(
+            SeatCheck(self.config, self.state, self._seats, clients),
+            CredentialCheck(me, credentials, clients),
+            RevocationCheck(me, credentials, parts, self._revocation_file),
+            DiskCheck(me, self.cluster.journal.free_bytes_min),
+        )
         self._update_archive()
         self._tasks.append(self._loop.create_task(archive.run()))
-        self._revocation_check.run(self.replica.machine)  # before the first message is read
+        self._checks.revocations.run(self.replica.machine)  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
         self._tasks.append(self._loop.create_task(self._catchup.run()))
         self._running = True
-        self._next_tick_s = self._loop.time()
-        self._schedule()  # the first turn is the event loop's, too
+        self._turns.start()  # the first turn is the event loop's, too
         self._on_tick()
 
     async def aclose(self, *, is_clean: bool = False) -> None:
@@ -362,15 +335,13 @@ class Voter(OwnClients):
         ``failure`` says why not."""
         until_s = time.monotonic() + STOP_SNAPSHOT_S
         self._running = False
-        if self._tick_timer is not None:
-            self._tick_timer.cancel()
-        saves = is_clean and self._results is not None
+        self._turns.stop()
+        saves = is_clean and self._applying.results is not None
         if saves:
             await self._apply_rest(until_s)
-        if self._tick_timer is not None:  # it has started
+        if self._turns.has_started:
             self._stream.close()
-        self._applier.close()
-        self._hasher.close()
+        self._applying.stop()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -378,16 +349,13 @@ class Voter(OwnClients):
         self._loop.remove_reader(self._journal.wakeup_fd)
         why_unsaved = ""
         if saves and self.failure is None:
-            why_unsaved = await self._writer.write_last(self.replica, until_s)
+            why_unsaved = await self._applying.writer.write_last(self.replica, until_s)
             if self.replica.applied < self.state.fixed:
                 why_unsaved = LATE
-        await self._writer.aclose()
-        if self._results is not None:
-            self._results.files.close()
+        await self._applying.aclose()
         try:
             if self.failure is None:
-                self._journal.append(self._records)
-                self._journal.submit(self.state)
+                self._gate.write_last(self.state)
             await asyncio.to_thread(self._journal.close)
         except JournalFailedError as error:
             if self.failure is None:
@@ -402,9 +370,9 @@ class Voter(OwnClients):
         """Apply the fixed slots that a stopping voter has left, until the time ``until_s``."""
         while self.failure is None and time.monotonic() < until_s:
             self._guarded(self._apply, while_stopping=True)
-            if not self._applier.runs:
+            if not self._applying.applier.runs:
                 return
-            await self._applier.resumed(until_s - time.monotonic())
+            await self._applying.applier.resumed(until_s - time.monotonic())
 
     def _fail(self, why: str, error: BaseException | None = None) -> None:
         """Stop after a fatal error. Nothing more is sent, written or answered."""
@@ -414,50 +382,37 @@ class Voter(OwnClients):
         self.failure = VoterFailedError(why)
         self.failure.__cause__ = error
         log(logging.ERROR, "voter.run.failed", voter=self._me, why=why)
-        for _, seen in self._watchers:
-            if not seen.done():
-                seen.set_exception(self.failure)
+        self._waiters.fail(self.failure)
         if self._on_failure is not None:
             self._on_failure()
 
     # --- what wakes the loop ----------------------------------------------------------------
 
-    def _schedule(self) -> None:
-        self._is_for_votes = False
-        if not self._scheduled:
-            self._scheduled = True
-            self._loop.call_soon(self.turn)
-
     def _turn_now(self) -> None:
         """Run a turn at once, unless one is already scheduled, so that votes and ticks do not wait
         for another pass of the event loop. Call it only from callbacks of that loop: turns must not
         nest."""
-        if not self._scheduled:
+        if not self._turns.is_scheduled:
             self._guarded(self._turn)
 
     def _on_alone(self) -> None:
         """Handle commands from the only client that writes. If no turn is scheduled, no other work
         is due, so a leader only needs to propose."""
-        if self._scheduled or self._leadership is None:
-            self._schedule()
+        if self._turns.is_scheduled or self._leadership is None:
+            self._turns.schedule()
         else:
             self._guarded(self._propose_now)
 
     def _on_synced(self) -> None:
-        self._synced_ready = True
+        self._turns.is_sync_done = True
         self._turn_now()
 
     def _on_tick(self) -> None:
-        now = self._loop.time()
-        self._next_tick_s += self._tick_s
-        if self._next_tick_s <= now:  # missed ticks are not made up for
-            self._next_tick_s = now + self._tick_s
-            self.count("loop.late_tick")
-        self._tick_timer = self._loop.call_at(self._next_tick_s, self._on_tick)
-        self._tick_due = True
+        turns = self._turns
+        now_s = turns.tick(self._on_tick)
         if self._leadership is not None:
             self._leadership.tick()
-        self._is_for_votes = self._is_for_votes and self._may_apply_later(now)
+        turns.is_for_votes = turns.is_for_votes and self._may_apply_later(now_s)
         self._turn_now()
 
     def _may_apply_later(self, now_s: float) -> bool:
@@ -466,25 +421,25 @@ class Voter(OwnClients):
         return (
             type(state.role) is Follower
             and bool(state.accepted)
-            and now_s < self._applied_s + APPLY_S
+            and now_s < self._turns.applied_s + APPLY_S
             and state.fixed - self.replica.applied < APPLY_SLOTS
         )
 
     def inject(self, event: Event) -> None:
         """Queue an event for the next turn. Call it from the voter's event loop."""
         self._events.append(event)
-        self._schedule()
+        self._turns.schedule()
 
     def install(self, snapshot: Snapshot) -> None:
         """Queue a snapshot for installation. It must be verified and durable on disk."""
-        self._installed.append(snapshot)
-        self._schedule()
+        self._applying.downloaded.append(snapshot)
+        self._turns.schedule()
 
     # --- the turn ---------------------------------------------------------------------------
 
     def turn(self) -> None:
         """Run one turn: read the input, run the algorithm, and carry out its effects."""
-        self._scheduled = False
+        self._turns.is_scheduled = False
         self._guarded(self._turn)
 
     def _guarded(self, work: Callable[[], None], *, while_stopping: bool = False) -> None:
@@ -502,21 +457,51 @@ class Voter(OwnClients):
             self._fail(f"unexpected {type(error).__name__}: {error}", error)
 
     def _propose_now(self) -> None:
-        self._now_s = self._loop.time()
+        self._turns.now_s = self._loop.time()
         self._propose()
         self._write()
         self._clients.flush()  # refusals
-        if self._events or self._watchers:
-            self._schedule()
+        if self._events or self._waiters.waiting:
+            self._turns.schedule()
 
     def _turn(self) -> None:
-        now_s = self._now_s = self._loop.time()
-        only_votes, self._is_for_votes = self._is_for_votes, True
-        if self._synced_ready:
-            self._synced_ready = False
-            self._release(self._journal.completed())
+        turns = self._turns
+        now_s = turns.now_s = self._loop.time()
+        only_votes = self._read_input(now_s)
+        self._fold_all()
+        only_votes = only_votes and not (self._roles.changes or self._clients.dirty)
+        if not self._do_urgent_work(only_votes=only_votes):
+            return
+        turns.applied_s = now_s
+        if self._applying.downloaded:
+            self._install_all()
+        self._note_leadership()
+        self._take_requests()
+        self._propose_and_apply()
+        self._note_leadership()
+        self._serve_waiting_requests()
+        self._answer_commits()  # before publishing to the stream
+        self._publish(now_s)
+        # A leader with fixed slots has written already. Otherwise write last: the sync thread then
+        # wakes just as this loop releases the GIL.
+        self._write()
+        if turns.checks.begins(now_s):
+            self._each_second()
+        if self._waiters.waiting:
+            self._waiters.wake()
+        if self._events:
+            turns.schedule()
+
+    def _read_input(self, now_s: float) -> bool:
+        """Queue the events of a finished sync, of the datagrams and of a tick. Returns whether this
+        turn is only about Accepts and their votes, so that it may end early."""
+        turns = self._turns
+        only_votes, turns.is_for_votes = turns.is_for_votes, True
+        if turns.is_sync_done:
+            turns.is_sync_done = False
+            self._gate.release(self._journal.completed())
         heard_s, stalls = self._report.heard_s, self._report.stalls
-        is_full = self._applier.is_full
+        is_full = self._applying.applier.is_full
         for event in self._transport.drain(DATAGRAMS_PER_TURN):
             heard_s[event.sender] = now_s
             stalls.heard(event.sender, event.message)
@@ -524,78 +509,80 @@ class Voter(OwnClients):
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends it
                 continue
             if type(event.message) is ChainReport:
-                self._divergence.hear(self.state, event, event.message)
+                self._applying.divergence.hear(self.state, event, event.message)
             self._events.append(event)
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
-        if self._tick_due:
-            self._tick_due = False
+        if turns.is_tick_due:
+            turns.is_tick_due = False
             self._events.append(Tick(self._batcher.is_busy(now_s)))
             self._batcher.flush()
             self._publisher.expire(now_s)
-            for to, accept in stalls.tick(self.state, self._held[0][0] if self._held else 0):
+            for to, accept in stalls.tick(self.state, self._gate.oldest_batch):
                 self._transport.send(to, accept)
-        self._fold_all()
-        only_votes = only_votes and not (self._changes or self._clients.dirty)
+        return only_votes
+
+    def _do_urgent_work(self, *, only_votes: bool) -> bool:
+        """Do first what a commit waits for: a follower's votes, or a leader's replies. Returns
+        whether the rest of the turn is needed."""
         if self._leadership is None and type(self.state.role) is Follower:
             self._write()  # the leader waits for the votes
             if only_votes and not (self._events or self._publisher.awaits_slots):
-                return  # the rest is not urgent: a tick applies many runs at once
+                return False  # the rest is not urgent: a tick applies many runs at once
             self._apply()  # before any request is answered
-        elif only_votes and not (self._fixed or self._votes or self._publisher.waiting):
-            return  # the votes fixed nothing, so there is no work: most of a leader's turns
-        elif only_votes and not self._clients.submits:  # nothing to propose: reply first
-            self._apply(answer=True)
-        self._applied_s = now_s
-        if self._installed:
-            self._install_all()
-        self._note_leadership()
+        elif only_votes:
+            if not (self._applying.fixed or self._gate.votes or self._publisher.waiting):
+                return False  # the votes fixed nothing: most of a leader's turns
+            if not self._clients.submits:  # nothing to propose: reply first
+                self._apply(answer=True)
+        return True
+
+    def _take_requests(self) -> None:
+        """Take up the requests other than commands. What is too much for this turn gets another."""
         requests = self._requests
         retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
         if retries and requests.retry_reads(self.state, self._leadership):
-            self._schedule()
+            self._turns.schedule()
         if self._clients.others and requests.dispatch(self.state, self._leadership):
-            self._schedule()
+            self._turns.schedule()
         self._begin_round()
-        if self._reconfiguration.waiting:
+        if self._admin.reconfiguration.waiting:
             self._change_voters()
+
+    def _propose_and_apply(self) -> None:
         if self.replica.genesis is None and self._leadership is not None:
             self._apply()  # the first slot names the level to which the leader raises the cluster
-        if raising := self._levels.go_on(self.state):
+        if raising := self._admin.levels.go_on(self.state):
             self._fold(raising)
         self._propose()
-        if self._fixed and self._leadership is not None:
+        if self._applying.fixed and self._leadership is not None:
             # Start the sync first, so that it overlaps applying, replying and publishing.
             self._write()
         self._apply()
-        self._note_leadership()
+
+    def _serve_waiting_requests(self) -> None:
+        """Go on with all that has waited for slots to be applied, or for another leader."""
+        requests, applying = self._requests, self._applying
         self._answer_reads()
         if requests.ring_reads.waiting and requests.ring_reads.answer(answer_budget(self._clients)):
-            self._schedule()
-        if self._catchup_due is not None and not self._applier.runs:
+            self._turns.schedule()
+        if self._catchup_due is not None and not applying.applier.runs:
             self._ask_catchup(*self._catchup_due)
-        if self._handovers.waiting:
-            self._handovers.answer(self.state)
+        if self._admin.handovers.waiting:
+            self._admin.handovers.answer(self.state)
         if requests.snapshot_requests and (
             due := requests.take_snapshot_requests(self.state.fixed)
         ):
-            self._writer.add_now(self.replica, due)
-        self._writer.start(self.replica)
-        self._answer_commits()  # before publishing to the stream
-        if self._changes:
-            self._note_changes()
+            applying.writer.add_now(self.replica, due)
+        applying.writer.start(self.replica)
+
+    def _publish(self, now_s: float) -> None:
+        """Tell the log, the listeners and the archive process what is new."""
+        if self._roles.changes:
+            self._roles.flush(self.state)
+            self._stream.role_changed()  # so that a tip goes out soon
         self._stream.publish(self.state, self._leadership, now_s)
-        if now_s >= self._next_report_s:
-            self._next_report_s = now_s + REPORT_S
+        if self._turns.report.begins(now_s):
             self._report_vitals(now_s)
-        # Otherwise write last: the sync thread then wakes just as this loop releases the GIL.
-        self._write()
-        if now_s >= self._next_second_s:
-            self._next_second_s = now_s + PERIOD_S
-            self._each_second()
-        if self._watchers:
-            self._wake_watchers()
-        if self._events:
-            self._schedule()
 
     async def until(self, holds: Callable[[], bool], deadline_s: float) -> None:
         """Wait until ``holds()`` is true. It is called now and after each turn. Raises
@@ -604,19 +591,9 @@ class Voter(OwnClients):
             raise self.failure
         if holds():
             return
-        seen: asyncio.Future[None] = self._loop.create_future()
-        self._watchers.append((holds, seen))
+        seen = self._waiters.add(holds)
         async with asyncio.timeout(deadline_s):
             await seen
-
-    def _wake_watchers(self) -> None:
-        waiting, self._watchers = self._watchers, []
-        for holds, seen in waiting:
-            if not seen.done():
-                if holds():
-                    seen.set_result(None)
-                else:
-                    self._watchers.append((holds, seen))
 
     def _fold_all(self) -> None:
         while self._events:
@@ -629,10 +606,11 @@ class Voter(OwnClients):
         return self.state
 
     def _fold(self, event: Event) -> None:
+        """Give ``event`` to the algorithm, check the step, and send or queue its effects."""
         before = self.state
         if before.genesis is None and isinstance(event, Receive):
-            self._compare_data(event)
-            if self.config.level != (level := self._levels.common()):
+            self._roles.compare_data(before, event)
+            if self.config.level != (level := self._admin.levels.common()):
                 self.config = msgspec.structs.replace(self.config, level=level)
         after, effects = step(self.config, before, event)
         check_step(self.config, before, event, after, effects)
@@ -642,54 +620,34 @@ class Voter(OwnClients):
         role, was = after.role, before.role
         leads_on = type(role) is Leader and type(was) is Leader  # under the same ballot (D1)
         if (role is not was and not leads_on) or after.leader != before.leader:
-            changed = difference(before, after)
-            if changed is not None:
-                self._changes.append(changed)
+            self._roles.add(before, after)
         if effects.records:
-            self._records.extend(effects.records)
+            self._gate.records.extend(effects.records)
         if effects.fixed:
-            self._fixed.extend(effects.fixed)
+            self._applying.fixed.extend(effects.fixed)
             if type(was) is Leader and type(event) is Receive and type(event.message) is Accepted:
                 self._batcher.decided(was, event.sender)
         for send in effects.sends:
             message = send.message
             if type(message) in VOTES:
-                self._hold(send)
+                self._gate.hold(send)
             elif send.to == self._me:
                 self._events.append(self._to_myself(send))
             else:
-                self._batcher.send(send.to, message, self._now_s)
+                self._batcher.send(send.to, message, self._turns.now_s)
         for catchup in effects.catchups:
             self._ask_catchup(catchup.voter, catchup.first)
         if after.eras is not before.eras:  # after the sends, so that a removed voter is notified
             self._seats.use(after.eras)
             self._transport.use_seats()
-            self._due_tick = 0  # sync now: new voters read the change from the journal
+            self._gate.hurry()  # sync now: new voters read the change from the journal
 
     def _ask_catchup(self, voter: int, first: int) -> None:
         """Start a catch-up. While there is a backlog to apply, it waits, so that the log is not
         downloaded faster than it is applied."""
-        self._catchup_due = (voter, first) if self._applier.runs else None
+        self._catchup_due = (voter, first) if self._applying.applier.runs else None
         if self._catchup_due is None:
             self._catchup.ask(voter, first)
-
-    def _compare_data(self, event: Receive) -> None:
-        """Log once that the first election fails because another voter has different initial
-        data."""
-        message, state = event.message, self.state
-        if (
-            not self._logged_other_data
-            and isinstance(message, Prepare)
-            and message.first == state.fixed + 1
-            and message.chain not in (b"", state.chain)
-        ):
-            self._logged_other_data = True
-            why = (
-                f"Voter {event.sender} was formatted with other data than voter {self._me}, so they"
-                " form no cluster. Stop both, delete their folders, and format them with the same "
-                "seed"
-            )
-            log(logging.ERROR, "voter.data.differs", voter=self._me, peer=event.sender, why=why)
 
     def _send(self, to: int, message: PeerMessage) -> None:
         self._transport.send(to, message)
@@ -699,52 +657,16 @@ class Voter(OwnClients):
     def _to_myself(self, send: Send) -> Receive:
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)
 
-    def _hold(self, send: Send) -> None:
-        """Hold a vote until its records are synced. Votes for adjacent runs are merged."""
-        message = send.message
-        if self._votes and isinstance(message, Accepted):
-            last = self._votes[-1]
-            held = last.message
-            if (
-                last.to == send.to
-                and isinstance(held, Accepted)
-                and held.ballot == message.ballot
-                and held.last + 1 == message.first
-            ):
-                merged = Accepted(held.ballot, held.first, message.last)
-                self._votes[-1] = Send(send.to, merged)
-                return
-        self._votes.append(send)
-
     def _write(self) -> None:
-        """Append the records to the journal, and sync if a vote waits for them or they are due."""
-        if self._records:
-            self._journal.append(self._records)
-            if not self._votes:
-                patient = all(isinstance(each, FixedRecord) for each in self._records)
-                due = self.state.tick + (FIXED_HELD_TICKS if patient else 1)
-                self._due_tick = min(self._due_tick, due)
-            self._records = []
-        if not self._votes and self.state.tick < self._due_tick:
-            return
         # A follower may block on its disk, because it cannot vote without it. A leader must not: it
         # can commit with the disks of the others.
-        batch = self._journal.submit(self.state, may_wait=self._leadership is None)
-        self._due_tick = _NEVER_TICK
-        if self._votes:
-            self._held.append((batch, self._votes))
-            self._votes = []
-            if batch <= self._journal.synced:
-                self._release(batch)
+        self._gate.write(self.state, may_wait=self._leadership is None)
 
-    def _release(self, synced: int) -> None:
-        """Send the votes of all batches up to ``synced``, which are now on disk."""
-        while self._held and self._held[0][0] <= synced:
-            for send in self._held.popleft()[1]:
-                if send.to == self._me:
-                    self._events.append(self._to_myself(send))
-                else:
-                    self._transport.send(send.to, send.message)
+    def _send_vote(self, send: Send) -> None:
+        if send.to == self._me:
+            self._events.append(self._to_myself(send))
+        else:
+            self._transport.send(send.to, send.message)
 
     # --- fixed slots ------------------------------------------------------------------------
 
@@ -752,38 +674,13 @@ class Voter(OwnClients):
         """Apply the fixed runs, as far as one slice allows, and pass all of them to the publisher.
         Replies are queued. With ``answer`` they are also sent, before the publisher gets the
         runs."""
-        applier = self._applier
-        if not (self._fixed or applier.runs):
+        applying = self._applying
+        if not (applying.fixed or applying.applier.runs):
             return
-        runs, self._fixed = self._fixed, []
-        had_backlog = bool(applier.runs)
-        applier.runs.extend(runs)
-        leadership = self._leadership
-        schedule = self._snapshot_schedule
-        every, small_bytes = schedule.every, schedule.small_bytes
-        leading = isinstance(self.state.role, Leader)
-        ballot = self.state.role.ballot if isinstance(self.state.role, Leader) else NO_BALLOT
-        traced = LOG.isEnabledFor(logging.DEBUG)
-        results = self._results
-        for slot, value, delivered in applier.apply():
-            if results is not None and not results.applied(slot, delivered):
-                results.require_same()  # a crash took this slot out of the journal
-            if leadership is not None:
-                leadership.applied(slot, value, delivered)
-            if traced:
-                self._trace(slot, value)
-            may_be_due = slot % every == 0 or len(value) > small_bytes
-            due = may_be_due and schedule.due(slot, len(value))
-            if due:
-                self._writer.add(self.replica, due)
-            if not slot % CHAIN_CHECK_SLOTS:
-                self._divergence.tell(self.state)
-                if not due:
-                    self._hasher.start()
-        if results is not None:
-            results.files.flush()  # before any reply
-        if had_backlog and not applier.runs:
-            self._schedule()  # for the commands that have waited
+        role = self.state.role
+        leading = isinstance(role, Leader)
+        ballot = role.ballot if isinstance(role, Leader) else NO_BALLOT
+        runs = applying.apply(self.state, self._leadership)
         if answer:
             self._answer_commits()
         for run in runs:
@@ -796,25 +693,17 @@ class Voter(OwnClients):
         proposed_s = self._leadership.committed(self.replica.applied) if self._leadership else None
         self._clients.flush(proposed_s)
 
-    def _trace(self, slot: int, data: bytes) -> None:
-        """Log that the command in ``slot`` is applied here."""
-        value = decode_value(data)
-        if not value.sequence:
-            return  # not a client's command
-        name = command_id(value.session, value.sequence)
-        log(logging.DEBUG, "voter.command.applied", voter=self._me, command=name, slot=slot)
-
     def _install_all(self) -> None:
         """Replace the applied state by a downloaded snapshot, if it is still ahead."""
         self._apply()
-        while self._installed:
-            snapshot = self._installed.popleft()
+        while self._applying.downloaded:
+            snapshot = self._applying.downloaded.popleft()
             overtaken = snapshot.slot <= self.state.fixed
             self._fold(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
             if overtaken:
                 self.replica.prepare_restore(None)
                 continue
-            self._applier.clear()
+            self._applying.applier.clear()
             self.replica.restore(snapshot)
             self._publisher.reset(snapshot.slot, snapshot.chain)
             self._report.snapshot_slot = max(self._report.snapshot_slot, snapshot.slot)
@@ -834,7 +723,8 @@ class Voter(OwnClients):
             self._leadership = None
             self._requests.deferred_reads += leadership.end()
         if isinstance(role, Leader):
-            heartbeat_ms = self._timing.heartbeat_ticks * self._timing.tick_ms
+            timing = self.cluster.timing
+            heartbeat_ms = timing.heartbeat_ticks * timing.tick_ms
             self._leadership = Leadership(
                 self.config,
                 role,
@@ -862,15 +752,7 @@ class Voter(OwnClients):
             return  # keep requests queued until the election ends; this voter usually wins it
         if leadership is None or not isinstance(role, Leader):
             if clients.submits:
-                patience = NO_QUORUM_TIMEOUTS * self.config.election_ticks_max
-                lost = self._leaderless_tick
-                if lost is not None and self.state.tick - lost > patience:
-                    self._refuse_submits(
-                        RefusalReason.NO_QUORUM,
-                        "too few voters can reach each other to elect a leader",
-                    )
-                else:
-                    self._refuse_submits(RefusalReason.NOT_LEADER)
+                self._refuse_as_follower()
             return
         if opening := leadership.open_lease_session(self.state, role):
             role = self._fold_proposal(role, opening)
@@ -886,7 +768,9 @@ class Voter(OwnClients):
             return
         expired = expired[:slots]
         # Commands wait in the inbox, which is fair to all clients, until the earlier are applied.
-        submits = [] if self._applier.runs else clients.take_submits(slots - len(expired), size)
+        submits = (
+            [] if self._applying.applier.runs else clients.take_submits(slots - len(expired), size)
+        )
         if proposal := leadership.propose(role, expired, submits):
             self._fold_proposal(role, proposal)
 
@@ -898,6 +782,15 @@ class Voter(OwnClients):
             "a leader with room proposes"
         )
         return after
+
+    def _refuse_as_follower(self) -> None:
+        """Send the clients to the leader or, if there has long been none, tell them why."""
+        patience = NO_QUORUM_TIMEOUTS * self.config.election_ticks_max
+        if self._roles.leaderless_ticks(self.state) > patience:
+            why = "too few voters can reach each other to elect a leader"
+            self._refuse_submits(RefusalReason.NO_QUORUM, why)
+        else:
+            self._refuse_submits(RefusalReason.NOT_LEADER)
 
     def _refuse_submits(self, reason: int, detail: str = "") -> None:
         for client, submit in self._clients.take_all_submits():
@@ -924,23 +817,16 @@ class Voter(OwnClients):
             return
         waiting = leadership.reads or leadership.renewals or leadership.awaits.woken
         if waiting and leadership.answer_reads(role, answer_budget(self._clients)):
-            self._schedule()
+            self._turns.schedule()
 
     # --- administration ---------------------------------------------------------------------
 
-    def _heard_ms(self, voter: int) -> int:
-        return self._report.heard_ms(voter, self._loop.time())
-
-    def _is_heard(self, voter: int) -> bool:
-        timeout_ms = self.config.election_ticks_min * self._timing.tick_ms
-        return 0 <= self._heard_ms(voter) <= timeout_ms
-
     def _revoke(self, request: RevokeRequest) -> ClientReply:
-        return self._revocation_check.answer(request)
+        return self._checks.revocations.answer(request)
 
     def _change_voters(self) -> None:
         """Take the next steps for the requested changes of the voters."""
-        while event := self._reconfiguration.go_on(self.state):
+        while event := self._admin.reconfiguration.go_on(self.state):
             self._fold_now(event)
 
     async def hand_over(self, deadline_s: float = HAND_OVER_S) -> bool:
@@ -956,8 +842,8 @@ class Voter(OwnClients):
             if not answered.done():
                 answered.set_result(done)
 
-        self._fold_now(self._handovers.start(self.state, 0, reply))
-        self._schedule()
+        self._fold_now(self._admin.handovers.start(self.state, 0, reply))
+        self._turns.schedule()
         try:
             async with asyncio.timeout(deadline_s):
                 return await answered
@@ -975,7 +861,7 @@ class Voter(OwnClients):
                 clients=len(self._clients.connections),
                 listeners=self._roster.expected(int(now_s * 1000)),
                 read_replicas=self._roster.read_replicas,
-                revoked=self._revocation_check.is_revoked,
+                revoked=self._checks.revocations.is_revoked,
             )
             self._archive.report(encode_vitals(vitals))
 
@@ -986,38 +872,50 @@ class Voter(OwnClients):
     def _hashed(self, slot: int, hashed: StateHash) -> None:
         """Take the hash of the state after ``slot``, and tell the other voters."""
         self.replica.hashes.add_state(slot, hashed.value, hashed.basis)
-        self._guarded(lambda: self._divergence.tell(self.state))
+        self._guarded(lambda: self._applying.divergence.tell(self.state))
 
     def _each_second(self) -> None:
-        self._divergence.tell(self.state)
-        self._hasher.each_second()
-        self._stream.note_differing(self._now_s)
-        if yielding := self._handovers.yield_to(
-            self.state, self._now_s, self._divergence.outvoted_by()
-        ):
-            self._fold_now(yielding)
-        self._seat_check.run(self.state)
-        self._credential_check.reload()
-        why = self._credential_check.why_unreachable()
-        if why and (resignation := self._handovers.resign(self.state, self._loop.time(), why)):
-            self._fold_now(resignation)
-        self._transport.use(self._credentials.keys)
-        self._revocation_check.run(self.replica.machine)
+        self._compare_states()
+        self._checks.seat.run(self.state)
+        self._check_credentials()
         self._update_archive()
         self._transport.sweep()
         self._clients.sweep()
         self._report.measure()
-        if disk_changed := self._disk_check.run(self.state, self._report.free_bytes):
+        if disk_changed := self._checks.disk.run(self.state, self._report.free_bytes):
             self._events.append(disk_changed)
         self._tasks = [task for task in self._tasks if not task.done()]
         if self._leadership is not None:
-            self._leadership.measure()
-            if self._leadership.leases is not None:
-                self._report.leases_delayed(self._now_s, *self._leadership.leases.take_delays())
-            if moved := self._reconfiguration.move(
-                self.state, self._loop.time(), self.replica.level
-            ):
-                self._events.append(moved)
+            self._each_second_as_leader(self._leadership)
+
+    def _compare_states(self) -> None:
+        """Exchange hashes with the other voters. A leader whose state differs from the majority's
+        hands over, so that clients get no answers from that state."""
+        divergence, now_s = self._applying.divergence, self._turns.now_s
+        divergence.tell(self.state)
+        self._applying.hasher.each_second()
+        self._stream.note_differing(now_s)
+        if yielding := self._admin.handovers.yield_to(self.state, now_s, divergence.outvoted_by()):
+            self._fold_now(yielding)
+
+    def _check_credentials(self) -> None:
+        """Take up renewed and revoked certificates. A leader to which no new client can connect
+        resigns, because all writes must go through the leader."""
+        self._checks.credentials.reload()
+        why = self._checks.credentials.why_unreachable()
+        handovers = self._admin.handovers
+        if why and (resignation := handovers.resign(self.state, self._loop.time(), why)):
+            self._fold_now(resignation)
+        self._transport.use(self._credentials.keys)
+        self._checks.revocations.run(self.replica.machine)
+
+    def _each_second_as_leader(self, leadership: Leadership) -> None:
+        leadership.measure()
+        if leadership.leases is not None:
+            self._report.leases_delayed(self._turns.now_s, *leadership.leases.take_delays())
+        reconfiguration = self._admin.reconfiguration
+        if moved := reconfiguration.move(self.state, self._loop.time(), self.replica.level):
+            self._events.append(moved)
 
     def _update_archive(self) -> None:
         """Give the archive process the other archives' addresses, and the machine's name."""
@@ -1029,29 +927,6 @@ class Voter(OwnClients):
                 for peer in self._seats.peers
             }
         )
-
-    def _note_changes(self) -> None:
-        """Log the role changes since the last turn, and publish them soon in a tip."""
-        at_s = time.monotonic()
-        for change in self._changes:
-            self._report.changed(change, at_s)
-            log(
-                logging.INFO,
-                "voter.role.changed",
-                voter=self._me,
-                role=change.role,
-                was=change.was,
-                ballot=str(change.ballot),
-                leader=change.leader,
-                fixed=change.fixed,
-                why=change.why,
-            )
-        self._changes.clear()
-        self._stream.role_changed()
-        if self.state.leader != NO_BALLOT:
-            self._leaderless_tick = None
-        elif self._leaderless_tick is None:
-            self._leaderless_tick = self.state.tick
 
     def status(self, request_id: int = 0) -> Status:
         """This voter's view of itself and the cluster, as shown by ``trex status``."""

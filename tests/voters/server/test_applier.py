@@ -83,7 +83,7 @@ async def test_during_a_long_command_the_loop_runs_and_nothing_overtakes_it(here
     async with Asker(here.cluster, leader.config.voter) as client:
         session = await client.open_session()
         waiting = [client.begin(submit(session, 1, LONG))]
-        await here.until(lambda: all(v._applier.is_paused for v in here.running.values()))
+        await here.until(lambda: all(v._applying.applier.is_paused for v in here.running.values()))
         slot = leader.state.fixed
         waiting += [
             client.begin(make)
@@ -163,14 +163,14 @@ def hold_in_the_thread(voter, opened):
 
 def hold_in_slices(voter, opened):
     """As if each run had more slots than the slices can apply until ``opened`` is set."""
-    steps_of = voter._applier._steps_of
+    steps_of = voter._applying.applier._steps_of
 
     def steps(run):
         while not opened.is_set():
             yield 1, b"", None
         yield from steps_of(run)
 
-    voter._applier._steps_of = steps
+    voter._applying.applier._steps_of = steps
 
 
 @pytest.mark.slow
@@ -192,7 +192,7 @@ async def test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up(
                 hold(slow, opened)
                 try:
                     await client.put("k", "")
-                    await voters.until(lambda: slow._applier.is_full)
+                    await voters.until(lambda: slow._applying.applier.is_full)
                     held = slow.state.last_accepted
                     for number in range(20):
                         last = await client.put("k", str(number))
@@ -301,11 +301,11 @@ async def test_large_values_are_cut_alike_after_a_restart_and_an_installed_snaps
                 cuts = {voter: [] for voter in voters.running}
                 for voter, each in voters.running.items():
 
-                    def add(replica, due, cut=cuts[voter], real=each._writer.add):
+                    def add(replica, due, cut=cuts[voter], real=each._applying.writer.add):
                         cut.append((replica.applied, due))
                         real(replica, due)
 
-                    each._writer.add = add
+                    each._applying.writer.add = add
                 for _ in range(200):
                     await client.put("k", "v" * 10_000)
                 running = voters.running.values()
@@ -332,7 +332,7 @@ async def test_a_command_that_is_fixed_but_not_applied_is_in_doubt_after_a_hand_
     async with Asker(here.cluster, old.config.voter) as client:
         session = await client.open_session()
         fixed = client.begin(submit(session, 1, LONG))
-        await here.until(lambda: all(v._applier.is_paused for v in here.running.values()))
+        await here.until(lambda: all(v._applying.applier.is_paused for v in here.running.values()))
         queued = client.begin(put(session, 2))
         await client.ask(StatusRequest)
         assert await old.hand_over(SOON_S)

@@ -109,7 +109,7 @@ async def agreed_at_the_end(here):
     """Wait until all voters have compared their newest state with each other's."""
 
     def is_compared(voter):
-        compared = voter._divergence._comparison.compared()
+        compared = voter._applying.divergence._comparison.compared()
         return [each.equal_states for each in compared] == [voter.replica.applied] * 2
 
     await here.until(lambda: all(map(is_compared, here.running.values())))
@@ -168,8 +168,8 @@ async def test_if_all_differ_nobody_hands_over(tmp_path, caplog):
 async def each_second(here, times):
     """Wait until each voter has done its periodic work so many times."""
     for _ in range(times):
-        due = {voter: voter._next_second_s for voter in here.running.values()}
-        await here.until(lambda due=due: all(v._next_second_s > s for v, s in due.items()))
+        due = {voter: voter._turns.checks.next_s for voter in here.running.values()}
+        await here.until(lambda due=due: all(v._turns.checks.next_s > s for v, s in due.items()))
 
 
 @pytest.mark.usefixtures("snapshots_only")
@@ -358,8 +358,8 @@ async def test_whatever_the_chunks_of_an_own_machine_raise_the_voter_goes_on(tmp
             with pytest.raises(TrexError) as refused:
                 await driver.snapshot_now(1, SOON_S)
             assert said in str(refused.value) and voter.status().snapshot_error
-            assert voter._hasher.start() or voter._hasher._task
-            await here.until(lambda: voter._hasher._task is None)
+            assert voter._applying.hasher.start() or voter._applying.hasher._task
+            await here.until(lambda: voter._applying.hasher._task is None)
         await submit(driver, bytes(600_000), 3)  # the undo wants a new base
         assert not list((here.path(1) / "snapshots").iterdir())
 
@@ -375,7 +375,7 @@ async def test_a_busy_voter_hashes_its_state_at_the_end_of_a_span_and_then_rests
         hashes = here.running[1].replica.hashes
         await here.until(lambda: hashes.states)
         await submit(driver, b"x")
-        await here.until(lambda: here.running[1]._hasher._task is None)
+        await here.until(lambda: here.running[1]._applying.hasher._task is None)
         assert list(hashes.states) == [CHAIN_CHECK_SLOTS] and len(hashes.results) == 2
 
 

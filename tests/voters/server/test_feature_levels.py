@@ -148,7 +148,7 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
             f"{LEVEL}. Upgrade it first"
         )
         await here.stop(3)
-        await here.until(lambda: not any(v._is_heard(3) for v in running(here)))
+        await here.until(lambda: not any(v._admin.is_heard(3) for v in running(here)))
         for _ in range(10):  # after a pause of this process the leader has not heard any voter
             with pytest.raises(Rejected) as refused:
                 await client.driver.raise_level()
@@ -156,7 +156,9 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
                 break
         refused.match(r"Voter 3 doesn't answer.* Start it, or replace it")
         await here.start(3)
-        await here.until(lambda: all(v._is_heard(3) for v in running(here) if v.config.voter != 3))
+        await here.until(
+            lambda: all(v._admin.is_heard(3) for v in running(here) if v.config.voter != 3)
+        )
         assert levels(here) == [1, 1, 1], "it never raises itself"
         leader = await here.leader()
         now_ms = int(leader._loop.time() * 1000)
@@ -183,10 +185,10 @@ async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
     await here.leader()
     await here.stop(3)
     leader = await here.leader()
-    await here.until(lambda: not leader._is_heard(3))
+    await here.until(lambda: not leader._admin.is_heard(3))
     async with client_of(here) as client:
         raising = asyncio.create_task(client.driver.raise_level())
-        await here.until(lambda: raising.done() or bool(leader._levels._asked))
+        await here.until(lambda: raising.done() or bool(leader._admin.levels._asked))
         await here.start(3)
         assert await raising == LEVEL
 
@@ -249,7 +251,7 @@ async def test_a_waiting_raise_scans_no_roster_and_notices_an_old_listener(
 
 @pytest.mark.slow
 async def test_the_view_of_many_listeners_is_made_once_a_second(here, monkeypatch, scans):
-    raiser = (await unraised(here, monkeypatch))._levels
+    raiser = (await unraised(here, monkeypatch))._admin.levels
     now_ms = raiser._now_ms()
     monkeypatch.setattr(raiser, "_now_ms", lambda: now_ms)
     assert raiser.view().listeners_known == 0

@@ -11,6 +11,7 @@ from tests.credentials import folder
 from tests.voters.adder import Adder
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect_service, open_driver
+from trex_paxos.core.paxos.state import FixedRecord
 from trex_paxos.service import command
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.sharded import machine_for
@@ -91,7 +92,7 @@ def lose_fixed_records(voter):
     """From now on the journal of ``voter`` gets no record that only says what is fixed."""
     append = voter._journal.append
     voter._journal.append = lambda records: append(
-        [each for each in records if type(each) is not server.FixedRecord]
+        [each for each in records if type(each) is not FixedRecord]
     )
 
 
@@ -101,14 +102,14 @@ async def test_a_clean_stop_leaves_nothing_to_replay(tmp_path, monkeypatch):
         follower = next(each for each in here.running.values() if each is not leader)
         number = follower.config.voter
         monkeypatch.setattr(applier, "SLICE_S", 0.0)
-        follower._applier.is_paused = True  # so it has a backlog when it stops
+        follower._applying.applier.is_paused = True  # so it has a backlog when it stops
         await here.deposit(700, 1, 2)
         slot = leader.state.fixed
         await here.until(lambda: follower.state.fixed >= slot)
         aclose = follower.aclose
 
         async def resume_and_close(**how):
-            follower._applier.is_paused = False
+            follower._applying.applier.is_paused = False
             await aclose(**how)
 
         follower.aclose = resume_and_close

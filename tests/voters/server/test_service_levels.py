@@ -124,7 +124,7 @@ async def test_a_voter_that_does_not_answer_may_have_an_older_class(here, monkey
     await here.start()
     await here.leader()
     await here.stop(3)
-    await here.until(lambda: not any(each._is_heard(3) for each in here.running.values()))
+    await here.until(lambda: not any(each._admin.is_heard(3) for each in here.running.values()))
     async with client_of(here) as client:
         with pytest.raises(Rejected, match=r"3 do(es)?n't answer"):
             await client.raise_level()

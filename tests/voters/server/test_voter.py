@@ -99,6 +99,7 @@ from trex_paxos.voters.server import (
     startup,
 )
 from trex_paxos.voters.server import voter as server
+from trex_paxos.voters.server.loop import vote_gate
 from trex_paxos.voters.server.status import TRANSITIONS_PER_TIP, difference, percentiles_us
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal
@@ -281,12 +282,12 @@ async def test_a_leadership_begins_in_the_turn_that_only_brought_a_vote(here, mo
     leader = await here.leader()
     follower = next(v for v in here.running.values() if v is not leader)
     won = difference(follower.state, leader.state)
-    await leader.until(lambda: not leader._fixed and not leader._votes, SOON_S)
+    await leader.until(lambda: not leader._applying.fixed and not leader._gate.votes, SOON_S)
     monkeypatch.setattr(leader, "_leadership", None)
-    monkeypatch.setattr(leader, "_is_for_votes", True)
-    monkeypatch.setattr(leader, "_tick_due", False)
+    monkeypatch.setattr(leader._turns, "is_for_votes", True)
+    monkeypatch.setattr(leader._turns, "is_tick_due", False)
     monkeypatch.setattr(leader._transport, "drain", lambda _: ())
-    monkeypatch.setattr(leader, "_fold_all", lambda: leader._changes.append(won))
+    monkeypatch.setattr(leader, "_fold_all", lambda: leader._roles.changes.append(won))
     leader._turn()
     assert leader._leadership is not None
 
@@ -516,13 +517,13 @@ async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
     other = next(v for v in here.cluster.voter_ids if v != voter.config.voter)
     votes = [Accepted(Ballot(0, 9, other), slot, slot) for slot in (5, 6, 7)]
     sent = []
-    monkeypatch.setattr(voter, "_held", deque())
+    monkeypatch.setattr(voter._gate, "_held", deque())
     monkeypatch.setattr(voter._transport, "send", lambda _, message: sent.append(message))
-    voter._held.extend(
+    voter._gate._held.extend(
         (batch, [Send(other, vote)]) for batch, vote in zip((3, 4, 9), votes, strict=True)
     )
     for synced, gone in ((2, 0), (3, 1), (8, 2), (9, 3)):
-        voter._release(synced)
+        voter._gate.release(synced)
         assert sent == votes[:gone]
 
 
@@ -541,20 +542,20 @@ async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(her
 
     monkeypatch.setattr(voter._journal, "append", appended.extend)
     monkeypatch.setattr(voter._journal, "submit", submit)
-    for name, nothing in (("_held", deque()), ("_votes", []), ("_due_tick", server._NEVER_TICK)):
-        monkeypatch.setattr(voter, name, nothing)
+    for name, nothing in (("_held", deque()), ("votes", []), ("_due_tick", vote_gate._NEVER_TICK)):
+        monkeypatch.setattr(voter._gate, name, nothing)
     fixed, later = FixedRecord(9, chain), FixedRecord(10, chain)
     learned = LearnedRecord(11, (b"value",), chain)
 
     def write(ticks, *records):
         voter.state = msgspec.structs.replace(voter.state, tick=began + ticks)
-        voter._records = list(records)
+        voter._gate.records = list(records)
         voter._write()
         written = tuple(handed)
         handed.clear()
         return written
 
-    held = server.FIXED_HELD_TICKS
+    held = vote_gate.FIXED_HELD_TICKS
     assert held > 1
     assert write(0, fixed) == write(held - 1, later) == ()
     assert write(held) == ((fixed, later),)  # since the first of them
@@ -563,7 +564,7 @@ async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(her
     assert write(3 * held, learned) == ()
     assert write(3 * held + 1) == ((fixed, learned),)
     assert write(4 * held, fixed) == ()
-    voter._votes.append(Send(voter.config.voter, Accepted(Ballot(0, 9, 1), 12, 12)))
+    voter._gate.votes.append(Send(voter.config.voter, Accepted(Ballot(0, 9, 1), 12, 12)))
     assert write(4 * held) == ((fixed,),)
     assert write(9 * held) == ()
 
@@ -595,18 +596,18 @@ async def test_a_follower_votes_before_it_applies_and_applies_soon_after(here, m
     apply, turn = follower._apply, follower._turn
 
     def applied():
-        wrong["applied before it voted"] += bool(follower._votes)
-        wrong["applied before synced votes left"] += follower._synced_ready
+        wrong["applied before it voted"] += bool(follower._gate.votes)
+        wrong["applied before synced votes left"] += follower._turns.is_sync_done
         apply()
 
     def whole_turn():
         nonlocal put_off
         if follower.state.last_accepted // 64 % 2:  # for some time a tick comes with each Accept
-            follower._is_for_votes = False
-        is_for_votes = follower._is_for_votes and not follower._tick_due
+            follower._turns.is_for_votes = False
+        is_for_votes = follower._turns.is_for_votes and not follower._turns.is_tick_due
         turn()
-        put_off += bool(follower._fixed)
-        wrong["put off at a tick"] += bool(follower._fixed) and not is_for_votes
+        put_off += bool(follower._applying.fixed)
+        wrong["put off at a tick"] += bool(follower._applying.fixed) and not is_for_votes
 
     monkeypatch.setattr(accept_batching, "BUSY_S", 0)
     monkeypatch.setattr(server, "APPLY_S", 0)
@@ -632,7 +633,7 @@ async def test_a_follower_under_load_puts_off_little_and_not_for_long(here):
     def puts_off(waiting, after_s, held=under_way):
         follower.state = msgspec.structs.replace(state, fixed=applied + waiting, accepted=held)
         try:
-            return follower._may_apply_later(follower._applied_s + after_s)
+            return follower._may_apply_later(follower._turns.applied_s + after_s)
         finally:
             follower.state = state
 
@@ -817,10 +818,10 @@ async def test_a_snapshot_now_holds_what_a_follower_put_off(here, monkeypatch):
 
     def turned():
         turn()
-        if follower._fixed and not asked:
+        if follower._applying.fixed and not asked:
             asked.append(follower.state.fixed)
             follower._requests.snapshot_requests.append(lambda *result: told.set_result(result))
-            follower._is_for_votes = False
+            follower._turns.is_for_votes = False
             turn()
 
     monkeypatch.setattr(accept_batching, "BUSY_S", 0)
@@ -899,13 +900,13 @@ async def test_when_no_voter_can_serve_leadership_goes_round_once_and_stays(here
     first = await here.leader()
     for voter in here.running.values():
         end_certificate(voter)
-    handovers = [voter._handovers for voter in here.running.values()]
+    handovers = [voter._admin.handovers for voter in here.running.values()]
     await here.until(lambda: all(each._next_round_s and not each._untried for each in handovers))
     last = await here.leader()
     assert last is first
     ballot = last.state.leader
     for _ in range(3):
-        last._next_second_s = 0.0
+        last._turns.checks.next_s = 0.0
         tick = last.state.tick
         await last.until(lambda t=tick: last.state.tick > t + last.config.heartbeat_ticks, SOON_S)
     assert here.leading() is last and last.state.leader == ballot
@@ -925,8 +926,8 @@ async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkey
 
     monkeypatch.setattr(leader._transport, "send", lossy)
     leader._clients.too_early = checks.TOO_EARLY_MAX
-    await here.until(lambda: len(offered) == 2 and not leader._handovers.waiting)
-    assert not leader._handovers._untried
+    await here.until(lambda: len(offered) == 2 and not leader._admin.handovers.waiting)
+    assert not leader._admin.handovers._untried
     async with connect(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client:
         await client.put("a", "1")
     assert here.leading() is leader
@@ -937,9 +938,9 @@ async def test_a_leader_that_heard_nobody_for_a_moment_still_resigns(here, monke
     await here.start()
     leader = await here.leader()
     with monkeypatch.context() as paused:
-        paused.setattr(leader._handovers, "_is_heard", lambda _: False)
+        paused.setattr(leader._admin.handovers, "_is_heard", lambda _: False)
         end_certificate(leader)
-        await here.until(lambda: leader._handovers._next_round_s > 0)
+        await here.until(lambda: leader._admin.handovers._next_round_s > 0)
     await here.until(lambda: (led := here.leading()) is not None and led is not leader)
 
 
@@ -1162,7 +1163,9 @@ async def test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported(
                 assert "voter.leases.late" in caplog.text
                 monkeypatch.setattr(clients.submits, "has_capacity", lambda _client: True)
                 await leader.until(has_ended, SOON_S)
-            assert leader._report.status(leader.state, leader._now_s + 301, 0).late_leases == 0
+            assert (
+                leader._report.status(leader.state, leader._turns.now_s + 301, 0).late_leases == 0
+            )
 
 
 @pytest.mark.slow

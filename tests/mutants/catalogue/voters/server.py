@@ -15,6 +15,8 @@ RECONFIGURATION = "voters/server/admin/reconfiguration.py"
 REQUESTS = "voters/server/requests.py"
 RING_READS = "voters/server/sliced/ring_reads.py"
 STARTUP = "voters/server/startup.py"
+APPLYING = "voters/server/loop/applying.py"
+VOTE_GATE = "voters/server/loop/vote_gate.py"
 VOTER = "voters/server/voter.py"
 
 MUTANTS = (
@@ -402,15 +404,15 @@ MUTANTS = (
         "what was put off for votes is applied at a tick soon after",
         VOTER,
         "            if only_votes and not (self._events or self._publisher.awaits_slots):\n",
-        "            if self._fixed and self.replica.applied > 8:\n",
+        "            if self._applying.fixed and self.replica.applied > 8:\n",
         "voters/server/test_voter.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
     ),
     one(
         "what-was-put-off-goes-before-synced-votes",
         "synced votes leave before what the last turn put off is applied",
         VOTER,
-        "        if self._synced_ready:\n            self._synced_ready = False\n",
-        "        self._apply()\n        if self._synced_ready:\n            self._synced_ready = False\n",
+        "        if turns.is_sync_done:\n            turns.is_sync_done = False\n",
+        "        self._apply()\n        if turns.is_sync_done:\n            turns.is_sync_done = False\n",
         "voters/server/test_voter.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
     ),
     one(
@@ -425,14 +427,14 @@ MUTANTS = (
         "votes-before-the-sync",
         "a vote leaves when its records are on the disk",
         VOTER,
-        "            if type(message) in VOTES:\n                self._hold(send)\n            elif",
+        "            if type(message) in VOTES:\n                self._gate.hold(send)\n            elif",
         "            if",
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
         "held-votes-leave-at-any-sync",
         "a vote waits for its own batch",
-        VOTER,
+        VOTE_GATE,
         "        while self._held and self._held[0][0] <= synced:\n",
         "        while self._held:\n",
         "voters/server/test_voter.py::test_a_vote_waits_for_its_own_batch",
@@ -440,15 +442,15 @@ MUTANTS = (
     one(
         "what-is-fixed-is-never-written",
         "records of what is fixed are held back for some ticks only",
-        VOTER,
-        "        if not self._votes and self.state.tick < self._due_tick:\n",
-        "        if not self._votes:\n",
+        VOTE_GATE,
+        "        if not self.votes and state.tick < self._due_tick:\n",
+        "        if not self.votes:\n",
         "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
     ),
     one(
         "what-is-learned-is-held-back",
         "what no vote takes along is written at the next tick",
-        VOTER,
+        VOTE_GATE,
         "if patient else 1",
         "if patient else FIXED_HELD_TICKS",
         "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
@@ -456,7 +458,7 @@ MUTANTS = (
     one(
         "what-is-fixed-syncs-for-itself",
         "the sync of a vote takes along what was fixed before it",
-        VOTER,
+        VOTE_GATE,
         "FIXED_HELD_TICKS if patient",
         "1 if patient",
         "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
@@ -464,7 +466,7 @@ MUTANTS = (
     one(
         "each-record-puts-off-those-before",
         "what is fixed waits since the first of it",
-        VOTER,
+        VOTE_GATE,
         "                self._due_tick = min(self._due_tick, due)\n",
         "                self._due_tick = due\n",
         "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
@@ -473,8 +475,8 @@ MUTANTS = (
         "own-disk-holds-up-the-commit",
         "Accepts and what is fixed need no local disk",
         VOTER,
-        "            if type(message) in VOTES:\n                self._hold(send)\n            elif",
-        "            if message is not None:\n                self._hold(send)\n            elif",
+        "            if type(message) in VOTES:\n                self._gate.hold(send)\n            elif",
+        "            if message is not None:\n                self._gate.hold(send)\n            elif",
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
@@ -505,7 +507,7 @@ MUTANTS = (
         "busy-follower-applies-at-no-tick",
         "what was put off for votes is applied at a tick soon after",
         VOTER,
-        "and now_s < self._applied_s + APPLY_S",
+        "and now_s < self._turns.applied_s + APPLY_S",
         "",
         "voters/server/test_voter.py::test_a_follower_under_load_puts_off_little_and_not_for_long",
     ),
@@ -537,14 +539,14 @@ MUTANTS = (
         "backlog-of-slices-without-bounds",
         "the limit of the backlog also holds in the turns that apply a slice",
         VOTER,
-        "is_full = self._applier.is_full",
-        "is_full = self._applier.is_paused and self._applier.is_full",
+        "is_full = self._applying.applier.is_full",
+        "is_full = self._applying.applier.is_paused and self._applying.applier.is_full",
         "voters/server/test_applier.py::test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up",
     ),
     one(
         "bytes-trigger-no-snapshot",
         "large values trigger snapshots",
-        VOTER,
+        APPLYING,
         " or len(value) > small_bytes",
         "",
         "voters/server/test_applier.py::test_large_values_are_cut_alike_after_a_restart_and_an_installed_snapshot",

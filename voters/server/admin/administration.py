@@ -1,0 +1,53 @@
+"""The changes that an operator can ask a voter for: of the voters, the level and the leader."""
+
+from __future__ import annotations
+
+import asyncio
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.paxos.state import Config
+from trex_paxos.core.stream.roster import Roster
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
+from trex_paxos.voters.server.admin.handover import HandOvers
+from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.callers import Refuse
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.status import StatusReporter
+
+
+class Administration:
+    """The three kinds of change. Each needs other voters, so each asks which of them are heard."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: Config,
+        credentials: Credentials,
+        replica: Replica,
+        seats: AddressBook,
+        roster: Roster,
+        report: StatusReporter,
+        refuse: Refuse,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._report = report
+        self._timeout_ms = config.election_ticks_min * cluster.timing.tick_ms
+        self.reconfiguration = Reconfiguration(
+            config, cluster, seats, lambda: credentials.keys.public, self.is_heard, refuse
+        )
+        self.levels = LevelRaiser(
+            config, replica, seats, roster, self.is_heard, self._now_ms, refuse
+        )
+        self.handovers = HandOvers(config, cluster.timing.tick_ms, self._heard_ms, self.is_heard)
+
+    def _now_ms(self) -> int:
+        return int(self._loop.time() * 1000)
+
+    def _heard_ms(self, voter: int) -> int:
+        return self._report.heard_ms(voter, self._loop.time())
+
+    def is_heard(self, voter: int) -> bool:
+        """Whether ``voter`` has been heard from within the shortest election timeout."""
+        return 0 <= self._heard_ms(voter) <= self._timeout_ms

@@ -1,0 +1,90 @@
+"""When the voter takes a turn, and why."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+
+class Interval:
+    """Work that is done in the first turn after ``period_s`` seconds have passed."""
+
+    def __init__(self, period_s: float) -> None:
+        self._period_s = period_s
+        self.next_s = 0.0
+
+    def begins(self, now_s: float) -> bool:
+        """Whether the work is due at ``now_s``. If so, the next period starts then."""
+        if now_s < self.next_s:
+            return False
+        self.next_s = now_s + self._period_s
+        return True
+
+
+class TurnScheduler:
+    """Has the event loop call ``turn``, and keeps the reasons for the next turn.
+
+    However many parts ask for a turn, only one is scheduled. So all that arrives meanwhile is
+    handled as one batch.
+    """
+
+    def __init__(
+        self,
+        turn: Callable[[], None],
+        count: Callable[[str], None],
+        *,
+        tick_s: float,
+        report_s: float,
+        checks_s: float,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._turn = turn
+        self._count = count
+        self._tick_s = tick_s
+        self._next_tick_s = 0.0
+        self._tick_timer: asyncio.TimerHandle | None = None
+        self.is_scheduled = False
+        self.is_for_votes = True
+        """Whether the only reasons for the next turn are messages from peers, a finished sync, or a
+        tick that may defer all other work."""
+        self.is_sync_done = False
+        self.is_tick_due = False
+        self.now_s = 0.0
+        """When this turn began."""
+        self.applied_s = 0.0
+        """The time of the last turn that deferred nothing."""
+        self.report = Interval(report_s)
+        self.checks = Interval(checks_s)
+
+    def schedule(self) -> None:
+        """Ask for a whole turn, in which no work is deferred."""
+        self.is_for_votes = False
+        if not self.is_scheduled:
+            self.is_scheduled = True
+            self._loop.call_soon(self._turn)
+
+    def start(self) -> None:
+        """Count the ticks from now, and schedule the first turn."""
+        self._next_tick_s = self._loop.time()
+        self.schedule()
+
+    def tick(self, on_next_tick: Callable[[], None]) -> float:
+        """Note that a tick is due, and set the timer for the next one. Returns the time."""
+        now_s = self._loop.time()
+        self._next_tick_s += self._tick_s
+        if self._next_tick_s <= now_s:  # missed ticks are not made up for
+            self._next_tick_s = now_s + self._tick_s
+            self._count("loop.late_tick")
+        self._tick_timer = self._loop.call_at(self._next_tick_s, on_next_tick)
+        self.is_tick_due = True
+        return now_s
+
+    @property
+    def has_started(self) -> bool:
+        """Whether there has been a tick."""
+        return self._tick_timer is not None
+
+    def stop(self) -> None:
+        """End the ticks."""
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
