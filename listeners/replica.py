@@ -10,15 +10,14 @@ Listeners without a store share one replica (``replica_pool``), so each slot is 
 and applied once for all of them.
 
 Its machine is the metadata alone (``machines``) or, for a read replica, a service's class too.
+The state of each job beside applying is in a part of ``following``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import fcntl
-import heapq
 import logging
-import math
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
@@ -32,7 +31,7 @@ from contextlib import (
 )
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 import anyio.abc
@@ -50,7 +49,7 @@ from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.core.monitoring.vitals import HEARD_MS, NO_METADATA
+from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
@@ -59,7 +58,6 @@ from trex_paxos.core.snapshot import (
     decode_snapshot,
 )
 from trex_paxos.core.stream.learner import (
-    CatchupFrom,
     CatchupIn,
     HelperFailed,
     HelperHeard,
@@ -69,10 +67,8 @@ from trex_paxos.core.stream.learner import (
     StreamIn,
     TimeIs,
     first_state,
-    learn,
 )
 from trex_paxos.core.stream.proof import ContradictionError
-from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
     SNAPSHOT_SLOTS,
@@ -95,6 +91,12 @@ from trex_paxos.listeners.changes import (
     difference,
 )
 from trex_paxos.listeners.differences import Differences
+from trex_paxos.listeners.following.catching_up import CatchingUp
+from trex_paxos.listeners.following.learning import Learning
+from trex_paxos.listeners.following.logs import LOG, log
+from trex_paxos.listeners.following.news import ClusterNews
+from trex_paxos.listeners.following.progress import Lateness, Readiness, SlotWaiters
+from trex_paxos.listeners.following.sharing import ReplicaCallbacks, Sharing
 from trex_paxos.listeners.machines import (
     MetadataOnly,
     followed_by,
@@ -105,7 +107,6 @@ from trex_paxos.listeners.machines import (
 from trex_paxos.listeners.options import ListenerOptions, Observer, store_limits
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
-from trex_paxos.listeners.source.detours import Detours
 from trex_paxos.listeners.source.network import (
     Archives,
     Asked,
@@ -139,15 +140,6 @@ EVIDENCE_FILE: Final = "contradiction.json"
 other."""
 STORE_FILE: Final = "store.duckdb"
 _OF_RINGS: Final = (FETCHED_PREFIX, SETTING_PREFIX)
-
-LOG: Final = logging.getLogger("trex.listener")
-
-
-def log(level: int, event: str, **fields: object) -> None:
-    """Log ``event`` (part.noun.verb) with its fields."""
-    if LOG.isEnabledFor(level):
-        LOG.log(level, event, extra={"trex_fields": fields})
-
 
 _SERVICE_LOG: Final = LOG.getChild("service")
 _SERVICE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
@@ -192,75 +184,6 @@ class Handover(msgspec.Struct, frozen=True):
 NO_HANDOVER: Final = Handover()
 
 
-class Lateness:
-    """How long a listener has been behind.
-
-    This is not the time since it was last at the tip: a listener that follows a busy stream closely
-    may never be exactly there. It is measured from the oldest tip that the listener has not
-    reached. So it is 0 at the tip, and small while the listener keeps up.
-    """
-
-    def __init__(self) -> None:
-        self._target = 0
-        self._since_ms: int | None = None
-
-    def moved(self, applied: int, tip: int, now_ms: Callable[[], int]) -> None:
-        """Record that the listener is at ``applied`` and knows of ``tip``."""
-        if self._since_ms is not None and applied < self._target:
-            return
-        self._target = tip
-        self._since_ms = now_ms() if applied < tip else None
-
-    def ms(self, now_ms: int) -> int:
-        """The lateness at ``now_ms``, in milliseconds."""
-        return 0 if self._since_ms is None else max(0, now_ms - self._since_ms)
-
-
-class SlotWaiters:
-    """Tasks that wait for a slot, ordered by slot."""
-
-    def __init__(self) -> None:
-        self._waiting: list[tuple[int, int, anyio.Event]] = []
-        self._count = 0
-
-    async def wait(self, slot: int) -> None:
-        """Wait until :meth:`reached` is called with ``slot`` or a later one, or until
-        :meth:`release`."""
-        self._count += 1
-        event = anyio.Event()
-        heapq.heappush(self._waiting, (slot, self._count, event))
-        try:
-            await event.wait()
-        finally:
-            if not event.is_set():  # given up
-                self._waiting = [held for held in self._waiting if held[2] is not event]
-                heapq.heapify(self._waiting)
-
-    def reached(self, slot: int) -> None:
-        """Wake the tasks that wait for ``slot`` or an earlier one."""
-        while self._waiting and self._waiting[0][0] <= slot:
-            heapq.heappop(self._waiting)[2].set()
-
-    def release(self) -> None:
-        """Wake all waiting tasks."""
-        for _, _, event in self._waiting:
-            event.set()
-        self._waiting = []
-
-
-class ReplicaCallbacks(Protocol):
-    """Callbacks from a replica to the listeners that share it."""
-
-    def moved(self, *, plans_changed: bool) -> None:
-        """Called after each turn, in which slots may have been applied. With
-        ``plans_changed``, one of them concerns a plan, or the nodes of a store."""
-        ...
-
-    def ended(self, failure: Exception | None) -> None:
-        """Called when the replica has stopped. ``failure`` is the cause, if it failed."""
-        ...
-
-
 class ListenerReplica:
     """The replica of ``cluster`` for one or more listeners. ``name`` is the name of the first.
     With a ``service`` it is a read replica, which has no store."""
@@ -283,10 +206,6 @@ class ListenerReplica:
         self._name = name
         self._directory = directory
         self.cluster_id: Final = cluster.cluster_id_bytes
-        self.led_s = -math.inf
-        """When the cluster was last known to have a leader, by ``time.monotonic``."""
-        self.commit_wait_ms = 0
-        """For how long the leader has committed none of its proposals, by its last heartbeat."""
         self.counters: Final[Counter[str]] = Counter()
         """Event counts since the start, by name."""
         self.reports: Final = options.reports
@@ -295,12 +214,11 @@ class ListenerReplica:
         """The error that stopped the replica."""
         self.has_ended = False
         """Whether the replica has stopped."""
-        self._listeners: dict[ReplicaCallbacks, bool] = {}
-        """All who get callbacks, and whether each counts as a listener."""
+        self._sharing = Sharing()
         self._voters = Voters(cluster, told=handover.seats)
         self._observer = observer
         self._workers = workers
-        self._learner = msgspec.structs.replace(
+        learner = msgspec.structs.replace(
             options.learner, name=name, voters=self._voters.ids, seed=seed
         )
         self.service: Final = service
@@ -332,63 +250,73 @@ class ListenerReplica:
         self.revisions_from = self.state.revision, self.state.deleted
         """The state's ``revision`` and ``deleted`` at the start, the last snapshot or the raise to
         level 4, whichever is latest. The changes alone do not show them."""
-        self._learned = first_state(cluster.cluster_id_bytes, replica.applied, replica.chain)
+        learned = first_state(cluster.cluster_id_bytes, replica.applied, replica.chain)
+        self._learning = Learning(learner, learned, self.counters)
         self.kept: Final = ChangeLog(
-            self._learned.slot, options.changes_kept_max, options.changes_bytes_max
+            learned.slot, options.changes_kept_max, options.changes_bytes_max
         )
         self.differences: Final = Differences(name, replica, states=service is not None)
         self._plans = KeptPlans()
         self._views = KeptViews()
-        self._plans_changed = False
-        self.ready_slot: int | None = None
-        """A slot that includes every write acknowledged before the start. Only a leader or a
-        majority can name one: any other voter may lag."""
-        self._least_slot = handover.slot
-        self._asking = anyio.CancelScope()
-        self.ready: Final = anyio.Event()
-        """Set once the replica has reached :attr:`ready_slot`."""
-        self._wake_ms: int | None = None
+        self._readiness = Readiness(handover.slot)
         self._arrived: deque[LearnerEvent | _Jump] = deque()
-        self._wanted: CatchupFrom | None = None
-        self._wanted_event = asyncio.Event()
+        """The results of the catch-up task, which only the main loop may apply."""
         self._loop = asyncio.get_running_loop()
-        self._joined, self._over = asyncio.Event(), asyncio.Event()
         self.lateness: Final = Lateness()
-        self._started_s = time.monotonic()
-        self._logged_trouble: tuple[float, bool] | None = None
         self._revoked: frozenset[str] = frozenset()
         self._read_revoked(self.state)
-        self._roster = Roster()
+        self._news = ClusterNews()
         self.on_listeners: Callable[[ListenerDigest], None] = lambda _: None
         """Gets what each heartbeat says of the listeners."""
-        self._listeners_at_leader = 0
-        """The number of listeners that the leader expects. Without multicast, few of their
-        reports arrive here."""
         self._network = network
         self.asks_voters: Final = isinstance(network, Asked)
         """Whether :attr:`barrier` can be used."""
         self.source: Final = network.stream(self.counters)
         self._upstream = self.source.upstream if isinstance(self.source, Source) else lambda: 0
-        self._archives = network.archives(self.counters, self.revoked)
-        self._detours = Detours(self._archives, lambda: self._voters)
+        archives = network.archives(self.counters, self.revoked)
+        self._catching_up = CatchingUp(archives, lambda: self._voters, learner.silence_ms)
         self._slots = SlotWaiters()
         self.barrier: Final = ReadBarrier(self._barrier_connection, self._reach, self.counters)
         if self.storage is not None and self.storage.store.fills:
-            assert isinstance(network, Remembering)
-            assert directory is not None
-            from trex_paxos.listeners.store.backfill import Backfill
-
-            self.storage.backfill = Backfill(
-                cluster.cluster_id_bytes,
-                self.storage.writer,
-                network.past(Counter(), self.revoked),
-                lambda: self._voters.ids,
-                directory,
-            )
+            self._prepare_backfill(self.storage)
         self.source.begin(replica.applied, replica.chain)
         if handover.seats and isinstance(network, Signed):
             network.use(self._voters)
         self._use_eras()
+
+    def _prepare_backfill(self, storage: Storage) -> None:
+        """Let ``storage`` fetch the history before its first snapshot."""
+        assert isinstance(self._network, Remembering)
+        assert self._directory is not None
+        from trex_paxos.listeners.store.backfill import Backfill
+
+        storage.backfill = Backfill(
+            self.cluster_id,
+            storage.writer,
+            self._network.past(Counter(), self.revoked),
+            lambda: self._voters.ids,
+            self._directory,
+        )
+
+    @property
+    def ready(self) -> anyio.Event:
+        """Set once the replica has reached :attr:`ready_slot`."""
+        return self._readiness.event
+
+    @property
+    def ready_slot(self) -> int | None:
+        """A slot that includes every write acknowledged before the start; None if not known."""
+        return self._readiness.slot
+
+    @property
+    def led_s(self) -> float:
+        """When the cluster was last known to have a leader, by ``time.monotonic``."""
+        return self._news.led_s
+
+    @property
+    def commit_wait_ms(self) -> int:
+        """For how long the leader has committed none of its proposals, by its last heartbeat."""
+        return self._news.commit_wait_ms
 
     def ring(self, name: str) -> Ring:
         """A ring of :attr:`state`; "" is the default one. Raises ``KeyError``."""
@@ -454,28 +382,27 @@ class ListenerReplica:
     @property
     def trouble(self) -> str:
         """Why the replica can follow no voter, and what to do; "" if it can."""
-        return "" if 0 <= self.heard_ms() < self._learner.silence_ms else self._detours.trouble
+        return self._catching_up.trouble
 
     @property
     def lacks_keys(self) -> bool:
         """Whether the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
-        return bool(self.trouble) and self._detours.lacks_keys
+        return self._catching_up.lacks_keys
 
     def listeners_known(self) -> int:
         """How many listeners there are, as far as is known here."""
-        heard = self._roster.expected(self.now_ms()) + max(1, sum(self._listeners.values()))
-        return max(heard, self._listeners_at_leader)
+        return self._news.listeners(self._sharing.count, self.now_ms())
 
     def join(self, listener: ReplicaCallbacks, *, counts: bool = True) -> None:
         """Register ``listener`` for callbacks. If it ``counts``, it is one of the cluster's."""
-        self._listeners[listener] = counts
-        self._joined.set()
+        self._sharing.listeners[listener] = counts
+        self._sharing.joined.set()
         if self.has_ended:
             listener.ended(self.failure)
 
     def leave(self, listener: ReplicaCallbacks) -> None:
         """Unregister ``listener``."""
-        del self._listeners[listener]
+        del self._sharing.listeners[listener]
 
     # --- main loop --------------------------------------------------------------------------
 
@@ -485,8 +412,7 @@ class ListenerReplica:
 
     def heard_ms(self) -> int:
         """Milliseconds since a voter was last heard from; -1 if none ever was."""
-        heard_s = self._detours.heard_s
-        return -1 if heard_s == -math.inf else int(1000 * (time.monotonic() - heard_s))
+        return self._catching_up.heard_ms()
 
     async def _main_loop(self) -> None:
         """The main loop: the only task that changes the state."""
@@ -494,7 +420,8 @@ class ListenerReplica:
         self._learn(TimeIs(self.now_ms()))
         while True:
             # Add half a millisecond, so that the clock has surely reached the requested one.
-            until_s = None if self._wake_ms is None else (self._wake_ms + 0.5) / 1000
+            wake_ms = self._learning.wake_ms
+            until_s = None if wake_ms is None else (wake_ms + 0.5) / 1000
             await source.wait(until_s)
             with self.exclusive:
                 self._turn()
@@ -510,61 +437,63 @@ class ListenerReplica:
 
     def _turn(self) -> None:
         """Process what has arrived, up to TURN_SLOTS_MAX slots, then publish the result."""
-        self.source.done(self._learned.slot)
-        enough = self._learned.slot + TURN_SLOTS_MAX
-        arrived, source = self._arrived, self.source
-        if (upstream := self._upstream()) != self._learner.upstream:
-            self._learner = msgspec.structs.replace(self._learner, upstream=upstream)
+        learning, source = self._learning, self.source
+        source.done(learning.state.slot)
+        enough = learning.state.slot + TURN_SLOTS_MAX
+        learning.use_upstream(self._upstream())
         try:
-            while arrived and self._learned.slot < enough:
-                event = arrived.popleft()
-                if isinstance(event, _Jump):
-                    self._install(event)
-                    self._replica.machine.prepare_restore(None)  # in case it was not used
-                else:
-                    self._learn(event)
-            while self._learned.slot < enough:
-                heard = source.take()
-                if heard is None:
-                    break
-                sender, message = heard
-                match message:
-                    case RepairRequest():
-                        self._learn(RepairHeard(message, self.now_ms()))
-                    case ListenerReport():
-                        self._on_report(message)
-                    case StreamRun():
-                        self._on_stream(sender, message)
-                    case StreamTip():
-                        self._on_heartbeat(sender, message)
+            self._take_catchups(enough)
+            self._take_datagrams(enough)
             now_ms = self.now_ms()
-            if self._wake_ms is not None and now_ms >= self._wake_ms:
+            if learning.wake_ms is not None and now_ms >= learning.wake_ms:
                 self._learn(TimeIs(now_ms))
-            if arrived:
+            if self._arrived:
                 source.wake()
         finally:
             self._publish()
 
+    def _take_catchups(self, enough: int) -> None:
+        """Process the results of the catch-up task, until the slot ``enough`` is reached."""
+        while self._arrived and self._learning.state.slot < enough:
+            event = self._arrived.popleft()
+            if isinstance(event, _Jump):
+                self._install(event)
+                self._replica.machine.prepare_restore(None)  # in case it was not used
+            else:
+                self._learn(event)
+
+    def _take_datagrams(self, enough: int) -> None:
+        """Process what the stream has brought, until the slot ``enough`` is reached."""
+        while self._learning.state.slot < enough:
+            heard = self.source.take()
+            if heard is None:
+                break
+            sender, message = heard
+            match message:
+                case RepairRequest():
+                    self._learn(RepairHeard(message, self.now_ms()))
+                case ListenerReport():
+                    self._on_report(message)
+                case StreamRun():
+                    self._on_stream(sender, message)
+                case StreamTip():
+                    self._on_heartbeat(sender, message)
+
     def _on_stream(self, sender: int, message: StreamRun | StreamTip) -> None:
         if self.may_apply:
             self._learn(StreamIn(sender, message, self.now_ms()))
-            self._detours.heard_s = time.monotonic()
+            self._catching_up.detours.heard_s = time.monotonic()
 
     def _on_heartbeat(self, sender: int, message: StreamTip) -> None:
         digest = message.digest
-        if message.leading:
-            self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)
-            self.led_s = time.monotonic()
-            self.commit_wait_ms = digest.waits.commit_ms
-        elif digest.role == "follower" and digest.quorum_age_ms >= 0:
-            self.led_s = max(self.led_s, time.monotonic() - digest.quorum_age_ms / 1000)
+        self._news.hear(message)
         if message.leading or (digest.machine and message.tip_slot):  # others may be on a new disk
             self._on_machine(digest.machine)
         self._on_stream(sender, message)
         has_majority = digest.quorum_age_ms < LED_MS or len(digest.heard_ms) == 1
         if message.leading and has_majority and self.may_apply:
             # What a new leader proposes again may have been acknowledged by the one before.
-            self._be_ready_at(max(message.tip_slot, digest.proposed))
+            self._readiness.require(max(message.tip_slot, digest.proposed))
         self.differences.hear(digest.agreed)
         self.on_listeners(digest.listeners)
         if self._observer is not None:
@@ -572,16 +501,10 @@ class ListenerReplica:
 
     async def _ask_majority(self) -> None:
         """Find :attr:`ready_slot` by a read barrier, unless a leader is heard first."""
-        with self._asking, suppress(anyio.ClosedResourceError):
+        with self._readiness.asking, suppress(anyio.ClosedResourceError):
             await anyio.sleep(LEADER_S)
-            self._be_ready_at(await self.barrier.passed())
+            self._readiness.require(await self.barrier.passed())
             self.source.wake()
-
-    def _be_ready_at(self, slot: int) -> None:
-        """Keep the lowest of such slots: what a lost leader has proposed may never be fixed."""
-        slot = max(slot, self._least_slot)
-        self.ready_slot = slot if self.ready_slot is None else min(self.ready_slot, slot)
-        self._asking.cancel()
 
     def _on_machine(self, name: str) -> None:
         """A voter that holds the cluster's data runs the machine ``name``; "": no service. Raises
@@ -602,23 +525,16 @@ class ListenerReplica:
             self.may_apply = True
 
     def _learn(self, event: LearnerEvent) -> None:
-        catching = self._learned.catching is not None
-        self._learned, effects = learn(self._learner, self._learned, event)
-        if not catching and self._learned.catching is not None:
-            self.counters["catchups"] += 1
-        for name in effects.counters:
-            self.counters[name] += 1
-            if name == "chain_mismatch":
-                log(logging.WARNING, "listener.chain.mismatch", slot=self._learned.slot)
+        """Give ``event`` to the learner, and carry out its effects."""
+        effects = self._learning.step(event)
         for run in effects.deliver:
             self._apply(run)
             self.source.delivered(run)
         for request in effects.requests:
             self.source.request(request)
         for wanted in effects.catchup:
-            self._wanted = wanted
-            self._wanted_event.set()
-        self._wake_ms = effects.wake_ms
+            self._catching_up.want(wanted)
+        self._learning.wake_ms = effects.wake_ms
 
     def _apply(self, run: FixedRun) -> None:
         replica, storage = self._replica, self.storage
@@ -631,7 +547,7 @@ class ListenerReplica:
                     self.kept.add(SlotChanges(slot, changes, *replica.who_wrote(data)), len(data))
                     for change in changes:
                         if change.key.startswith(PLAN_PREFIX) or _of_nodes(change, machine):
-                            self._plans_changed = True
+                            self._sharing.plans_changed = True
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
                 elif not self.revisions_from[0] and machine.level >= ETCD_LEVEL:
@@ -655,7 +571,7 @@ class ListenerReplica:
         if eras is None:
             return
         self._voters = self._voters.after(eras, self._replica.genesis or NOT_FORMED)
-        self._learner = msgspec.structs.replace(self._learner, voters=self._voters.ids)
+        self._learning.use_voters(self._voters.ids)
         if isinstance(self._network, Signed):
             self._network.use(self._voters)
         self.barrier.use(eras.now)
@@ -663,18 +579,16 @@ class ListenerReplica:
     def _publish(self) -> None:
         """Pass what this turn applied to the store, to waiting calls and to subscribers."""
         kept = self.kept
-        applied, tip = kept.applied, max(self._learned.tip, self._detours.tip, kept.applied)
+        applied = kept.applied
+        tip = max(self._learning.state.tip, self._catching_up.detours.tip, applied)
         if self.storage is not None:
             self.storage.flush(self._replica, tip)
         kept.tip = max(kept.tip, tip)
         self.lateness.moved(applied, tip, self.now_ms)
         self._slots.reached(applied)
-        if self.ready_slot is not None and applied >= self.ready_slot and not self.ready.is_set():
-            self.ready.set()
+        if self._readiness.reached(applied):
             log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
-        plans_changed, self._plans_changed = self._plans_changed, False
-        for listener in self._listeners:
-            listener.moved(plans_changed=plans_changed)
+        self._sharing.moved()
 
     def _install(self, jump: _Jump) -> None:
         """Replace the state with a snapshot in one step, unless the stream has overtaken it."""
@@ -701,7 +615,8 @@ class ListenerReplica:
             self._use_eras()
             self.source.begin(slot, chain)
             self.kept.add(Reset(before, slot, changes), 0)
-            self._plans_changed = self._plans_changed or bool(self.state.nodes)
+            if self.state.nodes:
+                self._sharing.plans_changed = True
             self.kept.applied = slot
             self.counters["resets"] += 1
             log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
@@ -713,7 +628,7 @@ class ListenerReplica:
 
     def _on_report(self, report: ListenerReport) -> None:
         self.counters["reports_heard"] += 1
-        if not self._roster.heard(report, self.now_ms()):
+        if not self._news.roster.heard(report, self.now_ms()):
             self.counters["reports_ignored"] += 1
         if report.helps:
             able = report.ready and not report.behind_ms and not report.leaving
@@ -726,10 +641,7 @@ class ListenerReplica:
     async def _catch_up(self) -> None:
         """Run the learner's catch-up requests one at a time, and give it a result for each."""
         while True:
-            await self._wanted_event.wait()
-            self._wanted_event.clear()
-            wanted, self._wanted = self._wanted, None
-            assert wanted is not None
+            wanted = await self._catching_up.next_wanted()
             try:
                 event = await self._fetch(wanted.helper, wanted.first)
             except (CatchupError, SnapshotError) as error:
@@ -744,15 +656,7 @@ class ListenerReplica:
                 event = HelperFailed(wanted.helper, self.now_ms())
             self._arrived.append(event)
             self.source.wake()
-            self._log_trouble()
-
-    def _log_trouble(self) -> None:
-        """Log :attr:`trouble` once it has lasted, or at once if keys are missing."""
-        heard_s, lacks_keys = case = (self._detours.heard_s, self.lacks_keys)
-        lasts = time.monotonic() - max(heard_s, self._started_s) > HEARD_MS / 1000
-        if case != self._logged_trouble and (lasts or lacks_keys) and (why := self.trouble):
-            self._logged_trouble = case
-            log(logging.WARNING, "listener.voters.lost", applied=self.kept.applied, why=why)
+            self._catching_up.log_trouble(self.kept.applied)
 
     def _barrier_connection(self) -> CatchupConnection:
         """A connection for :class:`ReadBarrier`."""
@@ -776,45 +680,43 @@ class ListenerReplica:
 
     async def _fetch(self, helper: int, first: int) -> LearnerEvent | _Jump:
         skip = (
-            isinstance(self._archives, Newest)
+            isinstance(self._catching_up.archives, Newest)
             and helper <= VOTER_ID_MAX
-            and (first == 1 or self._learned.tip - first >= SKIPPED_SLOTS)
+            and (first == 1 or self._learning.state.tip - first >= SKIPPED_SLOTS)
             and self._may_skip
         )
-        found = await self._detours.ask(helper, first, skip=skip)
-        if isinstance(found.answer, SnapshotOffer) and not skip:
-            found = await self._detours.from_a_log(found, first)
-        archives, sender, answer = found
+        archives, sender, answer = await self._catching_up.ask(helper, first, skip=skip)
         match answer:
-            case CatchupEntries() | AskOther():
-                if isinstance(answer, CatchupEntries):
-                    if answer.machine and answer.tip.slot and sender <= VOTER_ID_MAX:
-                        self._on_machine(answer.machine)
-                    if not self.may_apply:
-                        return HelperFailed(helper, self.now_ms())
-                    if sender <= VOTER_ID_MAX or answer.values:  # else both may be lost
-                        self._detours.heard_s = time.monotonic()
+            case AskOther():
                 return CatchupIn(helper, answer, self.now_ms())
+            case CatchupEntries():
+                return self._on_entries(helper, sender, answer)
             case SnapshotOffer():
                 if answer.machine:
                     self._on_machine(answer.machine)
-                log(
-                    logging.INFO,
-                    "listener.snapshot.offered",
-                    helper=sender,
-                    slot=answer.slot,
-                    size_bytes=answer.size_bytes,
-                )
-                ids = self._voters.ids
-                at = ids.index(sender) if sender in ids else 0
-                order = (*ids[at:], *ids[:at]) if archives is self._archives else (sender,)
-                data = await archives.snapshot(answer, order)
-                decode = partial(_decode_jump, machine=self.machine, helper=helper, skips=skip)
-                jump = await self._workers.run(decode, answer, data, self.state)
-                if self.service is not None:
-                    self._on_machine(jump.service)
-                    await self._workers.run(self.service.prepare_restore, jump.snapshot.machine)
-                return jump
+                data = await self._catching_up.download(archives, sender, answer)
+                return await self._prepare_jump(helper, answer, data, skips=skip)
+
+    def _on_entries(self, helper: int, sender: int, answer: CatchupEntries) -> LearnerEvent:
+        """The event for the entries that ``sender`` gave when ``helper`` was to be asked."""
+        if answer.machine and answer.tip.slot and sender <= VOTER_ID_MAX:
+            self._on_machine(answer.machine)
+        if not self.may_apply:
+            return HelperFailed(helper, self.now_ms())
+        if sender <= VOTER_ID_MAX or answer.values:  # else both may be lost
+            self._catching_up.detours.heard_s = time.monotonic()
+        return CatchupIn(helper, answer, self.now_ms())
+
+    async def _prepare_jump(
+        self, helper: int, offer: SnapshotOffer, data: bytes, *, skips: bool
+    ) -> _Jump:
+        """Decode a snapshot in a thread, so that the main loop only has to swap the state."""
+        decode = partial(_decode_jump, machine=self.machine, helper=helper, skips=skips)
+        jump = await self._workers.run(decode, offer, data, self.state)
+        if self.service is not None:
+            self._on_machine(jump.service)
+            await self._workers.run(self.service.prepare_restore, jump.snapshot.machine)
+        return jump
 
     # --- life cycle -------------------------------------------------------------------------
 
@@ -837,7 +739,7 @@ class ListenerReplica:
 
         storage, scopes = self.storage, tuple(anyio.CancelScope() for _ in range(7))
         try:
-            await self._joined.wait()
+            await self._sharing.joined.wait()
             async with anyio.create_task_group() as tasks:
                 if storage is not None:
                     tasks.start_soon(guarded, storage.writer.run, anyio.CancelScope())
@@ -850,7 +752,7 @@ class ListenerReplica:
                     tasks.start_soon(guarded, self._ask_majority, scopes[6])
                 if storage is not None and storage.backfill is not None:
                     tasks.start_soon(guarded, storage.backfill.run, scopes[4])
-                await self._over.wait()
+                await self._sharing.over.wait()
                 for scope in scopes:
                     scope.cancel()
                 if storage is not None and storage.writer.refusal is None and self.failure is None:
@@ -861,21 +763,20 @@ class ListenerReplica:
             self._end(None)
             self.source.close()
             with anyio.CancelScope(shield=True):
-                await self._archives.aclose()
+                await self._catching_up.archives.aclose()
                 if storage is not None:
                     await storage.queries.close()
 
     def stop(self) -> None:
         """End :meth:`run`."""
-        self._joined.set()
-        self._over.set()
+        self._sharing.joined.set()
+        self._sharing.over.set()
 
     def _end(self, failure: Exception | None) -> None:
         self.failure = self.failure or failure
         self.has_ended = True
         self.barrier.close()
-        for listener in list(self._listeners):
-            listener.ended(self.failure)
+        self._sharing.ended(self.failure)
 
 
 @asynccontextmanager

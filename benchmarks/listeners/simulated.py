@@ -202,7 +202,7 @@ class Fleet:
                 for number in range(count if "start_s" in order else 0):
                     group.start_soon(self._listen, number, random.random() * order["start_s"])
                 for each in self._listeners if "hang_up" in order else ():
-                    archives = each._replica._archives  # noqa: SLF001 - not public
+                    archives = each._replica._catching_up.archives  # noqa: SLF001 - not public
                     assert isinstance(archives, CatchupConnection)
                     await archives.hang_up()
                 talk.send(self._tell(count))

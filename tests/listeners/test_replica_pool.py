@@ -191,7 +191,7 @@ async def test_who_comes_just_after_the_end_follows_anew(backbone):
     async def follow():
         async with following(backbone, "a") as listener:
             followers.append(listener._replica)
-            followers[0]._listeners = {First(): True, **followers[0]._listeners}
+            followers[0]._sharing.listeners = {First(): True, **followers[0]._sharing.listeners}
             followers[0].source.take = fail
             followers[0].source.wake()
             await anyio.sleep_forever()

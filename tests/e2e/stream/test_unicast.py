@@ -31,7 +31,9 @@ async def disturbed(cluster, listener, ledger):
         await listener.wait_applied(ledger.slot, DEADLINE_S)
 
     def heard_leader():
-        return next((each.voter for each in listener._replica._learned.heard if each.leading), 0)
+        return next(
+            (each.voter for each in listener._replica._learning.state.heard if each.leading), 0
+        )
 
     await goes_on()
     for voter in cluster.voter_ids:

@@ -81,7 +81,7 @@ async def test_when_no_known_voter_answers_those_of_the_cluster_file_are_asked(
             backbone.snapshot, backbone.retained_from = (last, captured(backbone)[last]), last + 1
         await listener.wait_applied(last, DEADLINE_S)
         await listener.wait_applied(write(backbone, "by 1"), DEADLINE_S)
-        assert listener._replica._learner.voters == (1,)
+        assert listener._replica._learning.config.voters == (1,)
         assert listener.status.trouble is None
 
 
@@ -164,21 +164,21 @@ async def test_lost_listeners_do_not_take_each_other_for_voters(backbone):
     async with following(backbone) as one, following(backbone, name="other") as other:
         replica = one._replica
         await other.wait_ready(DEADLINE_S)
-        await backbone.until(lambda: bool(replica._learned.helpers))
+        await backbone.until(lambda: bool(replica._learning.state.helpers))
         backbone.down, backbone.leader = {1, 2, 3}, 6
         await backbone.until(lambda: one.status.trouble is not None)
-        heard_s = replica._detours.heard_s
-        answered, entries = [], replica._archives.entries
+        heard_s = replica._catching_up.detours.heard_s
+        answered, entries = [], replica._catching_up.archives.entries
 
         async def noted(helper, first):
             answer = await entries(helper, first)
             answered.append(helper)
             return answer
 
-        replica._archives.entries = noted
+        replica._catching_up.archives.entries = noted
         await backbone.until(lambda: bool(answered))
         assert answered[0] > VOTER_ID_MAX
-        assert replica._detours.heard_s == heard_s and one.status.trouble is not None
+        assert replica._catching_up.detours.heard_s == heard_s and one.status.trouble is not None
 
 
 # --- the log in place of a snapshot ---------------------------------------------------------------

@@ -491,7 +491,7 @@ async def test_a_gap_is_repaired_by_a_listener_when_voters_are_silent(backbone):
         await lossy.wait_ready(DEADLINE_S)
         backbone.repairs, backbone.down = False, {1, 2, 3}
         await backbone.until(
-            lambda: bool(lossy._replica._learned.helpers)
+            lambda: bool(lossy._replica._learning.state.helpers)
         )  # the helper has reported
         with anyio.fail_after(2 * DEADLINE_S):
             while not helper.counters["repairs_told"]:
@@ -560,7 +560,7 @@ async def test_a_voter_whose_certificate_was_revoked_is_not_asked(backbone):
         last = backbone.append(put(REVOKED_KEY, f'["{serial}"]'))
         backbone.stream(last, last)
         await listener.wait_applied(last, DEADLINE_S)
-        archives = listener._replica._archives
+        archives = listener._replica._catching_up.archives
         assert isinstance(await archives.entries(1, 1), CatchupEntries)
         with pytest.raises(CatchupError, match="'voter-2' was revoked"):
             await archives.entries(2, 1)

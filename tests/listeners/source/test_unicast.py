@@ -152,7 +152,7 @@ async def test_the_leader_says_how_large_the_crowd_is(backbone, monkeypatch):
     digest = replace(tests.listeners.backbone.DIGEST, listeners=ListenerDigest(900, expected=1200))
     monkeypatch.setattr(tests.listeners.backbone, "DIGEST", digest)
     async with following(backbone) as listener:
-        await until(backbone, lambda: listener._replica._learned.crowd)
+        await until(backbone, lambda: listener._replica._learning.state.crowd)
         assert listener.status.listeners_known == 1200
         assert source_of(listener)._following.crowd == 900
 

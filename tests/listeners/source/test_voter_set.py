@@ -162,7 +162,7 @@ async def test_it_follows_through_the_replacement_of_every_voter(backbone):
         await listener.wait_applied(lost, DEADLINE_S)
         assert listener.state.config["key"].value == "lost"
         assert backbone.asked_from(lost) <= {4, 5, 6}, "those of its files are gone"
-        assert listener._replica._learner.voters == (4, 5, 6)
+        assert listener._replica._learning.config.voters == (4, 5, 6)
 
 
 @pytest.mark.slow
@@ -180,7 +180,7 @@ async def test_a_gap_over_the_change_is_closed_by_the_old_voter_that_lives(backb
         backbone.leader = leader
         await listener.wait_applied(last, DEADLINE_S)
         assert listener.state.config["key"].value == "by 4"
-        assert listener._replica._learner.voters == (1, 4, 5)
+        assert listener._replica._learning.config.voters == (1, 4, 5)
 
 
 async def test_what_an_unknown_voter_signed_waits_until_another_proves_it(tmp_path):
@@ -229,7 +229,7 @@ async def test_another_listener_leads_it_over_the_change_when_no_old_voter_lives
         await other.wait_applied(last, DEADLINE_S)
         heard[0] = True
         await listener.wait_applied(last, DEADLINE_S)
-        assert listener._replica._learner.voters == (4, 5, 6)
+        assert listener._replica._learning.config.voters == (4, 5, 6)
 
 
 @pytest.mark.slow
@@ -318,7 +318,7 @@ async def test_who_begins_with_the_files_of_today_reads_of_times_when_others_vot
     backbone.entries_max = 10
     async with following(backbone, today) as listener:
         await listener.wait_applied(last, DEADLINE_S)
-        assert listener._replica._learner.voters == (4, 5, 6)
+        assert listener._replica._learning.config.voters == (4, 5, 6)
 
 
 @pytest.mark.slow
@@ -386,7 +386,7 @@ async def test_a_jump_brings_the_voters_of_then(backbone, tmp_path, behind):
     async with following(backbone, directory=tmp_path / "one") as listener:
         await listener.wait_stored(first + 2, DEADLINE_S)
         assert listener.counters["resets"] == 1
-        assert listener._replica._learner.voters == (4, 5, 6)
+        assert listener._replica._learning.config.voters == (4, 5, 6)
         assert listener.capture() == captured(backbone)[first + 2]
         found = await listener.sql("SELECT id, first_slot, last_slot FROM voters ORDER BY id")
         earlier = tuple((n, 1, first - 1) for n in (1, 2, 3)) if behind < WINDOW - 1 else ()
@@ -435,12 +435,12 @@ async def test_killed_between_change_and_border_it_finds_the_new_voters_alone(tm
         backbone.fill(first)
         async with following(backbone, directory=tmp_path / "one") as listener:
             assert listener.applied == stopped_at
-            assert listener._replica._learner.voters == (1, 2, 3, 4, 5, 6), (
+            assert listener._replica._learning.config.voters == (1, 2, 3, 4, 5, 6), (
                 "who votes and who is to vote"
             )
             await listener.wait_stored(first, DEADLINE_S)
             await listener.wait_applied(write(backbone, "by 4"), DEADLINE_S)
-            assert listener._replica._learner.voters == (4, 5, 6)
+            assert listener._replica._learning.config.voters == (4, 5, 6)
     backbone.close()
 
 
@@ -455,7 +455,7 @@ async def test_who_was_removed_stays_so_after_a_restart(backbone, tmp_path):
         await crossed(backbone, listener, 1, 2, 3)
         await listener.wait_stored(backbone.tip, DEADLINE_S)
     async with following(backbone, wide, directory=tmp_path / "one") as listener:
-        assert listener._replica._learner.voters == (1, 2, 3)
+        assert listener._replica._learning.config.voters == (1, 2, 3)
         assert not listener._replica.source.trust._verifier.knows(4)
 
 

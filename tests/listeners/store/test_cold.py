@@ -150,7 +150,7 @@ async def test_who_resumes_while_a_snapshot_is_fetched_gets_every_change(voters)
     voters.tells_history = True
     fetching, go_on = anyio.Event(), anyio.Event()
     async with following(voters) as one:
-        archives = one._replica._archives
+        archives = one._replica._catching_up.archives
         fetch = archives.snapshot
 
         async def slowly(*what):

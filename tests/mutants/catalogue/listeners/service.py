@@ -32,8 +32,8 @@ MUTANTS = (
         "read-replica-applies-unconfirmed-entries",
         "nothing is applied before the machine is known",
         REPLICA,
-        "                    if not self.may_apply:\n",
-        "                    if not answer:\n",
+        "        if not self.may_apply:\n",
+        "        if not answer:\n",
         IN_A_LOOP + "test_nothing_is_applied_before_a_voter_with_data_has_named_the_machine",
     ),
     one(

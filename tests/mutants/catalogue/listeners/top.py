@@ -35,7 +35,7 @@ MUTANTS = (
     one(
         "child-ready-below-its-listener",
         "a child is not ready below the slot of its listener",
-        REPLICA,
+        "listeners/following/progress.py",
         "        slot = max(slot, self._least_slot)\n",
         "",
         "listeners/test_ready.py::test_a_child_is_not_ready_below_its_listener",

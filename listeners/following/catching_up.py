@@ -1,0 +1,94 @@
+"""A listener's requests for the slots that the stream did not bring."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.monitoring.vitals import HEARD_MS
+from trex_paxos.core.stream.learner import CatchupFrom
+from trex_paxos.core.wire.messages import SnapshotOffer
+from trex_paxos.listeners.following.logs import log
+from trex_paxos.listeners.source.detours import Answered, Detours
+from trex_paxos.listeners.source.network import Archives
+from trex_paxos.listeners.source.voter_set import Voters
+
+
+class CatchingUp:
+    """Takes requests from the main loop to the catch-up task, and knows why they fail.
+
+    ``voters`` returns the known voters. One that was heard within ``silence_ms`` is not lost.
+    """
+
+    def __init__(self, archives: Archives, voters: Callable[[], Voters], silence_ms: int) -> None:
+        self.archives: Final = archives
+        self.detours: Final = Detours(archives, voters)
+        self._voters = voters
+        self._silence_ms = silence_ms
+        self._wanted: CatchupFrom | None = None
+        self._wanted_event = asyncio.Event()
+        self._started_s = time.monotonic()
+        self._logged_trouble: tuple[float, bool] | None = None
+
+    def want(self, wanted: CatchupFrom) -> None:
+        """Ask for a catch-up. It replaces one that has not begun, which is out of date."""
+        self._wanted = wanted
+        self._wanted_event.set()
+
+    async def next_wanted(self) -> CatchupFrom:
+        """Wait for a request of :meth:`want`, and take it."""
+        await self._wanted_event.wait()
+        self._wanted_event.clear()
+        wanted, self._wanted = self._wanted, None
+        assert wanted is not None
+        return wanted
+
+    async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
+        """Ask ``helper`` for the slots from ``first``. Without ``skip``, a snapshot is taken only
+        if no other voter's log has them, because it loses their changes."""
+        found = await self.detours.ask(helper, first, skip=skip)
+        if isinstance(found.answer, SnapshotOffer) and not skip:
+            found = await self.detours.from_a_log(found, first)
+        return found
+
+    async def download(self, archives: Archives, sender: int, offer: SnapshotOffer) -> bytes:
+        """Download the snapshot that ``sender`` has offered through ``archives``."""
+        log(
+            logging.INFO,
+            "listener.snapshot.offered",
+            helper=sender,
+            slot=offer.slot,
+            size_bytes=offer.size_bytes,
+        )
+        # A snapshot has the same bytes at every voter, so the others can continue a download.
+        ids = self._voters().ids
+        at = ids.index(sender) if sender in ids else 0
+        order = (*ids[at:], *ids[:at]) if archives is self.archives else (sender,)
+        return await archives.snapshot(offer, order)
+
+    def heard_ms(self) -> int:
+        """Milliseconds since a voter was last heard from; -1 if none ever was."""
+        heard_s = self.detours.heard_s
+        return -1 if heard_s == -math.inf else int(1000 * (time.monotonic() - heard_s))
+
+    @property
+    def trouble(self) -> str:
+        """Why no voter can be followed, and what to do; "" if one can."""
+        return "" if 0 <= self.heard_ms() < self._silence_ms else self.detours.trouble
+
+    @property
+    def lacks_keys(self) -> bool:
+        """Whether the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
+        return bool(self.trouble) and self.detours.lacks_keys
+
+    def log_trouble(self, applied: int) -> None:
+        """Log :attr:`trouble` once it has lasted, or at once if keys are missing."""
+        heard_s, lacks_keys = case = (self.detours.heard_s, self.lacks_keys)
+        lasts = time.monotonic() - max(heard_s, self._started_s) > HEARD_MS / 1000
+        if case != self._logged_trouble and (lasts or lacks_keys) and (why := self.trouble):
+            self._logged_trouble = case
+            log(logging.WARNING, "listener.voters.lost", applied=applied, why=why)

@@ -1,0 +1,92 @@
+"""How far a listener has come: whether it is ready or late, and who waits for a slot."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from typing import Final
+
+import anyio
+
+
+class Readiness:
+    """Whether a listener has every write that was acknowledged before it started. It is not ready
+    below ``least_slot``, so that a child never shows less than its listener did."""
+
+    def __init__(self, least_slot: int) -> None:
+        self._least_slot = least_slot
+        self.slot: int | None = None
+        """A slot that includes all those writes. Only a leader or a majority can name one: any
+        other voter may lag."""
+        self.asking: Final = anyio.CancelScope()
+        """The scope in which a majority is asked for :attr:`slot`. It ends once that is known."""
+        self.event: Final = anyio.Event()
+
+    def require(self, slot: int) -> None:
+        """Keep the lowest of such slots: what a lost leader has proposed may never be fixed."""
+        slot = max(slot, self._least_slot)
+        self.slot = slot if self.slot is None else min(self.slot, slot)
+        self.asking.cancel()
+
+    def reached(self, applied: int) -> bool:
+        """Set :attr:`event` if ``applied`` is far enough. Returns whether that happened now."""
+        if self.slot is None or applied < self.slot or self.event.is_set():
+            return False
+        self.event.set()
+        return True
+
+
+class Lateness:
+    """How long a listener has been behind.
+
+    This is not the time since it was last at the tip: a listener that follows a busy stream closely
+    may never be exactly there. It is measured from the oldest tip that the listener has not
+    reached. So it is 0 at the tip, and small while the listener keeps up.
+    """
+
+    def __init__(self) -> None:
+        self._target = 0
+        self._since_ms: int | None = None
+
+    def moved(self, applied: int, tip: int, now_ms: Callable[[], int]) -> None:
+        """Record that the listener is at ``applied`` and knows of ``tip``."""
+        if self._since_ms is not None and applied < self._target:
+            return
+        self._target = tip
+        self._since_ms = now_ms() if applied < tip else None
+
+    def ms(self, now_ms: int) -> int:
+        """The lateness at ``now_ms``, in milliseconds."""
+        return 0 if self._since_ms is None else max(0, now_ms - self._since_ms)
+
+
+class SlotWaiters:
+    """Tasks that wait for a slot, ordered by slot."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[int, int, anyio.Event]] = []
+        self._count = 0
+
+    async def wait(self, slot: int) -> None:
+        """Wait until :meth:`reached` is called with ``slot`` or a later one, or until
+        :meth:`release`."""
+        self._count += 1
+        event = anyio.Event()
+        heapq.heappush(self._waiting, (slot, self._count, event))
+        try:
+            await event.wait()
+        finally:
+            if not event.is_set():  # given up
+                self._waiting = [held for held in self._waiting if held[2] is not event]
+                heapq.heapify(self._waiting)
+
+    def reached(self, slot: int) -> None:
+        """Wake the tasks that wait for ``slot`` or an earlier one."""
+        while self._waiting and self._waiting[0][0] <= slot:
+            heapq.heappop(self._waiting)[2].set()
+
+    def release(self) -> None:
+        """Wake all waiting tasks."""
+        for _, _, event in self._waiting:
+            event.set()
+        self._waiting = []
