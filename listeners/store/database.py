@@ -333,16 +333,7 @@ class Store:
             is_raised = batch.metadata.level > self._file.level
             if is_afresh or is_raised or any(map(concerns_plans, changes)):
                 statements.extend(self._plans.statements(batch.metadata, rings.rings))
-            for entry in batch.slots:
-                value = entry.value
-                if value.kind not in (Kind.GENESIS, Kind.ERA):
-                    continue
-                if genesis is None and value.kind == Kind.GENESIS:
-                    statements.append(Statement(SET_GENESIS, (value.command,)))
-                genesis, after = _voters_after(entry, genesis, eras)
-                if after is not None and after != eras:
-                    statements.extend(self._record_voters(after))
-                eras = after
+            genesis, eras = self._add_voters(statements, batch)
         slot = last.slot if last is not None else self._slot
         chain = last.chain if last is not None else self._chain
         applied = max(batch.applied, slot)
@@ -370,6 +361,24 @@ class Store:
             self._stored = Stored(
                 slot, chain, held, batch.sessions, batch.metadata, eras, batch.machine
             )
+
+    def _add_voters(
+        self, statements: Statements, batch: StoreBatch
+    ) -> tuple[Genesis | None, Eras | None]:
+        """Add the statements for the first voters and their changes in ``batch``. Returns the
+        genesis and the eras after it, which the caller keeps only once they are committed."""
+        genesis, eras = self._genesis, self._eras
+        for entry in batch.slots:
+            value = entry.value
+            if value.kind not in (Kind.GENESIS, Kind.ERA):
+                continue
+            if genesis is None and value.kind == Kind.GENESIS:
+                statements.append(Statement(SET_GENESIS, (value.command,)))
+            genesis, after = _voters_after(entry, genesis, eras)
+            if after is not None and after != eras:
+                statements.extend(self._record_voters(after))
+            eras = after
+        return genesis, eras
 
     def reset(
         self,

@@ -918,7 +918,12 @@ def forgotten(oldest: int, level: int) -> Iterator[Statement]:
 def _history_json(slot: AppliedSlot, change: Change) -> bytes:
     old = _shown(change.old) if change.old is not None else None
     new = _shown(change.new) if change.new is not None else None
-    op = "insert" if old is None else "delete" if new is None else "update"
+    if old is None:
+        op = "insert"
+    elif new is None:
+        op = "delete"
+    else:
+        op = "update"
     names = slot.writer, slot.caller
     return _json.encode(_HistoryRow(slot.slot, change.kind, change.key, old, new, op, *names))
 

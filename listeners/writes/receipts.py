@@ -69,7 +69,10 @@ class Receipts:
         """The content of a request, and its response if that is known; None for a new one."""
         sql = "SELECT content, status, body, slot FROM requests WHERE name = ?"
         row = self._db.execute(sql, (name,)).fetchone()
-        return None if row is None else (row[0], Receipt(*row[1:]) if row[1] else None)
+        if row is None:
+            return None
+        content, status = row[:2]
+        return content, Receipt(*row[1:]) if status else None
 
     def note(self, request: KeyedRequest) -> bool:
         """Add a new request. Returns False, and adds nothing, if its caller has no space left."""

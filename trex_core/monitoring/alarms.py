@@ -77,7 +77,8 @@ def _restores(found: Divergence, voter: int) -> str:
     parts = []
     for each in sorted((voter, *found.voters)):
         slot = slots.get(each)
-        when = "unknown" if slot is None else f"at slot {slot:,}" if slot else "never"
+        known = f"at slot {slot:,}" if slot else "never"
+        when = "unknown" if slot is None else known
         parts.append(f"voter {each} {when}")
     return f"Last restart or restore: {', '.join(parts)}."
 

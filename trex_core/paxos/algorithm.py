@@ -369,7 +369,9 @@ class _Turn:
             self.set(boots=tuple(sorted((*kept, (sender, incarnation, event.boot)))))
         return True
 
-    def on_message(self, sender: int, incarnation: int, message: PeerMessage) -> None:
+    def on_message(  # noqa: C901 - a flat dispatch, with one case for each message
+        self, sender: int, incarnation: int, message: PeerMessage
+    ) -> None:
         if type(message) in _ANSWERS and not self.has_seat(sender, incarnation):
             return  # E5
         match message:

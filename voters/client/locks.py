@@ -12,7 +12,8 @@ finds that out late, so the protected resource should check the token: see :clas
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -128,26 +129,19 @@ async def hold(
         if anyio.current_time() >= ends:
             raise _not_granted(name, since)
         sent_s = clock_s()
-        try:
+        with _too_late_at(ends, name, since):  # if it was granted, it expires unrenewed
             lease = (await client.grant(ttl_ms, deadline_s=call_s())).slot
-        except OutcomeUnknown as error:  # if it was granted, it expires unrenewed
-            if anyio.current_time() >= ends:
-                raise _not_granted(name, since) from error
-            raise
         claim = 0
         patience_s, shield, is_done = RELEASE_S, True, False
         try:
             async with keeper.keep(lease, ttl_ms, sent_s) as kept:
                 put = ClaimPut(kind, name, lease, shared, permits, value)
                 try:
-                    claimed = await client.execute(put, deadline_s=call_s())
+                    with _too_late_at(ends, name, since):  # if it arrived, it ends with the lease
+                        claimed = await client.execute(put, deadline_s=call_s())
                 except Rejected as error:
                     if error.reason == Reason.LEASE_NOT_FOUND:
                         continue
-                    raise
-                except OutcomeUnknown as error:  # if it arrived, it ends with the lease
-                    if anyio.current_time() >= ends:
-                        raise _not_granted(name, since) from error
                     raise
                 assert isinstance(claimed, Claimed), f"a claim was expected, not {claimed}"
                 claim, token = claimed.slot, claimed.token
@@ -177,6 +171,17 @@ async def hold(
                 raise _fenced(name)
             return
         # The lease ended before the claim came, or while it waited: queue again.
+
+
+@contextmanager
+def _too_late_at(ends: float, name: str, since: float) -> Iterator[None]:
+    """From the time ``ends`` on, a command without an answer means that ``name`` is not granted."""
+    try:
+        yield
+    except OutcomeUnknown as error:
+        if anyio.current_time() >= ends:
+            raise _not_granted(name, since) from error
+        raise
 
 
 def _not_granted(name: str, since: float) -> NotGranted:

@@ -248,13 +248,7 @@ class Plans:
         """
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
 
-        reported = ""
-
-        def report(what: str) -> None:
-            nonlocal reported
-            if what != reported and waits is not None:
-                waits(what)
-            reported = what
+        report = _without_repeats(waits)
 
         async def applied(plan: Plan) -> Plan:
             left_s = ends - anyio.current_time()
@@ -437,3 +431,16 @@ class BlockingPlans:
     accept_loss = blocking(Plans.accept_loss)
     why_not_stop = blocking(Plans.why_not_stop)
     run = blocking(Plans.run)
+
+
+def _without_repeats(waits: Callable[[str], None] | None) -> Callable[[str], None]:
+    """A function that passes a message to ``waits``, unless it is the same as the last."""
+    reported = ""
+
+    def report(what: str) -> None:
+        nonlocal reported
+        if what != reported and waits is not None:
+            waits(what)
+        reported = what
+
+    return report
