@@ -12,7 +12,7 @@ _ROWS = (
     (
         "load-drops-a-counter",
         "loading.py",
-        "value != getattr(service.cls(), name)",
+        "value != getattr(new_instance, name)",
         "False",
         _SPREAD,
     ),

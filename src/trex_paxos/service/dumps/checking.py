@@ -1,6 +1,11 @@
 """JSON as ``showing`` writes it, checked against a class and made into its values.
 
-Objects are built as at a restore, so no hook of the user's changes a value.
+The JSON is first turned into the *wire form* that a snapshot would decode to: see ``values.kinds``.
+Objects are then built from that as at a restore, so no hook of the user's changes a value.
+
+A fault does not end the reading, so that the user can mend several at once. Code that knows the
+place calls :meth:`JsonReader.fault`. Other code raises ``ValueError`` with a reason, which may be
+empty, and the nearest ``_wire`` notes it with the expected type.
 """
 
 from __future__ import annotations
@@ -12,9 +17,11 @@ import json
 import math
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from decimal import Decimal
-from typing import Any, Final
+from itertools import islice
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec import UNSET
@@ -46,7 +53,18 @@ from trex_paxos.service.values.untyped import CONTAINERS, LOCALS, SCALARS, encod
 FAULTS_MAX: Final = 20
 
 _MARKS: Final = ("$int", "$float", "$base64", "$fold")
+"""The keys by which a JSON object stands for a single value."""
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]*")
+_MSGSPEC_MISFIT: Final = re.compile(r"Expected `.*`, got `.*")
+"""This reason of msgspec would only repeat what our own message says."""
+_DEQUE_KEYS: Final = ("$maxlen", "$items")
+_KINDS_OF_MAPS: Final = (ObjectKind, TypedDictKind, DictKind, DequeKind)
+"""The kinds whose values are JSON objects."""
+_STR: Final = SCALARS["str"][0]
+_INT: Final = SCALARS["int"][0]
+
+_DictColumns: TypeAlias = tuple[list[Place], list[Any], list[Any]]
+"""The entries of a dict: their places, and the wire forms of their keys and of their values."""
 
 
 class _Repeated(dict[str, Any]):
@@ -56,10 +74,14 @@ class _Repeated(dict[str, Any]):
 
 
 def _object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(found := dict(pairs)) < len(pairs):
-        found = _Repeated(found)
-        found.twice = Counter(key for key, _ in pairs).most_common(1)[0][0]
-    return found
+    """A JSON object. ``json`` alone would silently drop the first value of a repeated key."""
+    entries = dict(pairs)
+    if len(entries) == len(pairs):
+        return entries
+    counts = Counter(key for key, _ in pairs)
+    repeated = _Repeated(entries)
+    repeated.twice, _ = counts.most_common(1)[0]
+    return repeated
 
 
 def parsed(data: bytes) -> object:
@@ -81,12 +103,18 @@ class JsonReader:
         """The paths of the values whose JSON hides their class."""
         self._fields: dict[ValueKind, dict[str, ValueKind]] = {}
         self._required: dict[ValueKind, set[str]] = {}
+        """These two are filled by :meth:`_learn`, once for each class."""
 
     def fault(self, place: Place, text: str) -> None:
         """Note a fault. Raises :class:`DumpError` when there are enough."""
         self.faults.append(f"{path_of(place) or '.'}: {text}")
         if len(self.faults) >= FAULTS_MAX:
             raise DumpError(*self.faults, "there may be more faults")
+
+    def raise_faults(self) -> None:
+        """Raise :class:`DumpError` if a fault has been noted."""
+        if self.faults:
+            raise DumpError(*self.faults)
 
     def entries(
         self,
@@ -101,236 +129,376 @@ class JsonReader:
             return {}
         if type(value) is _Repeated:
             self.fault((place, value.twice), "this key is there twice. Keep one")
-        for key in sorted(key for key in required if key not in value):
+        missing = [key for key in required if key not in value]
+        for key in sorted(missing):
             self.fault((place, key), "this is missing. Add it")
-        if known is None or not (unknown := [key for key in value if key not in known]):
+        if known is None:
             return value
+
+        unknown = [key for key in value if key not in known]
+        if not unknown:
+            return value
+        without_marks = [name for name in known if not name.startswith("$")]
+        names = ", ".join(without_marks) or ", ".join(known)
         for key in unknown:
-            names = ", ".join(each for each in known if each[:1] != "$") or ", ".join(known)
             self.fault((place, key), f"this name is unknown. Known are: {names:.300}")
-        return {key: each for key, each in value.items() if key in known}
+        return {key: item for key, item in value.items() if key in known}
 
     def value(self, kind: ValueKind, value: object, place: Place) -> Any:  # noqa: ANN401
         """The value of the type ``kind`` that the JSON stands for."""
-        before = len(self.faults)
+        faults_before = len(self.faults)
         with unpacking_state():
             wire = self._wire(kind, value, place)
+            if len(self.faults) > faults_before:
+                return None  # the wire form has holes
             try:
-                return kind.unpack([wire])[0] if len(self.faults) == before else None
+                return kind.unpack([wire])[0]
             except Exception as error:  # noqa: BLE001 - whatever a field's default raises
                 self.fault(place, f"its objects cannot be made: {error!r:.200}")
                 return None
 
-    def _misfit(self, place: Place, wanted: str, value: object, why: object = "") -> Any:  # noqa: ANN401
-        found = "a list" if type(value) is list else "an object"
-        found = found if isinstance(value, list | dict) else json.dumps(value)
-        self.fault(place, f"expected {wanted}, found {found:.60}{f' ({why})' if why else ''}")
+    def _misfit(self, place: Place, wanted: str, value: object, why: str = "") -> Any:  # noqa: ANN401
+        """Note that ``value`` is not what is ``wanted``. Returns None, to stand in its place."""
+        if isinstance(value, list):
+            found = "a list"
+        elif isinstance(value, dict):
+            found = "an object"
+        else:
+            found = json.dumps(value)
+        reason = f" ({why})" if why else ""
+        self.fault(place, f"expected {wanted}, found {found:.60}{reason}")
+
+    # --- from JSON to wire forms
+    # These methods call each other for each level of a value. A further call between two of them
+    # would lower the depth to which a recursive class can be loaded.
 
     def _wire(self, kind: ValueKind, value: Any, place: Place, *, is_key: bool = False) -> Any:  # noqa: ANN401
+        """The wire form for any JSON, or None after noting why there is none."""
+        why = ""
         try:
             if type(kind) is ScalarKind:
                 made = _single(kind, value)
-                return self._exactly(kind, made, place) if self.exact and not is_key else made
+                if self.exact and not is_key:  # a key has no path, and says its class itself
+                    return self._exactly(kind, made, place)
+                return made
             if type(kind) in (UnionKind, ClassUnionKind):
                 return self._union(kind, value, place)
-            if isinstance(kind, ObjectKind | TypedDictKind | DictKind | DequeKind):
+            if isinstance(kind, _KINDS_OF_MAPS):
                 if isinstance(value, dict):
-                    return self._map(kind, value, place)
+                    return self._reader_of_map(kind)(kind, value, place)
             elif isinstance(kind, TextKind):
-                kind.unpack([_single(SCALARS["str"][0], value)])  # it raises for a bad text
+                kind.unpack([_single(_STR, value)])  # it raises for a bad text
                 return value
             elif type(value) is list:
                 return self._array(kind, value, place)
-        except DumpError:
+        except DumpError:  # a ValueError too, but it means that there are enough faults
             raise
         except (ValueError, OverflowError) as error:
-            why = re.sub(r"Expected `.*`, got `.*", "", str(error).partition("\n")[0])
-            self._misfit(place, kind.name, value, why)
-        else:
-            self._misfit(place, kind.name, value)
-        return None
+            first_line, _, _ = str(error).partition("\n")
+            why = _MSGSPEC_MISFIT.sub("", first_line)
+        return self._misfit(place, kind.name, value, why)
+
+    def _reader_of_map(self, kind: ValueKind) -> Callable[[Any, dict[str, Any], Place], Any]:
+        if isinstance(kind, DictKind):
+            return self._dict
+        if isinstance(kind, DequeKind):
+            return self._deque
+        return self._object
 
     def _exactly(self, kind: ScalarKind, value: Any, place: Place) -> Any:  # noqa: ANN401
         """``value`` with the class that it had, if its path is listed and it still fits that."""
         cls = type(value)
-        is_int = cls is float and kind.keeps_ints and value.is_integer()
-        is_offset = cls in (dt.datetime, dt.time) and type(value.tzinfo) is dt.timezone
-        if not (is_int or is_offset) or path_of(place) not in self.exact:
-            return value
-        return int(value) if is_int else time_in(value.isoformat() + OF_PYDANTIC, fold=value.fold)
+        may_be_int = cls is float and kind.keeps_ints and value.is_integer()
+        has_offset = cls in (dt.datetime, dt.time) and type(value.tzinfo) is dt.timezone
+        if may_be_int and path_of(place) in self.exact:
+            return int(value)
+        if has_offset and path_of(place) in self.exact:
+            return time_in(value.isoformat() + OF_PYDANTIC, fold=value.fold)
+        return value
 
     def _union(self, kind: ValueKind, value: Any, place: Place) -> Any:  # noqa: ANN401
-        members = {
-            each: member
-            for member in (kind.parts if type(kind) is UnionKind else [kind])
-            for each in (member.parts if type(member) is ClassUnionKind else [member])
-        }
-        if type(value) is list:
-            fit = [it for it in members if type(it) in (ItemsKind, TupleKind)]
-        elif not isinstance(value, dict) or any(mark in value for mark in _MARKS):
-            fit = [it for it in members if isinstance(it, TextKind) and type(value) is str]
-            fit = fit or [it for it in members if type(it) is ScalarKind]
-        else:
-            objects = {_type_of(it): it for it in members if isinstance(it, ObjectKind)}
-            fit = [it for it in members if type(it) in (DictKind, TypedDictKind, DequeKind)]
-            if "$type" in value or not fit:
-                fit = [it for name, it in objects.items() if value.get("$type", name) == name]
-            if objects and len(fit) != 1:
-                raise ValueError(f'"$type" must be one of {", ".join(objects)}')
-        if not fit:
-            raise ValueError("")
-        wire, union = self._wire(fit[0], value, place), members[fit[0]]
-        return union.wrapped(fit[0], wire) if wire and isinstance(union, ClassUnionKind) else wire
+        """The wire form by the one member that takes JSON of this shape."""
+        members = _members_of(kind)
+        member = _member_for(value, members)
+        wire = self._wire(member, value, place)
+        holder = members[member]
+        if wire and isinstance(holder, ClassUnionKind):
+            return holder.wrapped(member, wire)
+        return wire
 
     def _array(self, kind: ValueKind, items: list[Any], place: Place) -> Any:  # noqa: ANN401
-        before, parts = len(self.faults), kind.parts
+        """The wire form of a list, a set or a tuple."""
+        faults_before = len(self.faults)
+        parts = kind.parts
         if isinstance(kind, ItemsKind):
             parts = [kind.item] * len(items)
         elif len(parts) != len(items):
             raise ValueError(f"its length is {len(items)}")
         wires = [self._wire(part, items[at], (place, at)) for at, part in enumerate(parts)]
-        if isinstance(kind, ItemsKind) and kind.is_set and len(self.faults) == before:
-            self._check_distinct(kind.item, wires, ((place, at) for at in range(len(wires))))
-        return tuple(wires) if kind.wire_classes == (tuple,) else wires
+
+        if isinstance(kind, ItemsKind) and kind.is_set and len(self.faults) == faults_before:
+            places = ((place, at) for at in range(len(wires)))
+            self._check_distinct(kind.item, wires, places)
+        if kind.wire_classes == (tuple,):
+            return tuple(wires)
+        return wires
 
     def _check_distinct(self, kind: ValueKind, wires: list[Any], places: Iterable[Place]) -> None:
+        """Note each key or item that a dict or set would silently drop. Different JSON can give
+        equal values, such as the decimals "1.0" and "1.00", so the values are compared."""
         seen = set()
-        for each, place in zip(kind.unpack(wires), places, strict=True):
-            if each in seen:
+        for value, place in zip(kind.unpack(wires), places, strict=True):
+            if value in seen:
                 self.fault(place, "this is equal to an earlier key or item. Keep one")
-            seen.add(each)
+            seen.add(value)
 
-    def _map(self, kind: ValueKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
-        if isinstance(kind, DictKind):
-            return self._dict(kind, value, place)
-        if isinstance(kind, DequeKind):
-            given = self.entries(value, place, ("$maxlen", "$items"), ("$maxlen", "$items"))
-            items, limit = given.get("$items", []), given.get("$maxlen")
-            limit = limit if limit is None else _single(SCALARS["int"][0], limit)
-            if type(items) is not list or (limit is not None and len(items) > limit):
-                raise ValueError('"$items" must be a list of at most "$maxlen" items')
-            return kind.wire(self._array(kind, items, (place, "$items")), limit)
+    def _deque(self, kind: DequeKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
+        """The wire form of a deque. With too many items, it would silently drop the first."""
+        given = self.entries(value, place, known=_DEQUE_KEYS, required=_DEQUE_KEYS)
+        items = given.get("$items", [])
+        limit = given.get("$maxlen")
+        if limit is not None:
+            limit = _single(_INT, limit)
+        if type(items) is not list or (limit is not None and len(items) > limit):
+            raise ValueError('"$items" must be a list of at most "$maxlen" items')
+        wires = self._array(kind, items, (place, "$items"))
+        return kind.wire(wires, limit)
+
+    def _dict(self, kind: DictKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
+        """The wire form of a dict, which is a plain JSON object or a list under ``$pairs``."""
+        faults_before = len(self.faults)
+        key_forms = kind.key.forms()
+        if "$pairs" in value or (value and not has_text_keys(key_forms)):
+            places, keys, items = self._from_pairs(kind, value, place)
+        else:
+            is_number = key_forms[0].sort in ("int", "enum of int")
+            places, keys, items = self._from_texts(kind, value, place, is_number=is_number)
+        if len(self.faults) == faults_before:
+            self._check_distinct(kind.key, keys, places)
+        return dict(zip(keys, items, strict=True))
+
+    def _from_pairs(self, kind: DictKind, value: dict[str, Any], place: Place) -> _DictColumns:
+        """The entries of ``{"$pairs": [[key, value], ...]}``."""
+        given = self.entries(value, place, known=("$pairs",))
+        pairs = given.get("$pairs", [])
+        if type(pairs) is not list or not all(map(_is_pair, pairs)):
+            raise ValueError('"$pairs" must be a list of [key, value]')
+        list_place = (place, "$pairs")
+        places: list[Place] = [(list_place, at) for at in range(len(pairs))]
+        keys = [self._wire(kind.key, key, (places[at], 0)) for at, (key, _) in enumerate(pairs)]
+        items = [
+            self._wire(kind.value, item, (places[at], 1)) for at, (_, item) in enumerate(pairs)
+        ]
+        return places, keys, items
+
+    def _from_texts(
+        self, kind: DictKind, value: dict[str, Any], place: Place, *, is_number: bool
+    ) -> _DictColumns:
+        """The entries of a plain JSON object. It is emptied meanwhile, to free its memory."""
+        places: list[Place] = []
+        keys = []
+        items = []
+        for text in list(self.entries(value, place)):
+            entry_place = (place, text)
+            key = _key_in(text, is_number=is_number)
+            places.append(entry_place)
+            keys.append(self._wire(kind.key, key, entry_place, is_key=True))
+            items.append(self._wire(kind.value, value.pop(text), entry_place))
+        return places, keys, items
+
+    def _object(self, kind: ValueKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
+        """The wire form of an object with fields, or of a ``TypedDict``."""
         fields = self._fields.get(kind) or self._learn(kind)
         given = self.entries(value, place, fields, self._required[kind])
-        wires = {
-            key: self._wire(fields[key], each, (place, key))
-            for key, each in given.items()
-            if fields[key] is not kind or key[:1] != "$" or key[:2] == "$$"
-        }
+        wires = {}
+        for key, item in given.items():
+            field_kind = fields[key]
+            if field_kind is not kind or not _is_mark(key):
+                wires[key] = self._wire(field_kind, item, (place, key))
         if not isinstance(kind, ObjectKind):
-            return {key.removeprefix("$"): each for key, each in wires.items()}
-        if given.get("$type", name := _type_of(kind)) != name:
+            return {key.removeprefix("$"): wire for key, wire in wires.items()}
+
+        name = _type_of(kind)
+        if given.get("$type", name) != name:
             raise ValueError(f'"$type" must be "{name}"')
-        row = [wires.get(key, UNSET) for key, _ in zip(fields, kind.fields, strict=False)]
+        field_keys = islice(fields, len(kind.fields))  # the marks come after them
+        row = [wires.get(key, UNSET) for key in field_keys]  # UNSET will get the default
         if not kind.is_array:
-            row.append(self._hidden(kind, given, place) if len(wires) < len(given) else b"")
+            has_marks = len(wires) < len(given)
+            row.append(self._hidden(kind, given, place) if has_marks else b"")
         return kind.wire(*row)
 
     def _learn(self, kind: Any) -> dict[str, ValueKind]:  # noqa: ANN401
         """The kind of each field of an object by its key. Each mark has the object's own."""
-        marks: tuple[str, ...] = ()
         if isinstance(kind, ObjectKind):
             keys = [field.key for field in kind.fields]
             required = [field.key for field in kind.fields if field.default is None]
-            hidden = OF_MODEL if isinstance(kind, ModelKind) else OF_MODEL[3:]
-            marks = ("$type",) if kind.is_array else ("$type", *hidden)
+            marks = _marks_of(kind)
         else:
-            keys, required = kind.keys, kind.required
-        fields = dict(zip(map(escaped, keys), kind.parts, strict=True)) | dict.fromkeys(marks, kind)
-        self._fields[kind], self._required[kind] = fields, set(map(escaped, required))
+            keys = kind.keys
+            required = kind.required
+            marks = ()
+        fields = dict(zip(map(escaped, keys), kind.parts, strict=True))
+        fields |= dict.fromkeys(marks, kind)
+        self._fields[kind] = fields
+        self._required[kind] = set(map(escaped, required))
         return fields
 
-    def _dict(self, kind: DictKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
-        before, forms = len(self.faults), kind.key.forms()
-        places: list[Place]
-        if "$pairs" in value or (value and not has_text_keys(forms)):
-            pairs = self.entries(value, place, ("$pairs",)).get("$pairs", [])
-            if type(pairs) is not list or any(type(it) is not list or len(it) != 2 for it in pairs):
-                raise ValueError('"$pairs" must be a list of [key, value]')
-            places = [((place, "$pairs"), at) for at in range(len(pairs))]
-            keys = [self._wire(kind.key, it[0], (at, 0)) for at, it in zip(places, pairs)]  # noqa: B905
-            items = [self._wire(kind.value, it[1], (at, 1)) for at, it in zip(places, pairs)]  # noqa: B905
-        else:
-            places, keys, items = [], [], []
-            is_number = forms[0].sort in ("int", "enum of int")
-            for text in list(self.entries(value, place)):
-                places.append(at := (place, text))
-                key = _key_in(text, is_number=is_number)
-                keys.append(self._wire(kind.key, key, at, is_key=True))
-                items.append(self._wire(kind.value, value.pop(text), at))  # frees its memory
-        if len(self.faults) == before:
-            self._check_distinct(kind.key, keys, places)
-        return dict(zip(keys, items, strict=True))
+    # --- what an object holds beside its fields
 
     def _hidden(self, kind: ObjectKind, given: dict[str, Any], place: Place) -> bytes:
-        unset, groups = given.get("$unset", []), []
-        if type(unset) is not list or any(it not in [f.name for f in kind.fields] for it in unset):
+        """The bytes that a snapshot has for the marks of :data:`OF_MODEL` in ``given``."""
+        unset = given.get("$unset", [])
+        field_names = [field.name for field in kind.fields]
+        if type(unset) is not list or any(name not in field_names for name in unset):
             raise ValueError('"$unset" must be a list of its fields')
-        for mark in OF_MODEL[1:]:
-            named = self.entries(given[mark], (place, mark)) if mark in given else {}
-            values = {key: self._named(it, ((place, mark), key)) for key, it in named.items()}
-            groups.append(encode_attributes(values, Walk(is_state=True, keeps_more=True)))
-        if not kind.takes_others(named):
+
+        encoded = {}
+        for mark in ("$extra", "$private", "$other"):
+            group_place = (place, mark)
+            group = self.entries(given[mark], group_place) if mark in given else {}
+            values = {name: self._named(item, (group_place, name)) for name, item in group.items()}
+            encoded[mark] = encode_attributes(values, Walk(is_state=True, keeps_more=True))
+        if not kind.takes_others(encoded["$other"]):
             raise ValueError('"$other" names an attribute that this class cannot have')
-        return encode_unsorted((unset, *groups) if isinstance(kind, ModelKind) else groups[-1])
+
+        if isinstance(kind, ModelKind):
+            return encode_unsorted((unset, *encoded.values()))
+        return encode_unsorted(encoded["$other"])
 
     def _named(self, value: object, place: Place) -> object:
-        given = self.entries(value, place, (*SCALARS, *CONTAINERS, *LOCALS))
+        """The value of an attribute without an annotation. Its JSON names the class."""
+        given = self.entries(value, place, known=(*SCALARS, *CONTAINERS, *LOCALS))
         if len(given) != 1:
             return self._misfit(place, 'one class and its value, as in {"int": 1}', value)
-        ((name, inner),) = given.items()
-        if name in SCALARS:
-            return self._wire(SCALARS[name][0], inner, (place, name))
-        if name in LOCALS:
-            return self.value(LOCALS[name], inner, (place, name))
-        if type(inner) is not list:
-            return self._misfit((place, name), "a list", inner)
-        items = [self._named(each, ((place, name), at)) for at, each in enumerate(inner)]
-        items = list(zip(items[::2], items[1::2], strict=True)) if name == "dict" else items
-        try:
-            if len(made := CONTAINERS[name](items)) == len(items):
-                return made
-        except TypeError:
-            pass
-        return self._misfit((place, name), "distinct keys that cannot change", inner)
+        ((class_name, content),) = given.items()
+        inner_place = (place, class_name)
+        if class_name in SCALARS:
+            kind, _ = SCALARS[class_name]
+            return self._wire(kind, content, inner_place)
+        if class_name in LOCALS:
+            return self.value(LOCALS[class_name], content, inner_place)
+
+        if type(content) is not list:
+            return self._misfit(inner_place, "a list", content)
+        items = [self._named(item, (inner_place, at)) for at, item in enumerate(content)]
+        if class_name == "dict":  # keys and values come in turn
+            items = list(zip(items[::2], items[1::2], strict=True))
+        with suppress(TypeError):  # a key has no hash
+            container = CONTAINERS[class_name](items)
+            if len(container) == len(items):
+                return container
+        return self._misfit(inner_place, "distinct keys that cannot change", content)
+
+
+# --- unions and objects
+
+
+def _members_of(union: ValueKind) -> dict[ValueKind, ValueKind]:
+    """Each member of a union, with what writes it: itself, or the union of classes around it."""
+    members: dict[ValueKind, ValueKind] = {}
+    holders = union.parts if type(union) is UnionKind else [union]
+    for holder in holders:
+        if type(holder) is ClassUnionKind:
+            members |= dict.fromkeys(holder.parts, holder)
+        else:
+            members[holder] = holder
+    return members
+
+
+def _member_for(value: object, members: Collection[ValueKind]) -> ValueKind:
+    """The member of a union that JSON of this shape stands for. Raises ``ValueError``.
+
+    No member needs to be tried: an annotation is refused unless its members look different.
+    """
+    if type(value) is list:
+        fitting = [kind for kind in members if type(kind) in (ItemsKind, TupleKind)]
+    elif isinstance(value, dict) and value.keys().isdisjoint(_MARKS):
+        fitting = _members_for_map(value, members)
+    else:
+        fitting = []
+        if type(value) is str:
+            fitting = [kind for kind in members if isinstance(kind, TextKind)]
+        if not fitting:
+            fitting = [kind for kind in members if type(kind) is ScalarKind]
+    if not fitting:
+        raise ValueError("")
+    return fitting[0]
+
+
+def _members_for_map(value: dict[str, Any], members: Collection[ValueKind]) -> list[ValueKind]:
+    """The members that a JSON object may stand for. ``$type`` is needed only if there is doubt."""
+    objects = {_type_of(kind): kind for kind in members if isinstance(kind, ObjectKind)}
+    maps = [kind for kind in members if type(kind) in (DictKind, TypedDictKind, DequeKind)]
+    fitting: list[ValueKind]
+    if "$type" in value:
+        fitting = [kind for name, kind in objects.items() if name == value["$type"]]
+    else:
+        fitting = maps or list(objects.values())
+    if objects and len(fitting) != 1:
+        raise ValueError(f'"$type" must be one of {", ".join(objects)}')
+    return fitting
 
 
 def _type_of(kind: ObjectKind) -> str:
+    """What ``$type`` says for a class."""
     return kind.name if kind.tag is None else str(kind.tag)
 
 
+def _marks_of(kind: ObjectKind) -> tuple[str, ...]:
+    """The keys that the JSON of an object may have beside its fields."""
+    if kind.is_array:  # its wire form has no place for more
+        return ("$type",)
+    if isinstance(kind, ModelKind):
+        return ("$type", *OF_MODEL)
+    return ("$type", "$other")
+
+
+def _is_mark(key: str) -> bool:
+    """Whether a key is ours. A user's key that begins with ``$`` is written with ``$$``."""
+    return key[:1] == "$" and key[:2] != "$$"
+
+
+def _is_pair(value: object) -> bool:
+    return type(value) is list and len(value) == 2
+
+
+# --- single values
+
+
 def _key_in(text: str, *, is_number: bool) -> object:
+    """The key of a JSON object, as the JSON that the same value has anywhere else."""
     if is_number and _INTEGER.fullmatch(text):
         return {"$int": text}
-    if text[:1] != "$" or text[:2] == "$$":
+    if not _is_mark(text):
         return text.removeprefix("$")
     mark, _, rest = text.partition(":")
     return {mark: rest}
 
 
 def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
-    """A value that holds no others. Raises ``ValueError``."""
+    """A value that holds no others. Raises ``ValueError``.
+
+    First it reads what msgspec would not, and refuses what may have been rounded. Then msgspec
+    converts the value, and checks its type and its limits.
+    """
     cls = type(value)
-    classes: tuple[Any, ...] = kind.classes
-    if isinstance(value, dict):
+    if cls is str:
+        value = _from_text(value, kind.classes)
+    elif cls is int:
+        is_read_as_float = float in kind.classes and int not in kind.classes
+        if abs(value) > EXACT_MAX and not is_read_as_float:
+            raise ValueError('jq rounds such a number. Write it as {"$int": "DIGITS"}')
+    elif cls is float:
+        if not math.isfinite(value):
+            raise ValueError('JSON has no such number. Write {"$float": "nan"}, "inf" or "-inf"')
+    elif isinstance(value, dict):
         value = _marked(value)
-        if type(value) is int and kind.keeps_ints:
+        if type(value) is int and kind.keeps_ints:  # an int in a float stays an int
             if kind.wire is not float:
                 msgspec.convert(value, kind.wire)  # it checks the limits
             return value
-    elif cls is str and (dt.datetime in classes or dt.time in classes) and has_unusual_zone(value):
-        value = time_in(value)
-    elif cls is int and abs(value) > EXACT_MAX and (int in classes or float not in classes):
-        raise ValueError('jq rounds such a number. Write it as {"$int": "DIGITS"}')
-    elif cls is float and not math.isfinite(value):
-        raise ValueError('JSON has no such number. Write {"$float": "nan"}, "inf" or "-inf"')
-    elif cls is str:
-        data = value.encode()  # it raises for half a surrogate pair
-        value = data if bytes in classes or bytearray in classes or memoryview in classes else value
-        for each in () if str in classes else classes:
-            is_name = issubclass(each, enum.Enum) and value in each.__members__
-            if is_name and value not in each._value2member_map_:
-                value = each[value].value
+
     if type(value) is kind.wire:
         return value
     made = msgspec.convert(value, kind.wire, builtin_types=(bytes,))
@@ -339,15 +507,42 @@ def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
     return made
 
 
+def _from_text(text: str, classes: tuple[Any, ...]) -> object:
+    """What a JSON text stands for among ``classes``, or the text itself if msgspec can read it."""
+    takes_times = dt.datetime in classes or dt.time in classes
+    if takes_times and has_unusual_zone(text):
+        return time_in(text)
+
+    data = text.encode()  # it raises for half a surrogate pair
+    takes_bytes = bytes in classes or bytearray in classes or memoryview in classes
+    value = data if takes_bytes else text
+    if str in classes:
+        return value
+    for cls in classes:
+        # An enum's member may be given by its name, unless that is also the value of a member.
+        is_name = issubclass(cls, enum.Enum) and value in cls.__members__
+        if is_name and value not in cls._value2member_map_:
+            value = cls[value].value
+    return value
+
+
 def _marked(value: dict[str, Any]) -> object:
+    """The value of an object with one of :data:`_MARKS`, such as ``{"$int": "1"}``."""
     mark, text = next(iter(value.items()), ("", ""))
-    if type(value) is not dict or len(value) != 1 or mark not in _MARKS or type(text) is not str:
-        is_key = mark[:1] == "$" and mark not in _MARKS
-        raise ValueError("write a key that begins with $ with $$" if is_key else "")
+    if mark not in _MARKS:
+        # It may be a user's key, which _key_in has taken for a mark.
+        why = "write a key that begins with $ with $$" if mark.startswith("$") else ""
+        raise ValueError(why)
+    has_one_entry = type(value) is dict and len(value) == 1  # a _Repeated had more
+    if not has_one_entry or type(text) is not str:
+        raise ValueError("")
+
     if mark == "$int":
         if not _INTEGER.fullmatch(text):
             raise ValueError('"$int" takes decimal digits')
-        return int(Decimal(text))
+        return int(Decimal(text))  # int() alone refuses more than 4,300 digits
     if mark == "$fold":
         return time_in(text, fold=1)
-    return float(text) if mark == "$float" else base64.b64decode(text, validate=True)
+    if mark == "$float":
+        return float(text)
+    return base64.b64decode(text, validate=True)

@@ -21,7 +21,7 @@ from trex_paxos.core.seed import Seed, commands_in, encode_seed, merge
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.service.buckets import GroupTable, bucket_of
 from trex_paxos.service.dumps.objects import ObjectView
-from trex_paxos.service.dumps.showing import JsonView, Place, decode_stored, single
+from trex_paxos.service.dumps.showing import STATE_PLACE, JsonView, Place, decode_stored, single
 from trex_paxos.service.forms.pieces import OBJECTS
 from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT
 from trex_paxos.service.sharded import split_holdings
@@ -36,7 +36,10 @@ EXACT: Final = "exact"
 """The key of the paths of values whose JSON hides their class. Most dumps lack it."""
 
 _MISFITS: Final = (ValueError, LookupError, TypeError, AttributeError, RuntimeError, OverflowError)
+"""What the views raise for bytes that are damaged, or that do not fit their layout."""
 _piece: Final = msgspec.msgpack.Decoder(tuple[str, memoryview, msgspec.Raw])
+"""A piece of a state begins with the name of an attribute, and one part of its value."""
+_json: Final = msgspec.json.Encoder().encode
 _CONTROLS: Final = re.compile("[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """JSON allows them in a text, but a terminal acts on them."""
 
@@ -52,46 +55,61 @@ def seed_with(seed: Seed, state: Iterable[bytes]) -> Iterator[bytes]:
     return encode_seed(chunks, seed.tail)
 
 
+def _checked_head(seed: Seed, head: StateHead | None) -> StateHead:
+    """``head``, if the state can be shown without its class. Else raises :class:`DumpError`."""
+    restore = "`trex init DIR --seed FILE --service MODULE:CLASS`, and dump DIR/life.seed"
+    if commands_in(merge([seed]).values):
+        raise DumpError(f"{seed.name} has commands that no snapshot holds yet. Run {restore}")
+    if head is None:
+        raise DumpError(f"{seed.name} holds no service. `trex config list` shows keys")
+    if head.layout == KEPT_LAYOUT:
+        raise DumpError(
+            f"{seed.name} holds a state that cannot be written, as the calls that make it. "
+            "Start its cluster, and repair the state as `trex status` says. Then dump that"
+        )
+    if not head.layout:
+        raise DumpError(
+            f"{seed.name} is of an older TRex, whose snapshots do not name their types. "
+            f"Upgrade the voters. Or take a backup, run {restore}"
+        )
+    return head
+
+
 class SavedService:
     """The service in one backup. Raises :class:`DumpError` or ``StateError``."""
 
     def __init__(self, seed: Seed) -> None:
         head, metadata, own = split_state(seed.snapshot.machine)
-        restore = "`trex init DIR --seed FILE --service MODULE:CLASS`, and dump DIR/life.seed"
-        if commands_in(merge([seed]).values):
-            raise DumpError(f"{seed.name} has commands that no snapshot holds yet. Run {restore}")
-        if head is None:
-            raise DumpError(f"{seed.name} holds no service. `trex config list` shows keys")
-        if head.layout == KEPT_LAYOUT:
-            raise DumpError(
-                f"{seed.name} holds a state that cannot be written, as the calls that make it. "
-                "Start its cluster, and repair the state as `trex status` says. Then dump that"
-            )
-        if not head.layout:
-            raise DumpError(
-                f"{seed.name} is of an older TRex, whose snapshots do not name their types. "
-                f"Upgrade the voters. Or take a backup, run {restore}"
-            )
+        head = _checked_head(seed, head)
         self.name: Final = seed.name
         self.head: Final[StateHead] = head
         try:
             self.view: Final = JsonView(head.layout)
         except _MISFITS as error:
             raise StateError(f"its layout cannot be read: {error!r:.200}") from error
-        self.table, self.states, kept = GroupTable(), {0: own}, b""
+
         if head.is_sharded:
-            self.table, self.states, _ = split_holdings(own)
-            kept = piece_of(encode_unsorted((self.table, {})))
+            table, states, _ = split_holdings(own)
+            without_buckets = piece_of(encode_unsorted((table, {})))
+        else:
+            table, states = GroupTable(), {0: own}
+            without_buckets = b""
+        self.table: Final = table
+        """Where each bucket is, as far as this group knows."""
+        self.states: Final = states
+        """The stored state of each bucket that this group has."""
+        self.id: Final = table.group or seed.tail.cluster_id.hex()
+
+        emptied = joined_state(head, [metadata], [without_buckets])
+        self.rest: Final = b"".join(seed_with(seed, emptied))
+        """The backup without the service's state. A dump carries it for a later load."""
         self._objects: dict[int, ObjectView | None] = {}
-        self.id: Final = self.table.group or seed.tail.cluster_id.hex()
-        self.rest: Final = b"".join(seed_with(seed, joined_state(head, [metadata], [kept])))
 
     def parts(self, bucket: int, name: str) -> list[Any]:
-        """The stored parts of one attribute."""
+        """The stored parts of one attribute. A large container has several."""
         if name == OWN:
             return [self.states[bucket]]
-        pieces = map(_piece.decode, pieces_in(self.states[bucket]))
-        return [data for each, data, _ in pieces if each == name]
+        return [data for owner, data, _ in self._pieces(bucket) if owner == name]
 
     def objects(self, bucket: int) -> ObjectView | None:
         """The state of a bucket, if it is kept as objects."""
@@ -105,10 +123,27 @@ class SavedService:
 
     def names(self, bucket: int) -> list[str]:
         """The attributes of a bucket."""
-        if (objects := self.objects(bucket)) is None:
+        objects = self.objects(bucket)
+        if objects is None:
             return list(self.view.attributes) or [OWN]
-        databases = (name for name, _, _ in map(_piece.decode, pieces_in(self.states[bucket])))
-        return [*objects.attributes, *set(databases) - {OBJECTS}]
+        # A database is not in the table of objects. It has pieces under its own name.
+        stored_names = {name for name, _, _ in self._pieces(bucket)}
+        databases = stored_names - {OBJECTS}
+        return [*objects.attributes, *databases]
+
+    def has_only_keys_of(self, bucket: int, name: str) -> bool:
+        """Whether an attribute is a dict all of whose keys belong to ``bucket``."""
+        if self.objects(bucket):
+            return False
+        stored = self.parts(bucket, name)
+        if not self.view.is_spread(name):
+            return False
+        parts: Iterator[Any] = map(decode_stored, stored)
+        keys = chain.from_iterable(parts)
+        return all(bucket_of(key) == bucket for key in keys)
+
+    def _pieces(self, bucket: int) -> Iterator[tuple[str, memoryview, msgspec.Raw]]:
+        return map(_piece.decode, pieces_in(self.states[bucket]))
 
 
 class ServiceDump:
@@ -117,127 +152,224 @@ class ServiceDump:
     def __init__(self) -> None:
         self._sources: Sequence[SavedService] = ()
         self._holders: dict[int, SavedService] = {}
+        """For each bucket that was found, the backup from which it is taken."""
         self._exact: list[str] = []
+        """The paths for :data:`EXACT`. They are collected while the state is written."""
 
     def add(self, sources: Sequence[SavedService]) -> list[int]:
         """Take the buckets that are still missing from one backup of each group. Returns those that
         are missing afterwards: they may have moved between two of the backups."""
-        first, ids = sources[0], {each.id for each in sources}
-        if len(sources) > 1 and (
-            len(ids) < len(sources)
-            or {(it.head.name, it.head.is_sharded) for it in sources} != {(first.head.name, True)}
-            or len({it.table.founders for it in sources} - {()}) > 1
-        ):
-            names = ", ".join(each.name for each in sources)
+        if len(sources) > 1 and not _are_one_service(sources):
+            names = ", ".join(source.name for source in sources)
             raise DumpError(f"{names} are not the groups of one sharded service. Name each once")
         self._sources = sources
-        if not first.head.is_sharded:
-            self._holders[0] = first
+        if not sources[0].head.is_sharded:
+            self._holders[0] = sources[0]
             return []
-        for bucket in set(range(BUCKETS)) - self._holders.keys():
-            places = [(it.table.places[bucket], it) for it in sources]
-            place, holder = max(
-                places, key=lambda it: (it[0].status != "refused", it[0].epoch, bool(it[0].to))
-            )
-            # Only the group that a frozen bucket goes to knows whether it has arrived.
-            if place.status == "serving" or (place.status == "frozen" and place.to in ids):
+        for bucket in self._missing():
+            if holder := _holder_of(bucket, sources):
                 self._holders[bucket] = holder
-        return sorted(set(range(BUCKETS)) - self._holders.keys())
+        return self._missing()
 
     def text(self, attribute: str | None = None) -> Iterator[str]:
         """The JSON of one attribute, or of everything, in pieces. Raises :class:`DumpError`."""
-        try:
-            names = sorted({name for at, it in self._holders.items() for name in it.names(at)})
-        except _MISFITS as error:
-            raise DumpError(f"the objects of the state are damaged: {error!r:.200}") from error
+        names = self._names()
         if attribute is not None and attribute not in names:
             raise DumpError(f"there is no attribute {attribute!r}. There are: {', '.join(names)}")
         try:
             chunks = self._whole(names) if attribute is None else self._attribute(attribute, b"")
-            for chunk in chain(chunks, [b"\n"]):
-                yield _CONTROLS.sub(lambda it: f"\\u{ord(it[0]):04x}", chunk.decode())
+            for chunk in chunks:
+                yield _CONTROLS.sub(_as_escape, chunk.decode())
+            yield "\n"
         except _MISFITS as error:
             raise DumpError(f"the state does not fit its layout: {error!r:.200}") from error
 
+    def _missing(self) -> list[int]:
+        return [bucket for bucket in range(BUCKETS) if bucket not in self._holders]
+
+    def _names(self) -> list[str]:
+        """The attributes that any bucket has, sorted."""
+        names: set[str] = set()
+        try:
+            for bucket, source in self._holders.items():
+                names.update(source.names(bucket))
+            return sorted(names)
+        except _MISFITS as error:
+            raise DumpError(f"the objects of the state are damaged: {error!r:.200}") from error
+
     def _has_objects(self) -> bool:
-        return any(source.objects(at) for at, source in self._holders.items())
+        return any(source.objects(bucket) for bucket, source in self._holders.items())
 
     def _whole(self, names: list[str]) -> Iterator[bytes]:
-        heads = [it.head for it in self._sources]
+        """The whole document. It is written in pieces, so that a large state is never in memory
+        as one text."""
+        heads = [source.head for source in self._sources]
         yield b'{\n  "format": %d,\n  "service": %b,\n' % (FORMAT, _json(heads[0].name))
         if self._has_objects():
             yield b'  %b: "objects",\n' % _json(FORM)
-        yield b'  "level": %d,\n' % max(it.level for it in heads)
-        yield b'  "time_ms": %d,\n  "state": ' % max(it.time_ms for it in heads)
+        # The groups may differ in both. Neither may go back for any bucket after a load.
+        yield b'  "level": %d,\n' % max(head.level for head in heads)
+        yield b'  "time_ms": %d,\n  "state": ' % max(head.time_ms for head in heads)
+
         self._exact.clear()
-        yield from _members(((name, self._attribute(name, b"    ")) for name in names), b"  ")
+        attributes = ((name, self._attribute(name, b"    ")) for name in names)
+        yield from _members(attributes, b"  ")
         if self._exact:
             yield b",\n  %b: " % _json(EXACT)
             yield from _joined([self._exact], b"  ")
+
         yield b',\n  "clusters": '
-        yield from _joined([[base64.b64encode(it.rest).decode() for it in self._sources]], b"  ")
+        clusters = [base64.b64encode(source.rest).decode() for source in self._sources]
+        yield from _joined([clusters], b"  ")
         yield b"\n}"
 
     def _attribute(self, name: str, indent: bytes) -> Iterator[bytes]:
-        held = sorted(self._holders.items())
-        held = [(at, it) for at, it in held if name in it.names(at)]
+        """The JSON of one attribute, from all buckets that have it.
 
-        def shown(at: int, source: SavedService, place: Place) -> Iterator[object]:
-            if objects := source.objects(at):
-                if name in objects.attributes:
-                    return iter([objects.attribute(name)])
-                return map(single, map(bytes, source.parts(at, name)))
-            return source.view.parts(name, source.parts(at, name), place, self._exact)
+        The buckets' values are joined into one if a load can take that apart again, by its keys.
+        Else each is listed under ``$buckets``, with the number of its bucket.
+        """
+        holders = sorted(self._holders.items())
+        held = [(bucket, source) for bucket, source in holders if name in source.names(bucket)]
+        place = (STATE_PLACE, name)
+        is_sharded = self._sources[0].head.is_sharded
+        if is_sharded and not all(source.has_only_keys_of(bucket, name) for bucket, source in held):
+            buckets = self._by_bucket(name, held, (place, "$buckets"), indent + b"    ")
+            numbered = _members(buckets, indent + b"  ")
+            return _members([("$buckets", numbered)], indent)
+        values = (self._shown(name, bucket, source, place) for bucket, source in held)
+        return _joined(chain.from_iterable(values), indent)
 
-        def is_at_home(at: int, source: SavedService) -> bool:
-            if source.objects(at):
-                return False
-            parts: Iterator[Any] = map(decode_stored, source.parts(at, name))
-            keys = chain.from_iterable(parts)
-            return source.view.is_spread(name) and all(bucket_of(key) == at for key in keys)
+    def _by_bucket(
+        self, name: str, held: list[tuple[int, SavedService]], place: Place, indent: bytes
+    ) -> Iterator[tuple[str, Iterator[bytes]]]:
+        """The number of each bucket as a key, with the JSON of its value."""
+        for bucket, source in held:
+            key = str(bucket)
+            parts = self._shown(name, bucket, source, (place, key))
+            yield key, _joined(parts, indent)
 
-        place = (None, "state"), name
-        if not self._sources[0].head.is_sharded or all(is_at_home(*each) for each in held):
-            return _joined(chain.from_iterable(shown(*each, place) for each in held), indent)
-        inner = indent + b"    "
-        buckets = (
-            (str(at), _joined(shown(at, it, ((place, "$buckets"), str(at))), inner))
-            for at, it in held
-        )
-        return _members([("$buckets", _members(buckets, indent + b"  "))], indent)
+    def _shown(
+        self, name: str, bucket: int, source: SavedService, place: Place
+    ) -> Iterable[object]:
+        """The parts of an attribute in one bucket, as values that JSON can hold."""
+        objects = source.objects(bucket)
+        if objects is None:
+            stored = source.parts(bucket, name)
+            return source.view.parts(name, stored, place, self._exact)
+        if name in objects.attributes:
+            return [objects.attribute(name)]
+        database = source.parts(bucket, name)
+        return (single(bytes(part)) for part in database)
 
 
-_json: Final = msgspec.json.Encoder().encode
+# --- choosing among the backups
+
+
+def _are_one_service(sources: Sequence[SavedService]) -> bool:
+    """Whether the backups are of different groups of the same sharded service."""
+    ids = {source.id for source in sources}
+    names = {source.head.name for source in sources}
+    founders = {source.table.founders for source in sources if source.table.founders}
+    return (
+        len(ids) == len(sources)
+        and len(names) == 1
+        and len(founders) <= 1
+        and all(source.head.is_sharded for source in sources)
+    )
+
+
+def _holder_of(bucket: int, sources: Sequence[SavedService]) -> SavedService | None:
+    """The backup with the newest copy of a bucket, or None if these backups cannot tell.
+
+    The groups were saved at different moments, so their tables may disagree about a bucket that
+    was moving. The table that knows of the latest move decides.
+    """
+
+    def recency(source: SavedService) -> tuple[bool, int, bool]:
+        known = source.table.places[bucket]
+        return known.status != "refused", known.epoch, bool(known.to)
+
+    holder = max(sources, key=recency)
+    place = holder.table.places[bucket]
+    if place.status == "serving":
+        return holder
+    # Only the group that a frozen bucket goes to knows whether it has arrived.
+    ids = {source.id for source in sources}
+    if place.status == "frozen" and place.to in ids:
+        return holder
+    return None
+
+
+# --- writing JSON in pieces
+
+
+def _as_escape(control: re.Match[str]) -> str:
+    return f"\\u{ord(control[0]):04x}"
 
 
 def _members(members: Iterable[tuple[str, Iterable[bytes]]], indent: bytes) -> Iterator[bytes]:
+    """A JSON object. Each member has a name, and its JSON in pieces. There may be none."""
     yield b"{"
-    for at, (name, chunks) in enumerate(members):
-        yield b"%b\n%b  %b: " % (b"," if at else b"", indent, _json(name))
+    before = b""
+    for name, chunks in members:
+        yield b"%b\n%b  %b: " % (before, indent, _json(name))
         yield from chunks
+        before = b","
     yield b"\n%b}" % indent
 
 
 def _joined(shown: Iterable[Any], indent: bytes) -> Iterator[bytes]:
-    """The JSON of a value that comes in parts, with one line for each of its items."""
+    """The JSON of a value that comes in parts, with one line for each of its items.
+
+    All parts have the same shape, and each has some of the items. So the first part decides what
+    stands around them.
+    """
     parts = iter(shown)
-    first, is_empty = next(parts), True
+    first = next(parts)
     if type(first) not in (list, dict):
         yield _json(first)
         return
-    is_map = type(first) is dict
-    inner = next((it for it in ("$pairs", "$items") if is_map and it in first), None)
-    if inner and (inner != next(reversed(first)) or type(first[inner]) is not list):
-        inner = None  # an object, which has one part
-    frame = _json(first | {inner: []} if inner else type(first)())
-    cut = -2 if inner else -1
-    yield frame[:cut]
+
+    mark = _mark_of_items(first)
+    opening, closing = _brackets(first, mark)
+    new_line = b"\n  " + indent
+    between_items = b"," + new_line
+    is_empty = True
+    yield opening
     for part in chain([first], parts):
-        if type(items := part[inner] if inner else part) is dict:
-            lines = [b"%b: %b" % (_json(key), _json(value)) for key, value in items.items()]
-        else:
-            lines = list(map(_json, items))
+        lines = _lines(part[mark] if mark else part)
         if lines:
-            yield (b"" if is_empty else b",") + b",".join(b"\n  " + indent + it for it in lines)
+            before = new_line if is_empty else between_items
+            yield before + between_items.join(lines)
             is_empty = False
-    yield frame[cut:] if is_empty else b"\n" + indent + frame[cut:]
+    yield closing if is_empty else b"\n" + indent + closing
+
+
+def _mark_of_items(part: list[Any] | dict[str, Any]) -> str | None:
+    """The last key of a wrapper around a list, such as ``{"$maxlen": 3, "$items": [...]}``. None
+    if the part holds its items itself, or is an object, which comes in one part."""
+    if not isinstance(part, dict):
+        return None
+    mark = "$pairs" if "$pairs" in part else "$items"
+    if type(part.get(mark)) is not list:
+        return None
+    last_key = next(reversed(part))
+    return mark if mark == last_key else None
+
+
+def _brackets(first: Any, mark: str | None) -> tuple[bytes, bytes]:  # noqa: ANN401
+    """What stands before the first item, and after the last."""
+    if mark:
+        empty_wrapper = _json(first | {mark: []})
+        return empty_wrapper.removesuffix(b"]}"), b"]}"
+    if type(first) is dict:
+        return b"{", b"}"
+    return b"[", b"]"
+
+
+def _lines(items: Any) -> list[bytes]:  # noqa: ANN401
+    """The JSON of each entry of a dict, or of each item of a list."""
+    if type(items) is dict:
+        return [b"%b: %b" % (_json(key), _json(value)) for key, value in items.items()]
+    return list(map(_json, items))

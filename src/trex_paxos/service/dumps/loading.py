@@ -1,4 +1,8 @@
-"""A load: the seed for a dump that fits a class."""
+"""A load: the seed for a dump that fits a class.
+
+The JSON is checked against the class, and its values are put into new instances. A machine of that
+class then writes its snapshot as any voter does, so a seed never holds bytes of another making.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import base64
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -14,6 +18,7 @@ from msgspec.structs import replace
 from trex_paxos.core.machine import StateUnwritable, TooOld, message_of
 from trex_paxos.core.metadata.calls import BUCKETS, StateHead, joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.seed import Seed, decode_seed
 from trex_paxos.core.wire.messages import CHAIN_BYTES
 from trex_paxos.service import state
@@ -22,9 +27,11 @@ from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import Service
 from trex_paxos.service.dumps.checking import JsonReader
 from trex_paxos.service.dumps.dumping import EXACT, FORM, FORMAT, OWN, DumpError, seed_with
-from trex_paxos.service.dumps.showing import Place, is_spread
+from trex_paxos.service.dumps.showing import STATE_PLACE, Place, is_spread
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.sharded import Holdings, machine_for, split_holdings
 from trex_paxos.service.values.containers import DictKind
+from trex_paxos.service.values.kinds import ValueKind
 
 _HEAD: Final = {
     "format": Annotated[int, msgspec.Meta(ge=FORMAT, le=FORMAT)],
@@ -33,15 +40,63 @@ _HEAD: Final = {
     "time_ms": Annotated[int, msgspec.Meta(ge=0)],
     "clusters": list[str],
 }
+"""The keys that a dump has beside the state, with their types."""
 _BYTES: Final = Codec(bytes).kind
-_BY_BUCKET: Final = 'Give each bucket its value: {"$buckets": {"0": VALUE, ...}}'
+_CANNOT_BE_SPREAD: Final = (
+    "only a dict with keys of str, bytes, int or UUID can be spread over the buckets. "
+    'Rearrange it. Or: Give each bucket its value: {"$buckets": {"0": VALUE, ...}}'
+)
+
+
+class _Carried(NamedTuple):
+    """What a load takes over from the dumped clusters."""
+
+    seed: Seed
+    """The backup of the group whose metadata and sessions go on."""
+    metadata: bytes
+    feature_level: int
+    tables: list[GroupTable]
+    """The table of each group. There are none if the service was not sharded."""
 
 
 def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iterator[bytes]:
     """The seed with the state in ``document``, which is used up. ``metadata_of`` counts its
     clusters from 1. Raises :class:`DumpError` and ``ServiceError``."""
-    machine, reader = machine_for(cls), JsonReader()
-    service, names = machine.service, (*_HEAD, "state")
+    machine = machine_for(cls)
+    service = machine.service
+    reader = JsonReader()
+
+    given = _top_entries(reader, document)
+    head = _read_head(reader, given, service)
+    reader.raise_faults()  # with a wrong class, the state would only add misleading faults
+    carried = _carried(head["clusters"], metadata_of)
+    loaded = _StateReader(reader, service, was_sharded=bool(carried.tables)).read(given["state"])
+    reader.raise_faults()
+
+    if service.keys:
+        instances = {bucket: _instance(service, loaded[bucket]) for bucket in range(BUCKETS)}
+        machine.instance = Holdings(_table_for_all_buckets(carried), instances, {})
+    else:
+        machine.instance = _instance(service, loaded[0])
+    own = _written_state(machine, carried.feature_level)
+
+    new_head = StateHead(
+        service.name,
+        head["level"],
+        service.level_known,
+        head["time_ms"],
+        bool(service.keys),
+        service.layout.data,
+    )
+    seed = _with_new_chain(carried.seed, own, machine.name)
+    return seed_with(seed, joined_state(new_head, [carried.metadata], [own]))
+
+
+# --- what stands beside the state
+
+
+def _top_entries(reader: JsonReader, document: object) -> dict[str, Any]:
+    """The entries of a whole dump. Raises :class:`DumpError` for one that cannot be loaded."""
     if not isinstance(document, dict) or not {"format", "clusters"} & document.keys():
         raise DumpError(
             "it is no whole dump, so a load would lose the other attributes and the metadata. Run "
@@ -52,135 +107,177 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
             "its state is kept as objects, and such a dump is only for reading. To repair that "
             "state, add a command to the class that does it"
         )
-    given = reader.entries(document, None, (*names, EXACT), names)
-    exact = reader.value(Codec(list[str]).kind, given.get(EXACT, []), (None, EXACT))
+    required = (*_HEAD, "state")
+    return reader.entries(document, None, known=(*required, EXACT), required=required)
+
+
+def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> dict[str, Any]:
+    """The values for :data:`_HEAD`, checked against the class. It also tells ``reader`` the paths
+    of the values whose JSON hides their class."""
+    paths = given.get(EXACT, [])
+    exact = reader.value(Codec(list[str]).kind, paths, (None, EXACT))
     reader.exact = set(exact or ())
-    head = {
-        name: reader.value(Codec(hint).kind, given[name], (None, name))
-        for name, hint in _HEAD.items()
-        if name in given
-    }
+
+    head = {}
+    for name, annotation in _HEAD.items():
+        if name in given:
+            kind = Codec(annotation).kind
+            head[name] = reader.value(kind, given[name], (None, name))
+
+    # A value that is missing or None has its fault already.
     if head.get("service") not in (None, service.name):
         why = f"the class is the service {service.name!r}. Name another class, or change this"
         reader.fault((None, "service"), why)
-    if (head.get("level") or 1) > service.level_known:
+    level = head.get("level") or 1
+    if level > service.level_known:
         why = f"the class knows levels up to {service.level_known}. Name its newer version"
         reader.fault((None, "level"), why)
-    if reader.faults:
-        raise DumpError(*reader.faults)
-    seed, metadata, tables, level = _carried(head["clusters"], metadata_of)
-    loaded = _by_bucket(reader, service, given["state"], was_sharded=bool(tables))
-    if reader.faults:
-        raise DumpError(*reader.faults)
-    instances = {at: _instance(service, loaded[at]) for at in range(BUCKETS if service.keys else 1)}
-    if service.keys:
-        group = hashlib.blake2b(seed.snapshot.chain, digest_size=16).hexdigest()
-        is_kept = len(tables) == 1 and all(it.status == "serving" for it in tables[0].places)
-        machine.instance = Holdings(
-            tables[0] if is_kept else founded(group, (group,)), instances, {}
-        )
-    else:
-        machine.instance = instances[0]
-    if level > machine.level:  # it decides which forms the state may have
-        machine.apply(1, machine.level_command(level))
-    try:
-        own = split_state(b"".join(machine.snapshot()))[2]
-    except StateUnwritable as error:
-        raise DumpError(str(error)) from error
-    levels = head["level"], service.level_known
-    new = StateHead(service.name, *levels, head["time_ms"], bool(service.keys), service.layout.data)
-    # With a chain of its own, `trex init` cannot take it and the backup for the same data.
-    chain = hashlib.blake2b(own, digest_size=CHAIN_BYTES).digest()
-    tail = replace(seed.tail, chains=(), machine=machine.name)
-    seed = Seed(seed.name, replace(seed.snapshot, chain=chain), tail)
-    return seed_with(seed, joined_state(new, [metadata], [own]))
+    return head
 
 
-def _carried(texts: list[str], chosen: int | None) -> tuple[Seed, bytes, list[GroupTable], int]:
-    """The seed whose metadata goes on, that metadata, the table of each group, and the feature
-    level of that seed."""
+def _carried(texts: list[str], chosen: int | None) -> _Carried:
+    """Read the ``clusters`` of a dump. ``chosen`` is the user's choice among them, from 1."""
     try:
-        seeds = [decode_seed("", base64.b64decode(each, validate=True)) for each in texts]
-        last_slot = max(max(it.slot, it.tail.last_slot) for it in seeds)
-        parts = [split_state(each.snapshot.machine) for each in seeds]
+        seeds = [decode_seed("", base64.b64decode(text, validate=True)) for text in texts]
+        last_slot = max(max(seed.slot, seed.tail.last_slot) for seed in seeds)
+        parts = [split_state(seed.snapshot.machine) for seed in seeds]
         states = [state_from(metadata) for _, metadata, _ in parts]
         tables = [split_holdings(own)[0] for _, _, own in parts if own]
     except (ValueError, TooOld) as error:
         raise DumpError(f".clusters: it cannot be read ({error}). Keep it as it was") from error
-    used = [at for at, it in enumerate(states, 1) if it.config or it.members or it.leases]
-    if (chosen is None and len(used) > 1) or (chosen or 1) > len(seeds):
+
+    index = _index_of_kept(states, chosen)
+    seed = seeds[index]
+    # The new cluster begins after the last slot of every group, so that no bucket sees its slots
+    # go back.
+    tail = replace(seed.tail, last_slot=last_slot)
+    _, metadata, _ = parts[index]
+    return _Carried(replace(seed, tail=tail), metadata, states[index].level, tables)
+
+
+def _index_of_kept(states: list[MetadataState], chosen: int | None) -> int:
+    """Which group's metadata goes on. If a choice loses something, only the user may make it."""
+    used = [
+        number
+        for number, metadata in enumerate(states, 1)
+        if metadata.config or metadata.members or metadata.leases
+    ]
+    needs_choice = chosen is None and len(used) > 1
+    number = chosen or min(used, default=1)
+    if needs_choice or number > len(states):
         raise DumpError(
-            f".clusters: {len(used)} of the {len(seeds)} groups have keys, members or leases, and "
+            f".clusters: {len(used)} of the {len(states)} groups have keys, members or leases, and "
             "a seed can keep those of one. Choose it with --metadata-of N, from 1, in the order in "
             "which the dump got the groups"
         )
-    at = (chosen or min(used, default=1)) - 1
-    seed = replace(seeds[at], tail=replace(seeds[at].tail, last_slot=last_slot))
-    return seed, parts[at][1], tables, states[at].level
+    return number - 1
 
 
-def _by_bucket(
-    reader: JsonReader, service: Service, given: object, *, was_sharded: bool
-) -> dict[int, dict[str, Any]]:
-    """The attributes of each instance. A class without keys has only bucket 0."""
-    loaded: dict[int, dict[str, Any]] = defaultdict(dict)
-    codecs: dict[str, Codec | None] = service.attributes or {OWN: None}
-    attributes = reader.entries(given, (None, "state"), codecs, codecs)
-    for name in list(attributes):
-        codec, value = codecs[name], attributes.pop(name)
-        kind = codec.kind if codec else _BYTES
-        place: Place = (None, "state"), name
-        if isinstance(value, dict) and "$buckets" in value:
-            if not service.keys:
-                reader.fault(place, "the class has no keys. Join the buckets' values into one")
+# --- the state
+
+
+class _StateReader:
+    """Reads the ``state`` of a dump, and gives each bucket its share. Faults go to ``reader``."""
+
+    def __init__(self, reader: JsonReader, service: Service, *, was_sharded: bool) -> None:
+        self._reader = reader
+        self._service = service
+        self._was_sharded = was_sharded
+        self._loaded: dict[int, dict[str, Any]] = defaultdict(dict)
+
+    def read(self, given: object) -> dict[int, dict[str, Any]]:
+        """The attributes of each instance. A class without keys has only bucket 0."""
+        codecs: dict[str, Codec | None] = self._service.attributes or {OWN: None}
+        attributes = self._reader.entries(given, STATE_PLACE, known=codecs, required=codecs)
+        for name in list(attributes):
+            codec = codecs[name]
+            kind = codec.kind if codec else _BYTES  # of a database, or of the class's own snapshot
+            place = (STATE_PLACE, name)
+            value = attributes.pop(name)  # so that the JSON's memory is freed once it is read
+            if isinstance(value, dict) and "$buckets" in value:
+                self._read_buckets(name, kind, value, place)
                 continue
-            inner, place = reader.entries(value, place, ("$buckets",)), (place, "$buckets")
-            numbers = [str(at) for at in range(BUCKETS)]
-            for key, each in reader.entries(inner["$buckets"], place, numbers).items():
-                loaded[int(key)][name] = reader.value(kind, each, (place, key))
-            continue
-        before, value = len(reader.faults), reader.value(kind, value, place)
-        if not service.keys or len(reader.faults) > before:
-            loaded[0][name] = value
-        elif isinstance(kind, DictKind) and is_spread(kind.key.forms()):
-            if value and not was_sharded and kind.key.classes[0] not in _key_classes(service):
-                why = f"no method has a key of the type {kind.key.name}, so no call would find"
-                reader.fault(place, f"{why} these entries. Arrange them by the methods' key")
-                continue
-            for at in range(BUCKETS):
-                loaded[at][name] = kind.new(())
-            try:
-                for key, each in value.items():
-                    loaded[bucket_of(key)][name][key] = each
-            except ValueError as error:
-                reader.fault(place, str(error))
-        elif not codec or value != getattr(service.cls(), name):
-            why = "only a dict with keys of str, bytes, int or UUID can be spread over the buckets"
-            reader.fault(place, f"{why}. Rearrange it. Or: {_BY_BUCKET}")
-    return loaded
+
+            faults_before = len(self._reader.faults)
+            value = self._reader.value(kind, value, place)
+            has_faults = len(self._reader.faults) > faults_before
+            if has_faults or not self._service.keys:
+                self._loaded[0][name] = value
+            elif isinstance(kind, DictKind) and is_spread(kind.key.forms()):
+                self._spread(name, kind, value, place)
+            elif not codec or self._differs_from_new(name, value):
+                self._reader.fault(place, _CANNOT_BE_SPREAD)
+        return self._loaded
+
+    def _read_buckets(
+        self, name: str, kind: ValueKind, value: dict[str, Any], place: Place
+    ) -> None:
+        """Read an attribute that has a value for each bucket, under ``$buckets``."""
+        reader = self._reader
+        if not self._service.keys:
+            reader.fault(place, "the class has no keys. Join the buckets' values into one")
+            return
+        wrapper = reader.entries(value, place, known=("$buckets",))
+        inner_place = (place, "$buckets")
+        numbers = [str(bucket) for bucket in range(BUCKETS)]
+        by_number = reader.entries(wrapper["$buckets"], inner_place, known=numbers)
+        for number, given in by_number.items():
+            attributes = self._loaded[int(number)]
+            attributes[name] = reader.value(kind, given, (inner_place, number))
+
+    def _spread(self, name: str, kind: DictKind, entries: dict[Any, Any], place: Place) -> None:
+        """Put each entry of a dict into the bucket of its key."""
+        is_newly_spread = bool(entries) and not self._was_sharded
+        if is_newly_spread and kind.key.classes[0] not in _key_classes(self._service):
+            why = f"no method has a key of the type {kind.key.name}, so no call would find"
+            self._reader.fault(place, f"{why} these entries. Arrange them by the methods' key")
+            return
+        loaded = self._loaded
+        for bucket in range(BUCKETS):
+            loaded[bucket][name] = kind.new(())
+        try:
+            for key, value in entries.items():
+                loaded[bucket_of(key)][name][key] = value
+        except ValueError as error:
+            self._reader.fault(place, str(error))
+
+    def _differs_from_new(self, name: str, value: object) -> bool:
+        """A value that a new instance has anyway need not be spread: each bucket begins with it."""
+        new_instance = self._service.cls()
+        return bool(value != getattr(new_instance, name))
 
 
 def _key_classes(service: Service) -> set[type]:
-    codecs = (service.methods[name].parameters[key] for name, key in service.keys.items())
-    return {cls for codec in codecs for cls in codec.kind.classes}
+    """The classes of the arguments by which calls are routed."""
+    classes: set[type] = set()
+    for method, parameter in service.keys.items():
+        codec = service.methods[method].parameters[parameter]
+        classes.update(codec.kind.classes)
+    return classes
 
 
 def _instance(service: Service, values: dict[str, Any]) -> object:
-    names = [name for name in values if not service.attributes.get(name)]
+    """An instance with these attributes. Raises :class:`DumpError`."""
+    # Typed values have been checked. What can still fail is what came as bytes: a database, or the
+    # class's own snapshot.
+    unchecked = [name for name in values if not service.attributes.get(name)]
+    suspects = unchecked
     try:
-        if OWN in values and (service.has_own_snapshot or values[OWN]):
-            return state.restored(service, values[OWN])
-        instance = state.restored(service, {} if OWN in values else values)
-        for name in () if OWN in values else names:
-            names = [name]
+        if OWN in values:
+            has_bytes = service.has_own_snapshot or values[OWN]
+            return state.restored(service, values[OWN] if has_bytes else {})
+        instance = state.restored(service, values)
+        for name in unchecked:
+            suspects = [name]
             _check_database(getattr(instance, name))
     except Exception as error:  # whatever SQLite or the user's restore raises
-        paths = ", ".join(f".state.{name}" for name in names) or ".state"
+        paths = ", ".join(f".state.{name}" for name in suspects) or ".state"
         raise DumpError(f"{paths}: the class cannot load this: {message_of(error)}") from error
     return instance
 
 
 def _check_database(database: Any) -> None:  # noqa: ANN401 - of sqlite3
+    """Raise if a database is damaged. SQLite takes any bytes, and would fail only in a command."""
     import sqlite3
 
     try:
@@ -191,3 +288,36 @@ def _check_database(database: Any) -> None:  # noqa: ANN401 - of sqlite3
     else:
         if found not in ("ok", b"ok"):
             raise ValueError(found)
+
+
+# --- the new seed
+
+
+def _table_for_all_buckets(carried: _Carried) -> GroupTable:
+    """The table of the one group that a seed starts. A group that had all buckets keeps its own."""
+    if len(carried.tables) == 1:
+        table = carried.tables[0]
+        if all(place.status == "serving" for place in table.places):
+            return table
+    # From the chain and not by chance, so that the same dump always gives the same seed.
+    group = hashlib.blake2b(carried.seed.snapshot.chain, digest_size=16).hexdigest()
+    return founded(group, (group,))
+
+
+def _written_state(machine: ServiceMachine, feature_level: int) -> bytes:
+    """The service's part of the machine's snapshot."""
+    if feature_level > machine.level:  # it decides which forms the state may have
+        machine.apply(1, machine.level_command(feature_level))
+    try:
+        _, _, own = split_state(b"".join(machine.snapshot()))
+    except StateUnwritable as error:
+        raise DumpError(str(error)) from error
+    return own
+
+
+def _with_new_chain(seed: Seed, own: bytes, machine_name: str) -> Seed:
+    """With a chain of its own, `trex init` cannot take it and the backup for the same data."""
+    chain = hashlib.blake2b(own, digest_size=CHAIN_BYTES).digest()
+    snapshot = replace(seed.snapshot, chain=chain)
+    tail = replace(seed.tail, chains=(), machine=machine_name)
+    return Seed(seed.name, snapshot, tail)

@@ -1,6 +1,10 @@
 """A state that is kept as objects, as JSON and without its class. It is only for reading.
 
 An object in several places is shown at the first, with ``$id``. The others have ``$ref``.
+
+The state is a table of *rows*: see ``service.objects.table``. A row is the number of its shape,
+followed by its *parts*. A part is a single value, a row in its place, or the *key* of another row:
+its kind, which is negative, and its number.
 """
 
 from __future__ import annotations
@@ -24,97 +28,158 @@ class ObjectView:
         table = ObjectTable()
         for piece in pieces:
             table.add(piece)
-        self._shapes, self._rows = table.shapes, table.rows
-        root = table.rows[OBJECT][0]
-        shape = table.shapes[root[0]]
-        self.attributes: Final[dict[str, Any]] = dict(zip(shape.attributes, root[1:], strict=False))
-        if shape.base:  # the service itself is a container
-            self._shapes.append(Shape("memory", "inline", f"builtins:{shape.base}", shape.base))
-            self.attributes["$items"] = [len(self._shapes) - 1, *root[1 + len(shape.attributes) :]]
-        rows = (row for each in table.rows.values() for row in each)
-        self._uses = Counter(key for row in rows for key in _keys_in(row))
+        self._shapes = table.shapes
+        self._rows = table.rows
+        self.attributes: Final[dict[str, Any]] = self._parts_of_service()
+        """The part for each attribute."""
+        self._uses = Counter(self._all_references())
+        """How often each row is referred to. With one use, it needs no ``$id``."""
         self._shown: set[tuple[int, int]] = set()
+        """The rows that the current attribute has shown so far."""
         self._deeper: deque[list[Any]] = deque()
+        """The keys of rows that lay too deep, and are still to be shown."""
 
     def attribute(self, name: str) -> object:
         """The value of an attribute. It has every object that it refers to."""
-        self._shown = {(OBJECT, 0)}
-        value, deeper = self._part(self.attributes[name], 0), []
+        self._shown = {(OBJECT, 0)}  # a reference to the service must not show the whole state
+        value = self._part(self.attributes[name], 0)
+        deeper = []
         while self._deeper:
-            kind, number = part = self._deeper.popleft()
+            part = self._deeper.popleft()
+            kind, number = part
             if (kind, number) not in self._shown:
-                self._uses[kind, number] += 1
+                self._uses[kind, number] += 1  # so that it gets the $id that its $ref names
                 deeper.append(self._part(part, 0))
-        return {"$value": value, "$deeper": deeper} if deeper else value
+        if deeper:
+            return {"$value": value, "$deeper": deeper}
+        return value
+
+    def _parts_of_service(self) -> dict[str, Any]:
+        """The attributes of the first object, which is the service."""
+        root = self._rows[OBJECT][0]
+        shape = self._shapes[root[0]]
+        parts = root[1:]
+        attributes = dict(zip(shape.attributes, parts, strict=False))
+        if shape.base:
+            # The service itself is a container. Its items are shown as one more attribute, for
+            # which we make up the row of a plain list, set or dict.
+            plain = Shape("memory", "inline", f"builtins:{shape.base}", shape.base)
+            items = parts[len(shape.attributes) :]
+            attributes["$items"] = [len(self._shapes), *items]
+            self._shapes.append(plain)
+        return attributes
+
+    def _all_references(self) -> Iterator[tuple[int, int]]:
+        for rows in self._rows.values():
+            for row in rows:
+                yield from _keys_in(row)
 
     def _part(self, part: Any, depth: int) -> object:  # noqa: ANN401
+        """A part as JSON: a single value, a whole row, or a ``$ref`` to a row elsewhere."""
         if type(part) is str:  # JSON cannot hold a lone surrogate
             return part.encode(errors="backslashreplace").decode()
         if type(part) is not list:
             return single(part)
-        if part[0] >= 0:
+        if part[0] >= 0:  # the number of a shape, so the row stands right here
             return self._row(part, depth)
-        key, row = (part[0], part[1]), self._rows[part[0]][part[1]]
-        if key[0] == VALUE and not any(_keys_in(row)):
+
+        kind, number = part[0], part[1]
+        key = (kind, number)
+        row = self._rows[kind][number]
+        if kind == VALUE and not any(_keys_in(row)):
+            # It cannot change and leads nowhere else, so a copy is easier to read than a $ref.
             return self._row(row, depth)
-        label = str(key[1]) if key[0] == OBJECT else f"value {key[1]}"
+
+        label = str(number) if kind == OBJECT else f"value {number}"
         if key in self._shown:
             return {"$ref": label}
         if depth >= DEPTH_MAX:
             self._deeper.append(part)
             return {"$ref": label}
-        self._shown.add(key)
+
+        self._shown.add(key)  # before its parts, which may lead back to it
         shown = self._row(row, depth)
         if self._uses[key] == 1:
             return shown
-        return {"$id": label} | (shown if type(shown) is dict else {"$items": shown})
+        if type(shown) is dict:
+            return {"$id": label} | shown
+        return {"$id": label, "$items": shown}
 
     def _row(self, row: list[Any], depth: int) -> Any:  # noqa: ANN401
-        shape, parts = self._shapes[row[0]], [self._part(each, depth + 1) for each in row[1:]]
-        title = shape.name.rpartition(":")[2]
-        if shape.recipe == "memory":
-            return _from_memory(shape, title, parts)
-        if shape.recipe == "call":
-            return _from_call(title, parts)
-        if shape.recipe in ("text", "member") or (shape.recipe == "time" and not any(parts[1:])):
+        """A row as JSON. The recipe of its shape says what its parts mean."""
+        shape = self._shapes[row[0]]
+        parts = [self._part(part, depth + 1) for part in row[1:]]
+        class_name = shape.name.rpartition(":")[2]
+        recipe = shape.recipe
+        if recipe == "memory":
+            return _from_memory(shape, class_name, parts)
+        if recipe == "call":
+            return _from_call(class_name, parts)
+        is_plain_time = recipe == "time" and not any(parts[1:])
+        if is_plain_time or recipe in ("text", "member"):
             return parts[0]
-        return {f"${shape.recipe}": parts[0] if len(parts) == 1 else parts}
+        content = parts[0] if len(parts) == 1 else parts
+        return {f"${recipe}": content}
 
 
 def _keys_in(row: list[Any]) -> Iterator[tuple[int, int]]:
+    """The keys of the rows that ``row`` refers to, also from the rows that stand within it."""
     for part in row:
-        if type(part) is list:
-            yield from [(part[0], part[1])] if part[0] < 0 else _keys_in(part)
+        if type(part) is not list:
+            continue
+        if part[0] < 0:
+            yield part[0], part[1]
+        else:
+            yield from _keys_in(part)
 
 
-def _from_memory(shape: Shape, title: str, parts: list[Any]) -> object:
-    count = len(shape.attributes)
-    shown = {"$class": title} | dict(zip(map(escaped, shape.attributes), parts, strict=False))
-    items: Any = parts[count:]
-    if shape.base in ("defaultdict", "deque"):
-        shown["$maxlen" if shape.base == "deque" else "$factory"] = items.pop(0)
+def _from_memory(shape: Shape, class_name: str, parts: list[Any]) -> object:
+    """An object whose parts are its attributes, and then its items if it is a container."""
+    names = map(escaped, shape.attributes)
+    shown: dict[str, Any] = {"$class": class_name}
+    shown.update(zip(names, parts, strict=False))
+
+    items: Any = parts[len(shape.attributes) :]
+    if shape.base == "deque":
+        shown["$maxlen"] = items.pop(0)
+    elif shape.base == "defaultdict":
+        shown["$factory"] = items.pop(0)
     if shape.base.lower().endswith("dict"):
         items = _entries(items)
+
     if shape.name in ("builtins:dict", "builtins:list", "builtins:tuple"):
-        return items
-    return shown | {"$items": items} if shape.base else shown
+        return items  # JSON's own brackets say enough
+    if shape.base:
+        shown["$items"] = items
+    return shown
 
 
-def _from_call(title: str, parts: list[Any]) -> object:
-    end = 2 + parts[1]
-    state, count, *rest = parts[end:]
-    found = {
-        "$arguments": parts[2:end],
+def _from_call(class_name: str, parts: list[Any]) -> object:
+    """An object that a call makes again, as with ``__reduce__``.
+
+    Its parts are: what is called, the number of arguments, the arguments, the state, the number of
+    items, the items, and then keys and values in turn.
+    """
+    arguments_end = 2 + parts[1]
+    state, item_count, *rest = parts[arguments_end:]
+    groups = {
+        "$arguments": parts[2:arguments_end],
         "$state": state,
-        "$items": rest[:count],
-        "$entries": _entries(rest[count:]),
+        "$items": rest[:item_count],
+        "$entries": _entries(rest[item_count:]),
     }
-    return {"$class": title} | {key: it for key, it in found.items() if it not in (None, [], {})}
+    filled = {mark: group for mark, group in groups.items() if group not in (None, [], {})}
+    return {"$class": class_name} | filled
 
 
 def _entries(items: list[Any]) -> dict[str, object]:
-    pairs = list(zip(items[::2], items[1::2], strict=True))
-    keys = [key for key, _ in pairs]
-    if {type(key) for key in keys} in ({str}, {int}) and len(set(keys)) == len(keys):
+    """A dict, from its keys and values in turn. It is a plain JSON object if no two keys would
+    have the same text, as 1 and "1" have."""
+    keys, values = items[::2], items[1::2]
+    pairs = list(zip(keys, values, strict=True))
+    if not pairs:
+        return {}
+    key_classes = set(map(type, keys))
+    if key_classes in ({str}, {int}) and len(set(keys)) == len(keys):
         return {escaped(str(key)): value for key, value in pairs}
-    return {"$pairs": pairs} if pairs else {}
+    return {"$pairs": pairs}

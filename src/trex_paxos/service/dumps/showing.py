@@ -36,26 +36,37 @@ EXACT_MAX: Final = 1 << 53
 OF_MODEL: Final = ("$unset", "$extra", "$private", "$other")
 """What a pydantic model holds beside its fields. Other objects have only the last."""
 Place: TypeAlias = "tuple[Place, str | int] | None"
-"""The way to a value: that to its parent, and its key or index."""
+"""The way to a value: that to its parent, and its key or index. It becomes a text only where
+one is needed, which is seldom."""
+STATE_PLACE: Final[Place] = (None, "state")
 
 _SEQUENCES: Final = ("list", "set", "frozenset", "tuple")
 _OBJECTS: Final = ("object", "array", "as_")
 _MAPS: Final = ("dict", "typed dict", "deque")
+"""How the sorts of stored forms begin. Some go on with a tag or a length: ``tuple of 2``."""
+_BYTES_KIND: Final = 1
+"""The number that a layout has for a database, which is stored as plain bytes."""
 
 
 def path_of(place: Place) -> str:
     """A path as jq takes it."""
     if place is None:
         return ""
-    outer, step = path_of(place[0]), place[1]
+    parent, step = place
+    outer = path_of(parent)
     if isinstance(step, str) and step.isascii() and step.isidentifier():
         return f"{outer}.{step}"
-    return f"{outer or '.'}[{json.dumps(step, ensure_ascii=False)}]"
+    index = json.dumps(step, ensure_ascii=False)
+    return f"{outer or '.'}[{index}]"
 
 
 def escaped(key: str) -> str:
     """A user's key or field, as the JSON has it."""
-    return "root" if key == CONTENT else f"${key}" if key[:1] == "$" else key
+    if key == CONTENT:  # the only field of a RootModel, which pydantic calls so
+        return "root"
+    if key[:1] == "$":  # with one $, a load would take it for a mark
+        return f"${key}"
+    return key
 
 
 def has_text_keys(key: Sequence[StoredForm]) -> bool:
@@ -70,7 +81,7 @@ def is_spread(key: Sequence[StoredForm]) -> bool:
 
 
 def single(value: Any) -> Any:  # noqa: ANN401
-    """A value that holds no others."""
+    """A value that holds no others. It gets a mark only if plain JSON would lose something."""
     cls = type(value)
     if cls is int and abs(value) > EXACT_MAX:
         return {"$int": str(Decimal(value))}  # str() alone refuses more than 4,300 digits
@@ -87,11 +98,14 @@ def single(value: Any) -> Any:  # noqa: ANN401
             return _Listed(_folded(value.iso, value.fold), whole)
         return whole
     if cls in (dt.datetime, dt.time):
-        return {"$fold": value.isoformat()} if value.fold else msgspec.to_builtins(value)
+        if value.fold:
+            return {"$fold": value.isoformat()}
+        return msgspec.to_builtins(value)
     return value
 
 
 def _folded(text: str, fold: int) -> object:
+    """ISO 8601 cannot say that a local time comes for the second time, so a mark says it."""
     return {"$fold": text} if fold else text
 
 
@@ -100,18 +114,24 @@ class _Listed:
     it is shown ``whole``."""
 
     def __init__(self, plain: object, whole: object = None) -> None:
-        self.plain, self.whole = plain, whole
+        self.plain = plain
+        self.whole = whole
 
 
 def _has_listed(shown: object) -> bool:
-    """By encoding it, which is much quicker than a walk."""
+    """Whether ``shown`` holds a :class:`_Listed`. The encoder calls its hook for nothing else, and
+    is much quicker than a walk in Python."""
     found: list[object] = []
     msgspec.json.encode(shown, enc_hook=found.append)
     return bool(found)
 
 
 def _plain(shown: Any, place: Place, paths: list[str], start: int = 0) -> Any:  # noqa: ANN401
-    """``shown`` without :class:`_Listed`. Its outermost list goes on at the index ``start``."""
+    """``shown`` with the plain value for each :class:`_Listed`, whose path is added to ``paths``.
+
+    ``shown`` may be a later part of its attribute. So its outermost list goes on at the index
+    ``start``.
+    """
     cls = type(shown)
     if cls is _Listed:
         paths.append(path_of(place))
@@ -124,6 +144,7 @@ def _plain(shown: Any, place: Place, paths: list[str], start: int = 0) -> Any:  
 
 
 def _extension(code: int, data: memoryview) -> object:
+    """A time with a zone stays a text, because its zone may need pydantic."""
     if code == ZONED_CODE:
         return ZonedText(bytes(data))
     return extension_value(code, data)
@@ -141,33 +162,63 @@ class _Choice:
     """The forms of one kind, sorted by how a stored value selects one."""
 
     def __init__(self, forms: list[StoredForm]) -> None:
-        self.forms, self.sorts = forms, {form.sort: form for form in forms}
+        self.forms = forms
+        self.sorts = {form.sort: form for form in forms}
         self.has_text_keys = has_text_keys(forms)
-        self.is_typed = sum(form.sort.startswith(_OBJECTS + _MAPS) for form in forms) > 1
+        """Whether a dict with keys of this kind is a plain JSON object."""
+        shown_as_objects = _forms_among(forms, _OBJECTS + _MAPS)
+        self.is_typed = len(shown_as_objects) > 1
+        """Whether an object needs ``$type``, so that a load can tell which member it is."""
         self.has_ints = "int" in self.sorts or "enum of int" in self.sorts
         self.keeps_ints = "float" in self.sorts and not self.has_ints
-        self.names: dict[int, str] = {}
-        if self.sorts.keys() - {"NoneType", "UnsetType"} == {"enum of int"}:
-            self.names = {
-                it: name for name, it in reversed(self.sorts["enum of int"].members.items())
-            }
-        self.array = next((it for it in forms if it.sort.startswith((*_SEQUENCES, "array"))), None)
-        self.map = next((it for it in forms if it.sort.startswith((*_MAPS, "object"))), None)
+        """Whether a stored integer is an int in a float."""
+        self.names = self._member_names()
+        """The name to show for an integer, if it is an enum's value."""
+        arrays = _forms_among(forms, (*_SEQUENCES, "array"))
+        self.array = arrays[0] if arrays else None
+        """The form of a stored array, unless a tag in that selects another."""
+        maps = _forms_among(forms, (*_MAPS, "object"))
+        self.map = maps[0] if maps else None
+        """The form of a stored map, unless a tag or a wrapper selects another."""
+
+    def _member_names(self) -> dict[int, str]:
+        """Only an enum that stands alone has names: in a union, a name might be read as a text."""
+        if self.sorts.keys() - {"NoneType", "UnsetType"} != {"enum of int"}:
+            return {}
+        members = self.sorts["enum of int"].members
+        # Backwards, so that a member's first name wins over its aliases.
+        return {value: name for name, value in reversed(members.items())}
+
+    @property
+    def may_have_equal_values(self) -> bool:
+        """Whether different values are equal once stored, as an enum's 1 is to True and 1.0."""
+        sorts = self.sorts
+        return "enum of int" in sorts and ("bool" in sorts or "float" in sorts)
+
+
+def _forms_among(forms: list[StoredForm], sorts: tuple[str, ...]) -> list[StoredForm]:
+    return [form for form in forms if form.sort.startswith(sorts)]
 
 
 class _Entries(dict[Any, Any]):
     """A map whose keys may be equal until their class is known, as an enum's 1 and True are."""
 
     def __init__(self, pairs: list[tuple[Any, Any]]) -> None:
+        # Fields are looked up by their names. All other keys are only reached through items().
         super().__init__((key, value) for key, value in pairs if type(key) is str)
         self.items = lambda: pairs  # type: ignore[method-assign, assignment, return-value]
 
 
 def _with_all_entries(data: bytes) -> object:
-    if (found := split(data)) is None:
+    """As :func:`decode_stored`, but it loses no entry whose key equals another. It is slower."""
+    found = split(data)
+    if found is None:
         return decode_stored(data)
     values = map(_with_all_entries, found.items)
-    return _Entries(list(zip(values, values, strict=True))) if found.is_map else list(values)
+    if not found.is_map:
+        return list(values)
+    pairs = zip(values, values, strict=True)  # keys and values come in turn
+    return _Entries(list(pairs))
 
 
 class JsonView:
@@ -177,118 +228,165 @@ class JsonView:
     def __init__(self, layout: bytes) -> None:
         table = msgspec.convert(decode_untyped(layout), list[list[StoredForm]])
         self._kinds = list(map(_Choice, table))
+        service = table[0][0]
         self.attributes: Final[dict[str, int]] = {
-            step[1:]: number for step, number in table[0][0].parts.items()
+            step[1:]: number for step, number in service.parts.items()
         }
-        """The number of each attribute's kind."""
-        self._has_equal_keys = any(
-            "enum of int" in it.sorts and it.sorts.keys() & {"bool", "float"} for it in self._kinds
-        )
+        """The number of each attribute's kind. The layout has a dot before each name."""
+        self._has_equal_keys = any(kind.may_have_equal_values for kind in self._kinds)
 
     def is_spread(self, name: str) -> bool:
         """Whether an attribute is a dict whose keys belong to buckets."""
-        first, *others = self._kinds[self.attributes.get(name, 0)].forms
-        is_dict = first.sort == "dict" and not others
-        return is_dict and is_spread(self._kinds[first.parts["{key}"]].forms)
+        number = self.attributes.get(name, 0)
+        form, *others = self._kinds[number].forms
+        if form.sort != "dict" or others:
+            return False
+        key = self._kinds[form.parts["{key}"]]
+        return is_spread(key.forms)
 
     def parts(
         self, name: str, stored: Iterable[bytes], place: Place, paths: list[str]
     ) -> Iterator[object]:
         """The parts of the attribute that is shown at ``place``. A database, or the bytes of a
         class's own, have only one. It adds to ``paths`` those of values that hide their class."""
-        start = 0
+        items_before = 0
         for data in stored:
-            shown: Any = self._part(name, bytes(data))
-            yield _plain(shown, place, paths, start) if _has_listed(shown) else shown
-            if type(shown) is dict:
-                shown = shown.get("$pairs") or shown.get("$items")
-            if type(shown) is list:
-                start += len(shown)
+            shown = self._part(name, bytes(data))
+            if _has_listed(shown):
+                yield _plain(shown, place, paths, items_before)
+            else:
+                yield shown
+            items_before += _length_of_list(shown)
 
     def _part(self, name: str, data: bytes) -> object:
-        if (number := self.attributes.get(name, 1)) == 1:
+        number = self.attributes.get(name, _BYTES_KIND)
+        if number == _BYTES_KIND:
             return single(data)
         decode = _with_all_entries if self._has_equal_keys else decode_stored
         return self._shown(number, decode(data))
 
     def _shown(self, number: int, value: Any) -> Any:  # noqa: ANN401
+        """A decoded value of the kind ``number``, as JSON has it.
+
+        This runs for every value of a state, so the most common classes come first.
+        """
         cls = type(value)
         if cls is str:
             return value
         kind = self._kinds[number]
-        if cls is int and kind.keeps_ints and abs(value) <= EXACT_MAX:
-            return _Listed(value)
         if cls is int:
+            if kind.keeps_ints and abs(value) <= EXACT_MAX:
+                return _Listed(value)  # a load would make a float of it
             return kind.names.get(value) or single(value)
         if isinstance(value, dict):
             return self._map(kind, value)
         if cls in (list, tuple):
             return self._array(kind, value)
         if cls is float and kind.has_ints and value.is_integer():
-            return {"$float": repr(value)}
+            return {"$float": repr(value)}  # jq may write 2.0 as 2, which would load as an int
         return single(value)
 
     def _array(self, kind: _Choice, items: Any) -> object:  # noqa: ANN401
+        """A stored array: a list or set, a tuple, or an object whose fields have positions."""
         form: Any = kind.array
         if "[]" in form.parts:
-            return [self._shown(form.parts["[]"], each) for each in items]
+            item_kind = form.parts["[]"]
+            return [self._shown(item_kind, item) for item in items]
         if form.sort.startswith("tuple"):
-            return [self._shown(*each) for each in zip(form.parts.values(), items, strict=True)]
-        if form.sort != "array":
-            form, items = kind.sorts[f"array {items[0]}"], items[1:]
-        return self._object(kind, form, zip([it[1:] for it in form.parts], items, strict=True))
+            positions = zip(form.parts.values(), items, strict=True)
+            return [self._shown(number, item) for number, item in positions]
+        if form.sort != "array":  # its first item is a tag, which selects the class
+            form = kind.sorts[f"array {items[0]}"]
+            items = items[1:]
+        names = [step[1:] for step in form.parts]
+        return self._object(kind, form, zip(names, items, strict=True))
 
     def _map(self, kind: _Choice, value: dict[Any, Any]) -> object:
+        """A stored map: a dict, a deque, or an object whose fields have names."""
         form: Any = kind.map
         if form.sort == "dict":
-            key, item = form.parts["{key}"], form.parts["[]"]
-            pairs = [(self._shown(key, at), self._shown(item, it)) for at, it in value.items()]
-            if self._kinds[key].has_text_keys:
-                return {_text_of(at): it for at, it in pairs}
+            key_kind = form.parts["{key}"]
+            item_kind = form.parts["[]"]
+            pairs = [
+                (self._shown(key_kind, key), self._shown(item_kind, item))
+                for key, item in value.items()
+            ]
+            if self._kinds[key_kind].has_text_keys:
+                return {_text_of(key): item for key, item in pairs}
             return {"$pairs": pairs}
+
         if form.sort == "deque":
-            items = [self._shown(form.parts["[]"], each) for each in value[CONTENT]]
+            items = [self._shown(form.parts["[]"], item) for item in value[CONTENT]]
             return {"$maxlen": single(value[HIDDEN]), "$items": items}
+
         entries = iter(value.items())
-        if form.sort.startswith("object "):
-            form = kind.sorts[f"object {next(entries)[1]}"]
-        elif form.members and (key := next(iter(value), ""))[:3] == "as_" and key in kind.sorts:
-            form, entries = kind.sorts[key], iter(value[key].items())  # a union's later class
+        if form.sort.startswith("object "):  # its first entry is a tag, which selects the class
+            _, tag = next(entries)
+            form = kind.sorts[f"object {tag}"]
+        elif form.members:  # a union without tags, whose later classes are wrapped: {"as_B": ...}
+            wrapper = next(iter(value), "")
+            if wrapper[:3] == "as_" and wrapper in kind.sorts:
+                form = kind.sorts[wrapper]
+                entries = iter(value[wrapper].items())
         return self._object(kind, form, entries)
 
     def _object(self, kind: _Choice, form: StoredForm, entries: Any) -> object:  # noqa: ANN401
+        """An object of the class ``form``, from the key and the stored value of each field."""
         shown: dict[str, object] = {}
         if form.sort.startswith(("object ", "array ")):
-            shown["$type"] = form.sort.partition(" ")[2]
+            _, _, tag = form.sort.partition(" ")
+            shown["$type"] = tag
         elif kind.is_typed and form.sort != "typed dict":
             shown["$type"] = form.name
+
         for key, value in entries:
             if key != HIDDEN:
-                shown[escaped(key)] = self._shown(form.parts[f".{key}"], value)
+                field_kind = form.parts[f".{key}"]
+                shown[escaped(key)] = self._shown(field_kind, value)
             elif value:
                 shown |= _hidden(decode_untyped(value))
         return shown
 
 
+def _length_of_list(shown: Any) -> int:  # noqa: ANN401
+    """How many indexes a part of an attribute takes: the length of the list that it is or wraps."""
+    if type(shown) is dict:
+        shown = shown.get("$pairs") or shown.get("$items")
+    return len(shown) if type(shown) is list else 0
+
+
 def _text_of(key: object) -> str:
+    """A shown value as the key of a JSON object. A mark becomes a prefix: ``$base64:AAE=``."""
     if isinstance(key, _Listed):
         key = key.whole
     if isinstance(key, dict):
         ((mark, text),) = key.items()
-        return str(text) if mark == "$int" else f"{mark}:{text}"
-    return f"${key}" if isinstance(key, str) and key[:1] == "$" else str(key)
+        if mark == "$int":  # a key is a text anyway, which nothing rounds
+            return str(text)
+        return f"{mark}:{text}"
+    if isinstance(key, str) and key[:1] == "$":
+        return f"${key}"
+    return str(key)
 
 
 def _hidden(stored: Any) -> dict[str, object]:  # noqa: ANN401
-    unset, *groups = ((), {}, {}, stored) if isinstance(stored, dict) else stored
-    shown = [unset, *({name: _named(data) for name, data in each.items()} for each in groups)]
-    return {mark: each for mark, each in zip(OF_MODEL, shown, strict=True) if each}
+    """What an object holds beside its fields, under the marks of :data:`OF_MODEL`."""
+    if isinstance(stored, dict):  # it is no model, so it has only other attributes
+        stored = ((), {}, {}, stored)
+    unset, *groups = stored
+    shown = [unset]
+    for group in groups:
+        attributes = {name: _named(data) for name, data in group.items()}
+        shown.append(attributes)
+    marked = zip(OF_MODEL, shown, strict=True)
+    return {mark: content for mark, content in marked if content}
 
 
 def _named(data: bytes) -> object:
     """An attribute without an annotation, as an object with the name of its class as the key."""
     stored: Any = decode_untyped(data)
-    name, items = stored
-    if name in (*_SEQUENCES, "dict"):
-        return {name: list(map(_named, items))}
-    return {name: single(decode_stored(items[0]))}
+    class_name, items = stored
+    if class_name in (*_SEQUENCES, "dict"):
+        return {class_name: list(map(_named, items))}
+    value = decode_stored(items[0])
+    return {class_name: single(value)}

@@ -25,6 +25,7 @@ from trex_paxos.service.values.zones import (
 
 OF_PYDANTIC: Final = "[class=TzInfo]"
 _MORE_THAN_MSGSPEC: Final = re.compile(r"(\]|[+-]\d\d:\d\d:[\d.]+)$")
+"""The end of a time that has brackets, or an offset with seconds."""
 
 
 class ZonedText:
@@ -39,12 +40,15 @@ class ZonedText:
 
 @lru_cache(maxsize=1024)
 def _shown_zone(data: bytes) -> tuple[dt.tzinfo, str]:
+    """A stored zone, and the brackets that follow a time in it. Many times share few zones."""
     stored = decode_zone(data)
     if stored.sort == "TzInfo":  # a dump needs no pydantic
         return zone_of(replace(stored, sort="timezone")), OF_PYDANTIC
     if stored.sort == "ZoneInfo":
         return zone_of(stored), f"[{stored.name}]"
-    return zone_of(stored), "" if stored.name is None else f"[name={stored.name}]"
+    if stored.name is None:
+        return zone_of(stored), ""
+    return zone_of(stored), f"[name={stored.name}]"
 
 
 def has_unusual_zone(text: str) -> bool:
@@ -55,19 +59,30 @@ def has_unusual_zone(text: str) -> bool:
 def time_in(text: str, *, fold: int = 0) -> AnyTime:
     """The time, or date and time, that a text stands for. Raises ``ValueError``."""
     iso, bracket, rest = text.partition("[")
-    given = (dt.datetime if "T" in iso else dt.time).fromisoformat(iso).replace(fold=fold)
+    cls = dt.datetime if "T" in iso else dt.time
+    given = cls.fromisoformat(iso).replace(fold=fold)
     if not bracket:
         return given
-    name, offset = rest.removesuffix("]"), given.utcoffset()
-    if "=" not in name:
-        stored = StoredZone("ZoneInfo", name=name)
-    elif offset is not None and bracket + rest == OF_PYDANTIC:
-        stored = StoredZone("TzInfo", offset // MICROSECOND)
-    elif offset is not None and name.startswith("name="):
-        stored = StoredZone("timezone", offset // MICROSECOND, name.removeprefix("name="))
-    else:
-        raise ValueError("write a zone as [Asia/Tokyo], or as +09:00[name=JST]")
+
+    offset = given.utcoffset()
+    stored = _zone_in(bracket + rest, offset)
     value = given.replace(tzinfo=zone_of(stored))
-    if offset not in (None, value.utcoffset()):
+    # Somebody may have edited the date, and overlooked that it is now in summer time.
+    if offset is not None and offset != value.utcoffset():
+        name = rest.removesuffix("]")
         raise ValueError(f"{name} has another offset at that time. Leave the offset out")
     return value
+
+
+def _zone_in(brackets: str, offset: dt.timedelta | None) -> StoredZone:
+    """The zone that the brackets after a time name. Only a ``ZoneInfo`` knows its own offset."""
+    name = brackets.removeprefix("[").removesuffix("]")
+    if "=" not in name:
+        return StoredZone("ZoneInfo", name=name)
+    if offset is not None:
+        offset_us = offset // MICROSECOND
+        if brackets == OF_PYDANTIC:
+            return StoredZone("TzInfo", offset_us)
+        if name.startswith("name="):
+            return StoredZone("timezone", offset_us, name.removeprefix("name="))
+    raise ValueError("write a zone as [Asia/Tokyo], or as +09:00[name=JST]")
