@@ -1,1 +1,9 @@
-"""The types of a service's values: how each is checked, written and built again."""
+"""The types of a service's values: how each is checked, written and built again.
+
+Start with ``kinds``, which explains kinds, columns and wire forms. ``reading`` turns an annotation
+into a tree of kinds, which are in ``containers``, ``objects``, ``models``, ``unions`` and
+``locks``. ``packing`` has the bytes, and ``layout`` what they mean to another version of the class.
+
+An argument comes from outside, so ``steps``, ``hashes`` and ``validation`` bound the work that it
+can cause, and ``constraints`` checks its limits.
+"""

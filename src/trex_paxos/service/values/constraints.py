@@ -82,6 +82,8 @@ class ConstrainedKind(UnionKind):
         return self.bare.pack(met, walk)
 
     def _sent(self, value: object) -> object:
+        """``value`` as its validators leave it. The leader checks that again, so it must pass
+        twice."""
         sent = _met(self.constraints, value)
         if sent is not value and sent != value:
             try:
@@ -121,8 +123,10 @@ def constrained(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
     marks = [each for each in _ungrouped(metadata) if _is_constraint(each)]
     if not marks:
         return kind
-    bare, before = bare_of(kind), constraints_of(kind)
-    check = _by_limits(marks) if all(map(_limit_name, marks)) else _by_pydantic(bare, marks)
+    bare = bare_of(kind)
+    before = constraints_of(kind)  # those of an inner Annotated, which run first
+    are_plain_limits = all(map(_limit_name, marks))
+    check = _by_limits(marks) if are_plain_limits else _by_pydantic(bare, marks)
     runs_code = any(each.runs_code for each in before) or any(map(_runs_code, marks))
     both = Constraint(bare.classes, lambda value: check(_met(before, value)), runs_code)
     return ConstrainedKind(bare, [both])
@@ -133,7 +137,7 @@ def _met(constraints: Sequence[Constraint], value: object) -> object:
     that is of none of their classes."""
     cls: type = type(value)
     if cls is int and not any(int in each.classes for each in constraints):
-        cls = float
+        cls = float  # an int may stand for a float
     faults = []
     for each in constraints:
         if cls in each.classes:
@@ -147,6 +151,7 @@ def _met(constraints: Sequence[Constraint], value: object) -> object:
 
 
 def _ungrouped(metadata: Iterable[Any]) -> Iterator[Any]:
+    """The single marks, also those within a group such as ``Interval(gt=0, lt=9)``."""
     for each in metadata:
         if hasattr(each, "is_required"):  # pydantic's Field()
             yield from _ungrouped(each.metadata)
@@ -165,6 +170,7 @@ def _limit_name(mark: object) -> str | None:
 
 
 def _is_constraint(mark: object) -> bool:
+    """Whether a mark in ``Annotated`` can refuse or change a value. Others are ignored."""
     name = mark.__name__ if isinstance(mark, type) else type(mark).__name__
     if name in _NO_CHECKS:
         return False
@@ -177,17 +183,25 @@ def _is_constraint(mark: object) -> bool:
 
 
 def _runs_code(mark: object) -> bool:
+    """Whether a mark is a validator or a predicate."""
     return hasattr(mark, "__get_pydantic_core_schema__") or _limit_name(mark) == "func"
 
 
 def _by_limits(marks: list[object]) -> Callable[[Any], object]:
-    names = [_limit_name(mark) or "" for mark in marks]
-    limits = [(*_TESTS[name], getattr(mark, name)) for name, mark in zip(names, marks, strict=True)]
+    """A check for marks of annotated_types. It needs no pydantic."""
+    limits = []
+    for mark in marks:
+        name = _limit_name(mark) or ""
+        test, fault = _TESTS[name]
+        limits.append((test, fault, getattr(mark, name)))
 
     def check(value: object) -> object:
-        for test, fault, limit in limits if value is not None else ():
+        if value is None:  # as in Annotated[int | None, Gt(0)]
+            return None
+        for test, fault, limit in limits:
             if not test(value, limit):
-                raise ValueError(f"it {fault.format(getattr(limit, '__qualname__', limit))}")
+                shown_limit = getattr(limit, "__qualname__", limit)  # a predicate, by its name
+                raise ValueError(f"it {fault.format(shown_limit)}")
         return value
 
     return check
@@ -197,13 +211,13 @@ def _by_pydantic(kind: ValueKind, marks: list[object]) -> Callable[[Any], object
     """Pydantic gets the classes only of single values: it would build the others again."""
     union: Any = Union
     members = kind.parts if isinstance(kind, UnionKind) else [kind]
-    classes = [
-        cls if isinstance(each, ScalarKind | TextKind) else Any
-        for each in members
-        for cls in each.classes
-    ]
+    classes: list[Any] = []
+    for member in members:
+        is_single = isinstance(member, ScalarKind | TextKind)
+        classes += [cls if is_single else Any for cls in member.classes]
     try:
-        adapter = sys.modules["pydantic"].TypeAdapter(Annotated[(union[tuple(classes)], *marks)])
+        annotation: Any = Annotated[(union[tuple(classes)], *marks)]
+        adapter = sys.modules["pydantic"].TypeAdapter(annotation)
     except Exception as error:
         raise TypeError(
             f"the constraints of {kind.name} cannot be checked: {error}. Make the value a field of "

@@ -1,4 +1,8 @@
-"""The kinds of lists, sets, tuples, deques and dictionaries."""
+"""The kinds of lists, sets, tuples, deques and dictionaries.
+
+A column of containers is flattened into one column of all their items. The kind of the items packs
+or unpacks that at once, and the result is cut into runs of the old lengths again.
+"""
 
 from __future__ import annotations
 
@@ -42,35 +46,54 @@ def _packed(
     try:
         return kind.pack(items, walk)
     except Unfaithful as fault:
-        at, index = 0, fault.at
+        # The fault's index counts through all groups. Find its group, and its index in that.
+        at = 0
+        index = fault.at
         while index >= len(groups[at]):
-            at, index = at + 1, index - len(groups[at])
+            index -= len(groups[at])
+            at += 1
         fault.move(at, step(groups[at], index))
         raise
 
 
 def _index(group: object, index: int) -> str:
-    return _key(group, index) if isinstance(group, set | frozenset) else f"[{index}]"
+    """The step to an item, for a path: ``[3]``. A set has no indexes, so it names the item."""
+    if isinstance(group, set | frozenset):
+        return _key(group, index)
+    return f"[{index}]"
 
 
 def _key(group: Any, index: int) -> str:  # noqa: ANN401
-    return f"{{{shown(next(islice(group, index, None)))}}}"
+    """The step to a key itself: ``{'a'}``."""
+    return "{" + _shown_at(group, index) + "}"
 
 
 def _entry(group: Any, index: int) -> str:  # noqa: ANN401
-    return f"[{_key(group, index)[1:-1]}]"
+    """The step to the value of a key: ``['a']``."""
+    return "[" + _shown_at(group, index) + "]"
+
+
+def _shown_at(group: Iterable[object], index: int) -> str:
+    key = next(islice(group, index, None))
+    return shown(key)
 
 
 class ItemsKind(ValueKind):
     """A list, a set, or a tuple of any length. A set is written sorted."""
 
     def __init__(self, cls: type, item: ValueKind, name: str) -> None:
-        self.name, self.classes, self.parts, self.item = name, (cls,), (item,), item
+        self.name = name
+        self.classes = (cls,)
+        self.item = item
+        self.parts = (item,)
         self.is_set: Final = cls in (set, frozenset)
         self.is_mutable = cls in (list, set, deque)
-        is_list = cls in (list, deque)  # the others may be keys, which a list cannot be
-        self.wire_classes = (list if is_list else tuple,)
-        self.wire = GenericAlias(self.wire_classes[0], item.wire if is_list else (item.wire, ...))
+        if cls in (list, deque):
+            self.wire = GenericAlias(list, item.wire)
+            self.wire_classes = (list,)
+        else:  # the others may be keys, which a list cannot be
+            self.wire = GenericAlias(tuple, (item.wire, ...))
+            self.wire_classes = (tuple,)
 
     @property
     def is_plain(self) -> bool:
@@ -82,22 +105,24 @@ class ItemsKind(ValueKind):
         self.check(column, walk)
         items = _flat(column)
         packed = _packed(self.item, items, walk, column, _index)
-        if self.is_set:
+        if self.is_set:  # its own order differs between replicas
             return list(map(_sorted, _regrouped(packed, column)))
         if packed is items and self.classes != (deque,):
-            return column
+            return column  # no item has changed, and msgspec can write the container itself
         return list(map(tuple, _regrouped(packed, column)))
 
     def unpack(self, column: Column) -> Column:
         """From lists and tuples."""
         if self.is_plain:
             return column
-        return list(map(self.classes[0], _regrouped(self.item.unpack(_flat(column)), column)))
+        items = self.item.unpack(_flat(column))
+        return list(map(self.classes[0], _regrouped(items, column)))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """From any other collection."""
         if not isinstance(loose, COLLECTIONS):
             raise self.misfit(0, loose)
+        # A set has no order of its own, and the same set must always give the same list.
         given = sorted(loose, key=repr) if isinstance(loose, set | frozenset) else loose
         items = [made_at(at, self.item, each, is_json=is_json) for at, each in enumerate(given)]
         if self.is_set and is_json:
@@ -114,6 +139,7 @@ class ItemsKind(ValueKind):
 
 
 def _sorted(packed: Iterable[Any]) -> tuple[Any, ...]:
+    """The wire forms of a set's items, in an order that is the same in every process."""
     items = tuple(packed)
     if len(items) < 2:
         return items
@@ -131,7 +157,8 @@ class DequeKind(ItemsKind):
         fields = [("items", self.wire), ("maxlen", length)]
         names = {"items": CONTENT, "maxlen": HIDDEN}
         self._shadow = msgspec.defstruct("deque", fields, rename=names)
-        self.wire, self.wire_classes = self._shadow, (self._shadow,)
+        self.wire = self._shadow
+        self.wire_classes = (self._shadow,)
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """As maps."""
@@ -153,7 +180,9 @@ class TupleKind(ValueKind):
     """A tuple with a type for each position."""
 
     def __init__(self, parts: Sequence[ValueKind], name: str) -> None:
-        self.name, self.classes, self.parts = name, (tuple,), parts
+        self.name = name
+        self.classes = (tuple,)
+        self.parts = parts
         self.wire = GenericAlias(tuple, tuple(part.wire for part in parts))
         self.wire_classes = (tuple,)
 
@@ -165,8 +194,9 @@ class TupleKind(ValueKind):
     def pack(self, column: Column, walk: Walk) -> Column:
         """Position by position."""
         self.check(column, walk)
-        if set(map(len, column)) - {len(self.parts)}:
-            at = next(at for at, each in enumerate(column) if len(each) != len(self.parts))
+        length = len(self.parts)
+        if set(map(len, column)) - {length}:
+            at = next(at for at, each in enumerate(column) if len(each) != length)
             raise Unfaithful(at, f"is not of the type {self.name}: its length is {len(column[at])}")
         packed = []
         for index, (part, values) in enumerate(self.inner(column)):
@@ -175,15 +205,14 @@ class TupleKind(ValueKind):
             except Unfaithful as fault:
                 fault.move(fault.at, f"[{index}]")
                 raise
-        return list(zip(*packed, strict=True)) or column
+        return list(zip(*packed, strict=True)) or column  # tuple[()] has no positions to zip
 
     def unpack(self, column: Column) -> Column:
         """Position by position."""
         if self.is_plain:
             return column
-        return list(
-            zip(*(part.unpack(list(each)) for part, each in self.inner(column)), strict=True)
-        )
+        positions = [part.unpack(list(values)) for part, values in self.inner(column)]
+        return list(zip(*positions, strict=True))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """From a list."""
@@ -198,7 +227,7 @@ class TupleKind(ValueKind):
         return [StoredForm(f"tuple of {len(parts)}", self.name, parts)]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The positions."""
+        """The positions. A tuple of another length is left out."""
         whole = [each for each in column if len(each) == len(self.parts)]
         return [(part, map(itemgetter(index), whole)) for index, part in enumerate(self.parts)]
 
@@ -207,9 +236,14 @@ class DictKind(ValueKind):
     """A dict, ``defaultdict``, ``Counter`` or ``OrderedDict``. All are written alike, in order."""
 
     def __init__(self, cls: type, key: ValueKind, value: ValueKind, name: str) -> None:
-        self.name, self.classes, self.parts = name, (cls,), (key, value)
-        self.key, self.value, self.is_mutable = key, value, True
-        self.wire, self.wire_classes = GenericAlias(dict, (key.wire, value.wire)), (dict,)
+        self.name = name
+        self.classes = (cls,)
+        self.key = key
+        self.value = value
+        self.parts = (key, value)
+        self.is_mutable = True
+        self.wire = GenericAlias(dict, (key.wire, value.wire))
+        self.wire_classes = (dict,)
         self.factory: Callable[[], object] | None = _implied_factory(value)
         """That of a restored defaultdict."""
         self._has_adopted = False
@@ -222,9 +256,11 @@ class DictKind(ValueKind):
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
         """Take the class of ``sample`` and its factory, unless the annotation names another."""
         cls = type(sample)
-        if self._has_adopted or cls not in DICTS or self.classes not in ((dict,), (cls,)):
+        fits_annotation = self.classes in ((dict,), (cls,))
+        if self._has_adopted or cls not in DICTS or not fits_annotation:
             return
-        self._has_adopted, self.classes = True, (cls,)
+        self._has_adopted = True
+        self.classes = (cls,)
         if cls is defaultdict:
             self.factory = sample.default_factory
             if self.factory and self.value.has_dicts:
@@ -234,23 +270,31 @@ class DictKind(ValueKind):
     def new(self, pairs: Iterable[tuple[Any, Any]]) -> Any:  # noqa: ANN401
         """A dictionary of this kind."""
         (cls,) = self.classes
-        return defaultdict(self.factory, pairs) if cls is defaultdict else cls(dict(pairs))
+        if cls is defaultdict:
+            return defaultdict(self.factory, pairs)
+        return cls(dict(pairs))  # a Counter would count the pairs
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """As dicts."""
         self.check(column, walk)
         if self.classes == (defaultdict,):
             self._check_factories(column)
-        keys, values = _flat(column), _flat(map(_values, column))
+        keys = _flat(column)
+        values = _flat(map(_values, column))
         new_keys = _packed(self.key, keys, walk, column, _key)
         new_values = _packed(self.value, values, walk, column, _entry)
-        if new_keys is keys and new_values is values and self.classes != (OrderedDict,):
+        is_unchanged = new_keys is keys and new_values is values
+        # An OrderedDict is always copied, so that its own order is the one that is written.
+        if is_unchanged and self.classes != (OrderedDict,):
             return column
-        return list(map(dict, _regrouped(zip(new_keys, new_values, strict=True), column)))
+        entries = zip(new_keys, new_values, strict=True)
+        return list(map(dict, _regrouped(entries, column)))
 
     def _check_factories(self, column: Column) -> None:
+        """Raise :class:`Unfaithful` for a defaultdict that a restore would give another factory."""
         factories = list(map(_factory, column))
-        for factory in dict(zip(map(id, factories), factories, strict=True)).values():
+        distinct = dict(zip(map(id, factories), factories, strict=True))  # most are the same one
+        for factory in distinct.values():
             if not same_factory(factory, self.factory):
                 raise Unfaithful(
                     factories.index(factory),
@@ -266,7 +310,8 @@ class DictKind(ValueKind):
         keys = self.key.unpack(_flat(column))
         values = self.value.unpack(_flat(map(_values, column)))
         new = dict if self.classes == (dict,) else self.new
-        return list(map(new, _regrouped(zip(keys, values, strict=True), column)))
+        entries = zip(keys, values, strict=True)
+        return list(map(new, _regrouped(entries, column)))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """From any other mapping."""
@@ -282,8 +327,9 @@ class DictKind(ValueKind):
         return made
 
     def _made_key(self, key: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """JSON has each key as a text. If the text itself does not fit, it is read as JSON."""
         loose = key
-        if is_json:  # it has each key as text
+        if is_json:
             with suppress(ValueError):
                 return made_at(key, self.key, key, is_json=True)
             loose = loose_json(key)
@@ -303,7 +349,9 @@ class TypedDictKind(ValueKind):
     """A ``TypedDict``. Its keys keep their order. Call :meth:`complete` before use."""
 
     def __init__(self, cls: type, annotations: dict[str, Any], required: frozenset[str]) -> None:
-        self.name, self.classes, self.is_mutable = cls.__name__, (dict,), True
+        self.name = cls.__name__
+        self.classes = (dict,)
+        self.is_mutable = True
         self.annotations: Final = annotations
         self.keys: Final = tuple(annotations)
         self.required = required
@@ -314,16 +362,20 @@ class TypedDictKind(ValueKind):
     def complete(self, parts: Sequence[ValueKind]) -> None:
         """Take the kinds of the keys."""
         self.parts = parts
-        self.wire.__annotations__.update(zip(self.keys, (each.wire for each in parts), strict=True))
+        for key, part in zip(self.keys, parts, strict=True):
+            self.wire.__annotations__[key] = part.wire
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """As dicts."""
         self.check(column, walk)
         for at, each in enumerate(column):
-            if odd := (each.keys() - self.keys) or (self.required - each.keys()):
-                key = shown(min(odd, key=str))
-                fault = f"it lacks {key}" if odd <= self.required else f"there is no field {key}"
-                raise Unfaithful(at, f"is not of the type {self.name}: {fault}")
+            if unknown := each.keys() - self.keys:
+                fault = f"there is no field {shown(min(unknown, key=str))}"
+            elif lacking := self.required - each.keys():
+                fault = f"it lacks {shown(min(lacking))}"
+            else:
+                continue
+            raise Unfaithful(at, f"is not of the type {self.name}: {fault}")
         return self._converted(column, lambda part, values: part.pack(values, walk))
 
     def unpack(self, column: Column) -> Column:
@@ -334,8 +386,11 @@ class TypedDictKind(ValueKind):
         return self._converted(column, lambda part, values: part.unpack(values))
 
     def _converted(self, column: Column, work: Callable[[ValueKind, Column], Column]) -> Column:
+        """Copies of the dicts, in which ``work`` has replaced the values, key by key."""
+        if not column:  # this ends the recursion of a class that holds itself
+            return []
         copies = list(map(dict, column))
-        for key, part in zip(self.keys, self.parts, strict=True) if column else ():
+        for key, part in zip(self.keys, self.parts, strict=True):
             places = [at for at, each in enumerate(column) if key in each]
             try:
                 values = work(part, [column[at][key] for at in places])
@@ -347,7 +402,7 @@ class TypedDictKind(ValueKind):
         return copies
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From any other mapping."""
+        """From any other mapping. An unknown key stays as it is, so that packing refuses it."""
         if not isinstance(loose, Mapping):
             raise self.misfit(0, loose)
         parts = dict(zip(self.keys, self.parts, strict=True))
@@ -378,18 +433,25 @@ def defaultdicts_in(kind: ValueKind, value: object) -> list[defaultdict[Any, Any
     """All the defaultdicts in ``value``, also if parts of it do not fit ``kind``."""
     found: list[defaultdict[Any, Any]] = []
     todo: list[tuple[ValueKind, Iterable[Any]]] = [(kind, [value])]
-    met: dict[ValueKind, set[int] | None] = {}
-    for each, values in todo:  # the list grows meanwhile
-        column, classes = list(values), each.classes
+    met: dict[ValueKind, set[int]] = {}  # the ids of the values since a kind's second visit
+    for part, values in todo:  # the list grows meanwhile
+        column = list(values)
+        classes = part.classes
         if not set(map(type, column)).issubset(classes):
-            column = [it for it in column if isinstance(it, classes)]
-        if each in met:  # its type holds itself, so a value may, too
-            ids = met[each] = met[each] or set()
-            column = list({id(it): it for it in column if id(it) not in ids}.values())
-            ids.update(map(id, column))
-        met.setdefault(each, None)
-        if isinstance(each, DictKind) and classes == (defaultdict,):
+            column = [each for each in column if isinstance(each, classes)]
+        if part in met:  # its type holds itself, so a value may, too
+            column = _not_yet_met(column, met[part])
+        else:
+            met[part] = set()
+        if isinstance(part, DictKind) and classes == (defaultdict,):
             found += column
         if column:
-            todo += [pair for pair in each.inner(column) if pair[0].has_defaultdicts]
+            todo += [(inner, its) for inner, its in part.inner(column) if inner.has_defaultdicts]
     return found
+
+
+def _not_yet_met(column: Column, ids: set[int]) -> Column:
+    """Each value whose id is not in ``ids``, once. Their ids are added."""
+    new = {id(value): value for value in column if id(value) not in ids}
+    ids.update(new)
+    return list(new.values())

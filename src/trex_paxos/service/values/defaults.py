@@ -23,16 +23,18 @@ def field_default(field: Any, missing: object) -> Default:  # noqa: ANN401
 
 def attrs_default(default: Any) -> Default:  # noqa: ANN401
     """For the ``default`` of an attribute of attrs."""
-    if hasattr(default, "takes_self"):
+    if hasattr(default, "takes_self"):  # an attrs.Factory
         return default.factory if default.takes_self else lambda _: default.factory()
-    return None if repr(default) == "NOTHING" else constant_default(default)
+    if repr(default) == "NOTHING":  # attrs is not imported, so its mark is known by its name
+        return None
+    return constant_default(default)
 
 
 def model_default(info: Any) -> Default:  # noqa: ANN401
     """For a ``FieldInfo`` of pydantic."""
 
     def default(new: object) -> object:
-        before = getattr(new, "__dict__", {})
+        before = getattr(new, "__dict__", {})  # a factory may ask for the earlier fields
         return info.get_default(call_default_factory=True, validated_data=before)
 
     return None if info.is_required() else default

@@ -15,32 +15,46 @@ from typing import Any
 
 def same_factory(one: Any, other: Any, selves: tuple[object, object] = (None, None)) -> bool:  # noqa: ANN401
     """Whether two factories make the same values. ``selves`` are two instances of the service that
-    stand for each other."""
+    stand for each other.
+
+    They do if they have the same code, and that is bound to the same values. Else they are called
+    and their results compared, but only if a call can have no effect.
+    """
 
     def same(left: object, right: object) -> bool:
-        if callable(left) and left is not one:
+        if callable(left) and left is not one:  # a factory may be bound to itself
             return same_factory(left, right, selves)
-        return (left is selves[0] and right is selves[1]) or _same_constant(left, right)
+        are_selves = left is selves[0] and right is selves[1]
+        return are_selves or _same_constant(left, right)
 
     if one is other:
         return True
     mine, its = _ingredients(one), _ingredients(other)
-    is_alike = mine and mine[:1] == its[:1] and len(mine) == len(its)
-    if is_alike and all(map(same, mine[1:], its[1:])):
+    has_same_code = mine and mine[:1] == its[:1] and len(mine) == len(its)
+    if has_same_code and all(map(same, mine[1:], its[1:])):
         return True
     if not (_is_simple(one) and _is_simple(other)):
         return False
-    left, right = one(), other()
+    return _same_result(one(), other())
+
+
+def _same_result(left: object, right: object) -> bool:
+    """Equality is not enough: 0 equals 0.0, and two empty defaultdicts are always equal."""
     if type(left) is defaultdict and type(right) is defaultdict:
         return left == right and same_factory(left.default_factory, right.default_factory)
     return type(left) is type(right) and left == right and repr(left) == repr(right)
 
 
+def _closed_over(function: FunctionType) -> list[object]:
+    """The values of the outer variables that a function uses."""
+    return [cell.cell_contents for cell in function.__closure__ or ()]
+
+
 def _ingredients(factory: object) -> tuple[object, ...]:
     """The code of a factory, and the values that it is bound to."""
     if isinstance(factory, FunctionType):
-        cells = (cell.cell_contents for cell in factory.__closure__ or ())
-        return factory.__code__, *cells, *(factory.__defaults__ or ())
+        defaults = factory.__defaults__ or ()
+        return factory.__code__, *_closed_over(factory), *defaults
     if isinstance(factory, MethodType):
         return factory.__func__, factory.__self__
     if isinstance(factory, partial):
@@ -49,8 +63,11 @@ def _ingredients(factory: object) -> tuple[object, ...]:
 
 
 def _same_constant(left: object, right: object) -> bool:
-    is_constant = left is None or type(left) in (bool, int, float, str, bytes, tuple, frozenset)
-    return left is right or (is_constant and type(left) is type(right) and left == right)
+    """Whether both are one object, or equal ones that cannot change."""
+    if left is right:
+        return True
+    is_constant = type(left) in (bool, int, float, str, bytes, tuple, frozenset)
+    return is_constant and type(left) is type(right) and left == right
 
 
 def _is_simple(factory: object) -> bool:
@@ -59,7 +76,8 @@ def _is_simple(factory: object) -> bool:
         return all(map(_is_simple, (factory.func, *factory.args))) and not factory.keywords
     if isinstance(factory, FunctionType):
         known = vars(builtins) | factory.__globals__
-        cells = [cell.cell_contents for cell in factory.__closure__ or ()]
-        used = [*cells, *map(known.get, factory.__code__.co_names)]
-        return not factory.__code__.co_argcount and all(isinstance(each, type) for each in used)
+        code = factory.__code__
+        used = [*_closed_over(factory), *map(known.get, code.co_names)]
+        uses_only_classes = all(isinstance(each, type) for each in used)
+        return uses_only_classes and not code.co_argcount
     return isinstance(factory, type)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from types import GenericAlias
 from typing import Any, Final
 
@@ -32,13 +33,15 @@ def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -
     """Raise ``ValueError`` if too many different ``keys`` have the same hash. Each comparison of
     two such keys is a step, or several if they are as long as ``key_bytes``. So many ``repeats``
     of keys have been left out."""
-    hashes = [(hash(key), key) for key in keys]
-    if len({each for each, _ in hashes}) == len(hashes):
+    hashed = [(hash(key), key) for key in keys]
+    distinct = {key_hash for key_hash, _ in hashed}
+    if len(distinct) == len(hashed):
         return
+
     steps = 1 + key_bytes // 64
-    by_hash: dict[int, list[object]] = {}
-    for each, key in hashes:
-        alike = by_hash.setdefault(each, [])
+    by_hash: dict[int, list[object]] = {}  # lists, because a set of them is what would be slow
+    for key_hash, key in hashed:
+        alike = by_hash.setdefault(key_hash, [])
         if len(alike) > 1:
             spend(len(alike) * steps, _MANY)
         if key not in alike:
@@ -48,7 +51,9 @@ def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -
                 f"more than {EQUAL_HASHES_MAX} keys of one set or dict have the same hash, which "
                 f"makes it very slow. {_AS_LIST}"
             )
-    spend(repeats * steps * (max(map(len, by_hash.values())) - 1), _MANY)
+    # At worst, each repeated key is compared with all others of the largest group.
+    largest = max(map(len, by_hash.values()))
+    spend(repeats * steps * (largest - 1), _MANY)
 
 
 def check_keys(
@@ -56,8 +61,9 @@ def check_keys(
 ) -> None:
     """Apply :func:`check_hashes` to each array and map in ``data``. It tries each of the kinds that
     the annotation has in sets, and as keys of dicts."""
-    if data and data[0] in _COUNT_BYTES:
-        spend(int.from_bytes(data[1 : 1 + _COUNT_BYTES[data[0]]]))
+    if data and data[0] in _COUNT_BYTES:  # pay for its items before they are taken apart
+        header_end = 1 + _COUNT_BYTES[data[0]]
+        spend(int.from_bytes(data[1:header_end]))
     if (found := split(data)) is None:
         return
     if depth > 2 * DEPTH_MAX:  # a deque takes two levels
@@ -65,23 +71,30 @@ def check_keys(
     for each in found.items:
         if len(each) > HARMLESS_BYTES:
             check_keys(each, in_sets, in_dicts, depth + 1)
+
     keys = found.items[::2] if found.is_map else found.items
-    if len(keys) > EQUAL_HASHES_MAX and (found.is_map or in_sets):
-        runs, key_bytes = list(_decoded(keys)), max(map(len, keys))
-        repeats = len(keys) - sum(map(len, runs))
-        if found.is_map:
-            check_hashes((key for run in runs for key in run), key_bytes, repeats)
-        for kind in in_dicts if found.is_map else in_sets:
-            with suppress(TypeError):  # its values have no hash, so decoding ends at the first
-                check_hashes(_of_kind(kind, runs), key_bytes, repeats)
+    may_be_hashed = found.is_map or in_sets  # an array is a set only if the annotation has one
+    if len(keys) <= EQUAL_HASHES_MAX or not may_be_hashed:
+        return
+    runs = list(_decoded(keys))
+    key_bytes = max(map(len, keys))
+    repeats = len(keys) - sum(map(len, runs))
+    if found.is_map:  # a decoder without types builds a dict of them, too
+        check_hashes(chain.from_iterable(runs), key_bytes, repeats)
+    kinds = in_dicts if found.is_map else in_sets
+    for kind in kinds:
+        with suppress(TypeError):  # its values have no hash, so decoding ends at the first
+            check_hashes(_of_kind(kind, runs), key_bytes, repeats)
 
 
 def _decoded(keys: list[bytes]) -> Iterator[list[Any]]:
     """The keys as a decoder without types has them, in runs that are too short to be slow."""
     for at in range(0, len(keys), EQUAL_HASHES_MAX):
         run = keys[at : at + EQUAL_HASHES_MAX]
+        # A map with nil for each of these keys: as a key, an array is decoded as a tuple.
         nil = encode_unsorted(None)
-        decoded: Any = decode_untyped(b"\xde" + len(run).to_bytes(2) + nil.join(run) + nil)
+        header = b"\xde" + len(run).to_bytes(2)
+        decoded: Any = decode_untyped(header + nil.join(run) + nil)
         yield list(decoded)
 
 

@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
+from itertools import chain
 from types import GenericAlias
 from typing import Any, Final, TypeAlias
 
@@ -39,16 +40,20 @@ class Unfaithful(ValueError, BaseTrexError):  # noqa: N818 - reports a fault in 
     the part that is at fault. Each container and object on the way out moves both to itself."""
 
     def __init__(self, at: int, fault: str, path: str = "", *, shared: object = None) -> None:
-        self.at, self.fault, self.path = at, fault, path
+        self.at = at
+        self.fault = fault
+        self.path = path
         self.shared: Final = shared
         """The object, if its fault is that it stands in two places."""
 
     def __str__(self) -> str:
-        return f"{'$' + self.path if self.path else 'it'} {self.fault}"
+        subject = f"${self.path}" if self.path else "it"
+        return f"{subject} {self.fault}"
 
     def move(self, at: int, step: str) -> None:
         """The value is the part ``step`` of the one at index ``at`` of an outer column."""
-        self.at, self.path = at, step + self.path
+        self.at = at
+        self.path = step + self.path
 
 
 class Walk:
@@ -69,15 +74,20 @@ class Walk:
         """Raise :class:`Unfaithful` if one of these objects has been noted before."""
         if not self.is_state:
             return
+        # Counting is quick. Only if an id was there already is it worth looking for it.
         expected = len(self._ids) + len(column)
         self._ids.update(map(id, column))
         if len(self._ids) < expected:
-            ids = {id(each) for earlier in self._columns for each in earlier}
-            for at, each in enumerate(column):
-                if id(each) in ids:
-                    raise Unfaithful(at, "stands in two places", shared=each)
-                ids.add(id(each))
+            self._raise_for_repeated(column)
         self._columns.append(column)
+
+    def _raise_for_repeated(self, column: Column) -> None:
+        earlier = chain.from_iterable(self._columns)
+        ids = set(map(id, earlier))
+        for at, value in enumerate(column):
+            if id(value) in ids:
+                raise Unfaithful(at, "stands in two places", shared=value)
+            ids.add(id(value))
 
 
 class StoredForm(msgspec.Struct, frozen=True, array_like=True):
@@ -100,7 +110,9 @@ class ValueKind(ABC):
     wire_classes: tuple[type, ...] = ()
     """The classes of the wire form once it is decoded, unless it is a single value."""
     parts: Sequence[ValueKind] = ()
+    """The kinds directly within it, such as those of a dict's keys and values."""
     is_mutable = False
+    """Whether it matters that a value stands in two places. A restore would make two of it."""
 
     @property
     def is_plain(self) -> bool:
@@ -139,13 +151,16 @@ class ValueKind(ABC):
         """This kind and each one inside it, once."""
         found: list[ValueKind] = [self]
         for kind in found:  # the list grows meanwhile
-            found += [part for part in dict.fromkeys(kind.parts) if part not in found]
+            for part in kind.parts:
+                if part not in found:
+                    found.append(part)
         return found
 
     @cached_property
     def has_dicts(self) -> bool:
         """Whether a value may hold a dictionary."""
-        return any(issubclass(cls, dict) for kind in self.within() for cls in kind.classes)
+        classes = chain.from_iterable(kind.classes for kind in self.within())
+        return any(issubclass(cls, dict) for cls in classes)
 
     @cached_property
     def has_defaultdicts(self) -> bool:
@@ -163,20 +178,28 @@ class ValueKind(ABC):
     def misfit(self, at: int, value: object) -> Unfaithful:
         """The fault of a value whose class is none of :attr:`classes`."""
         found = "None" if value is None else with_article(type(value))
-        bases = [cls for cls in self.classes if isinstance(value, cls)]
-        alike: list[type]
-        alike = [cls for cls in self.classes if cls in _ALIKE and isinstance(value, _ALIKE)]
-        alike += [cls for cls in self.classes if issubclass(cls, dict) and isinstance(value, dict)]
-        if isinstance(value, bool) or not bases + alike:
+        similar = self._classes_like(value)
+        if isinstance(value, bool) or not similar:  # to a user, a bool is no kind of int
             fault = f"is not of the type {self.name}: it is {found}"
         else:
-            fault = f"is {found}, and would come back as {with_article((bases + alike)[0])}"
+            fault = f"is {found}, and would come back as {with_article(similar[0])}"
         return Unfaithful(at, f"{fault}. Convert it, or name its class in the annotation")
+
+    def _classes_like(self, value: object) -> list[type]:
+        """Those of :attr:`classes` that a user may have taken ``value`` for, the closest first."""
+        similar = [cls for cls in self.classes if isinstance(value, cls)]
+        if isinstance(value, _ALIKE):
+            similar += [cls for cls in self.classes if cls in _ALIKE]
+        if isinstance(value, dict):
+            similar += [cls for cls in self.classes if issubclass(cls, dict)]
+        return similar
 
 
 def with_article(cls: type) -> str:
     """The name of a class with its article."""
-    return f"{'an' if cls.__name__[0] in 'AEIOaeio' else 'a'} {cls.__name__}"
+    name = cls.__name__
+    article = "an" if name[0] in "AEIOaeio" else "a"  # without U: a UUID, a User
+    return f"{article} {name}"
 
 
 def shown(key: object) -> str:
@@ -191,7 +214,8 @@ class ScalarKind(ValueKind):
     """Values that hold no others, and that msgspec knows: numbers, texts, times and enums."""
 
     def __init__(self, annotation: Any, classes: Iterable[type], name: str) -> None:  # noqa: ANN401
-        self.wire, self.name = annotation, name
+        self.wire = annotation
+        self.name = name
         self.classes = tuple(dict.fromkeys(classes))
         self.is_mutable = bytearray in self.classes or memoryview in self.classes
         self.as_is: Final = frozenset(self.classes) - _TIMES - {bytearray}
@@ -205,39 +229,44 @@ class ScalarKind(ValueKind):
     def pack(self, column: Column, walk: Walk) -> Column:
         """Unless the walk keeps more, an int in a float is written as a float, so that it has the
         bytes of a restored one."""
-        if self.as_is.issuperset(map(type, column)):
-            return column
         as_is = self.as_is
+        if as_is.issuperset(map(type, column)):
+            return column
         if walk.keeps_more and self.keeps_ints and int in map(type, column):
             self._check_limits(column)
             walk.has_kept_more = True
             as_is |= {int}
             if as_is.issuperset(map(type, column)):
                 return column
+        return self._packed_one_by_one(column, as_is, walk)
+
+    def _packed_one_by_one(self, column: Column, as_is: frozenset[type], walk: Walk) -> Column:
+        """The slow way, for a column with times, byte arrays, ints in floats, or misfits."""
         packed = column.copy()
-        zones: dict[int, bytes] = {}
+        zones: dict[int, bytes] = {}  # by their ids, because zones with two names may be equal
         for at, value in enumerate(column):
             cls = type(value)
             if cls in as_is:
                 continue
-            if cls in self.classes:
-                if cls is bytearray:
-                    _at(at, walk.note, [value])
-                elif walk.keeps_more and _would_lose_zone(value):
-                    key = id(value.tzinfo)  # zones with different names may be equal
-                    if key not in zones:
-                        zones[key] = _zone_at(at, value)
-                        walk.has_kept_more = True
-                    packed[at] = zoned(value, zones[key])
-                elif cls is dt.time and not _has_plain_zone(value):
-                    fault = "has a zone that would be lost. Use an offset of whole minutes, or none"
-                    raise Unfaithful(at, fault)
-                elif value.fold and (cls is dt.time or value.tzinfo is None):
-                    packed[at] = FoldedTime(value)
-            elif cls is int and float in self.classes and _is_float(value) and not walk.keeps_more:
+            if cls not in self.classes:
+                is_int_in_float = cls is int and float in self.classes and _is_float(value)
+                if walk.keeps_more or not is_int_in_float:
+                    raise self.misfit(at, value)
                 packed[at] = float(value)
-            else:
-                raise self.misfit(at, value)
+            elif cls is bytearray:
+                _at(at, walk.note, [value])
+            # What is left is a time, or a date and time.
+            elif walk.keeps_more and _would_lose_zone(value):
+                zone_id = id(value.tzinfo)
+                if zone_id not in zones:
+                    zones[zone_id] = _zone_at(at, value)
+                    walk.has_kept_more = True
+                packed[at] = zoned(value, zones[zone_id])
+            elif cls is dt.time and not _has_plain_zone(value):
+                fault = "has a zone that would be lost. Use an offset of whole minutes, or none"
+                raise Unfaithful(at, fault)
+            elif value.fold and (cls is dt.time or value.tzinfo is None):
+                packed[at] = FoldedTime(value)  # a moment in UTC needs no fold
         return packed
 
     @cached_property
@@ -255,6 +284,7 @@ class ScalarKind(ValueKind):
         with suppress(msgspec.ValidationError):
             msgspec.convert(ints, GenericAlias(list, self.wire))
             return
+        # One of them is out of its limits. Only now is it worth finding out which.
         for at, each in enumerate(column):
             try:
                 if type(each) is int:
@@ -280,29 +310,31 @@ class ScalarKind(ValueKind):
 
     def forms(self) -> list[StoredForm]:
         """One for each class. That of an enum has its members."""
-        return [
-            _enum_form(cls)
-            if issubclass(cls, enum.Enum)
-            else StoredForm(cls.__name__, cls.__name__)
-            for cls in self.classes
-        ]
+        return [_form_of(cls) for cls in self.classes]
 
 
-def _enum_form(cls: type[enum.Enum]) -> StoredForm:
-    members = {name: each.value for name, each in cls.__members__.items()}
+def _form_of(cls: type) -> StoredForm:
+    if not issubclass(cls, enum.Enum):
+        return StoredForm(cls.__name__, cls.__name__)
+    members = {name: member.value for name, member in cls.__members__.items()}
     is_text = any(isinstance(value, str) for value in members.values())
-    return StoredForm("enum of str" if is_text else "enum of int", cls.__name__, members=members)
+    sort = "enum of str" if is_text else "enum of int"
+    return StoredForm(sort, cls.__name__, members=members)
 
 
 def _is_float(value: int) -> bool:
+    """Whether a float holds this integer exactly."""
     with suppress(OverflowError):
         return float(value) == value
     return False
 
 
 def _has_plain_zone(time: dt.time) -> bool:
+    """Whether it has no zone, or an offset of whole minutes. msgspec keeps no other."""
     offset = time.utcoffset()  # None for a zone with summer time, which needs a date
-    return time.tzinfo is None if offset is None else not offset % dt.timedelta(minutes=1)
+    if offset is None:
+        return time.tzinfo is None
+    return not offset % dt.timedelta(minutes=1)
 
 
 def _would_lose_zone(value: AnyTime) -> bool:
@@ -310,13 +342,15 @@ def _would_lose_zone(value: AnyTime) -> bool:
     zone: Any = value.tzinfo
     if zone is None:
         return False
-    if isinstance(value, dt.datetime):
+    if isinstance(value, dt.datetime):  # msgspec writes it as a moment in UTC
         return zone is not dt.UTC or bool(value.fold)
+    # A time keeps its offset, but not the name that a second argument has given to that.
     is_offset = type(zone) is dt.timezone and len(zone.__getinitargs__()) == 1  # type: ignore[attr-defined]
     return not (is_offset and _has_plain_zone(value))
 
 
 def _zone_at(at: int, value: AnyTime) -> bytes:
+    """The bytes of the zone of the value at index ``at``. Raises :class:`Unfaithful`."""
     if encoded := encode_zone(value.tzinfo):
         return encoded
     raise Unfaithful(
@@ -327,6 +361,7 @@ def _zone_at(at: int, value: AnyTime) -> bytes:
 
 
 def _at(at: int, work: Callable[[Column], object], column: Column) -> None:
+    """Do ``work`` for a column of one value, and report a fault at that value's real index."""
     try:
         work(column)
     except Unfaithful as fault:
@@ -338,8 +373,11 @@ class TextKind(ValueKind):
     """Values that their class makes from a text: paths, URLs and addresses."""
 
     def __init__(self, cls: type, text_of: Callable[[Any], str] = str) -> None:
-        self.name, self.classes, self._text_of = cls.__name__, (cls,), text_of
-        self.wire, self.wire_classes = str, (str,)
+        self.name = cls.__name__
+        self.classes = (cls,)
+        self.wire = str
+        self.wire_classes = (str,)
+        self._text_of = text_of
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """Their texts."""

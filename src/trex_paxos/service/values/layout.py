@@ -29,18 +29,21 @@ class StateLayout:
 
     def __init__(self, attributes: Mapping[str, ValueKind | None]) -> None:
         self._kinds: list[ValueKind | None] = [None, None]
+        """By their numbers. The first two numbers have no kind."""
 
         def number_of(kind: ValueKind | None) -> int:
             if kind not in self._kinds:
                 self._kinds.append(kind)
-            return self._kinds.index(kind) or 1
+            return self._kinds.index(kind) or 1  # None is found at 0, but means a connection
 
         def numbered(form: StoredForm) -> StoredForm:
             parts = {step: number_of(part) for step, part in form.parts.items()}
             return StoredForm(form.sort, form.name, parts, form.members)
 
-        root = StoredForm("service", parts={f".{name}": kind for name, kind in attributes.items()})
-        self._table: _Table = [[numbered(root)], [StoredForm("sqlite", "sqlite3.Connection")]]
+        steps = {f".{name}": kind for name, kind in attributes.items()}
+        service = numbered(StoredForm("service", parts=steps))
+        connection = StoredForm("sqlite", "sqlite3.Connection")
+        self._table: _Table = [[service], [connection]]
         for kind in self._kinds:  # the list grows meanwhile
             if kind is not None:
                 self._table.append(list(map(numbered, kind.forms())))
@@ -58,66 +61,104 @@ class StateLayout:
             return []
         theirs = msgspec.convert(decode_untyped(written), _Table)
         older, newer = (self._table, theirs) if is_newer else (theirs, self._table)
+
+        # Both tables are walked side by side, from the service down. A pair has the number of a
+        # kind in each. It is visited once, by its shortest path, because a type may hold itself.
         faults: list[str] = []
         paths = {(0, 0): title}
         pairs = list(paths)
         for pair in pairs:  # the list grows meanwhile
-            olds, news, path = older[pair[0]], {it.sort: it for it in newer[pair[1]]}, paths[pair]
-            is_narrowed = news.keys() <= {old.sort for old in olds}  # then decoding finds a misfit
+            old_number, new_number = pair
+            path = paths[pair]
+            olds = older[old_number]
+            news = {form.sort: form for form in newer[new_number]}
             for old in olds:
-                if (new := news.get(old.sort)) is None:
-                    if old.sort != "NoneType" and (old.sort in _NUMBERS or not is_narrowed):
-                        now = " | ".join(each.name for each in news.values())
-                        faults.append(f"{path} was {old.name}, and would be read as {now}")
+                new = news.get(old.sort)
+                if new is None:
+                    faults += _dropped_form(path, old, olds, news)
                     continue
                 faults += _changes(path, old, new)
-                faults += () if is_newer else self._varying(pair[1], old, new)
-                for step in old.parts:
-                    inner = old.parts[step], new.parts.get(step, 0)
-                    if step in new.parts and inner not in paths:
+                if not is_newer:
+                    faults += self._varying(new_number, old, new)
+                for step, inner in _common_parts(old, new):
+                    if inner not in paths:
                         paths[inner] = path + step
                         pairs.append(inner)
         return list(dict.fromkeys(faults))
 
     def _varying(self, number: int, old: StoredForm, new: StoredForm) -> Iterator[str]:
+        """The faults of new fields whose defaults would make the replicas differ."""
         added = [step[1:] for step in new.parts if step not in old.parts]
         kind = self._kinds[number]
-        for each in kind.within() if kind and added else ():
-            if isinstance(each, ObjectKind) and each.name == new.name:
-                for key in filter(each.has_varying_default, added):
+        if kind is None or not added:
+            return
+        for inner in kind.within():  # it may be a union, which has the class as a member
+            if isinstance(inner, ObjectKind) and inner.name == new.name:
+                for key in filter(inner.has_varying_default, added):
                     yield (
                         f"the new field {new.name}.{key} has a default that differs each time, so "
                         "each replica would give it another value. Use None, or a constant"
                     )
 
 
+def _common_parts(old: StoredForm, new: StoredForm) -> Iterator[tuple[str, tuple[int, int]]]:
+    """Each step that both forms have, with the numbers of the kinds that it leads to."""
+    for step, old_number in old.parts.items():
+        if step in new.parts:
+            yield step, (old_number, new.parts[step])
+
+
+def _dropped_form(
+    path: str, old: StoredForm, olds: list[StoredForm], news: Mapping[str, StoredForm]
+) -> Iterator[str]:
+    """The fault, if any, of a form that was among ``olds``, and is not among ``news``.
+
+    A union may lose a member: if the state still has such a value, decoding finds a misfit. But a
+    new member might take the value for its own, and so might any member if it is a number.
+    """
+    is_narrowed = news.keys() <= {form.sort for form in olds}
+    if old.sort != "NoneType" and (old.sort in _NUMBERS or not is_narrowed):
+        now = " | ".join(form.name for form in news.values())
+        yield f"{path} was {old.name}, and would be read as {now}"
+
+
 def _changes(path: str, old: StoredForm, new: StoredForm) -> Iterator[str]:
+    """The faults of two forms of the same sort, without those of their parts."""
     if old.sort.startswith("enum"):
         yield from _changed_members(old, new)
         return
-    if (old.members or new.members) and old.name != new.name:
+    is_first_of_union = bool(old.members or new.members)  # see ClassUnionKind.forms
+    if is_first_of_union and old.name != new.name:
         yield f"{path} was {old.name}, and would be read as {new.name}. Keep the first of a union"
-    before, now = ([step[1:] for step in each.parts] for each in (old, new))
+
+    before = [step[1:] for step in old.parts]
+    now = [step[1:] for step in new.parts]
+    lost = [name for name in before if name not in now]
     if old.sort.startswith("array") and now[: len(before)] != before:
         yield (
             f"{new.name} had the fields {', '.join(before)}, and now has {', '.join(now)}. They "
             "are stored by position: keep their order, and add new ones at the end"
         )
-    elif old.sort != "service" and (lost := [name for name in before if name not in now]):
+    elif lost and old.sort != "service":
         yield f"{path} has no field {lost[0]!r} any more"
 
 
 def _changed_members(old: StoredForm, new: StoredForm) -> Iterator[str]:
-    before: dict[Any, list[str]] = {}
+    """The fault of the first stored value of an enum that would be read as another member."""
+    old_names: dict[Any, list[str]] = {}  # with aliases, a value has several
     for name, value in old.members.items():
-        before.setdefault(value, []).append(name)
-    now = {value: name for name, value in reversed(new.members.items())}
-    for value, names in before.items():
-        kept = {new.members[name] for name in names if name in new.members}
-        # A text says what it means, so its member may be renamed.
-        is_taken = value in now and (not isinstance(value, str) or now[value] in old.members)
+        old_names.setdefault(value, []).append(name)
+    # Backwards, so that a member's first name wins over its aliases.
+    new_name = {value: name for name, value in reversed(new.members.items())}
+
+    for value, names in old_names.items():
+        kept = {new.members[name] for name in names if name in new.members}  # their values now
+        is_taken = value in new_name
+        if is_taken and isinstance(value, str):
+            # A text says what it means, so its member may get a name that was not in use.
+            is_taken = new_name[value] in old.members
         if kept != {value} and (kept or is_taken):
-            read = f"{new.name}.{now[value]}" if value in now else "no member"
+            read = f"{new.name}.{new_name[value]}" if value in new_name else "no member"
             yield (
                 f"{old.name}.{names[0]} is stored as {value!r}, which would be read as {read}. "
                 "Give each member its old value, and keep an old name as an alias: "

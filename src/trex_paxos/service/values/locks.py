@@ -24,7 +24,9 @@ class LockKind(LocalKind):
 
     def __init__(self) -> None:
         super().__init__(object, lambda lock: _NAMES[type(lock)])
-        self.name, self.classes, self.is_mutable = "Lock", tuple(_NAMES), True
+        self.name = "Lock"
+        self.classes = tuple(_NAMES)
+        self.is_mutable = True  # one lock in two places would come back as two
 
     def unpack(self, column: Column) -> Column:
         """New locks."""
@@ -45,7 +47,8 @@ class LoggerKind(LocalKind):
         for at, each in enumerate(column):
             if not isinstance(each, logging.Logger):
                 raise self.misfit(at, each)
-            if each not in (logging.root, logging.root.manager.loggerDict.get(each.name)):
+            registered = logging.root.manager.loggerDict.get(each.name)
+            if each not in (logging.root, registered):
                 fault = "is a logger that its name would not bring back. Use logging.getLogger"
                 raise Unfaithful(at, fault)
         return [each.name for each in column]
@@ -70,11 +73,9 @@ def locks_in(value: object) -> dict[int, Any]:
     todo = [value]
     while todo:
         for each in gc.get_referents(todo.pop()):
-            if (
-                id(each) not in found
-                and not callable(each)
-                and not isinstance(each, logging.Logger)
-            ):
+            # Through a class, a function or a logger, the walk would reach the whole program.
+            leads_outside = callable(each) or isinstance(each, logging.Logger)
+            if id(each) not in found and not leads_outside:
                 found[id(each)] = each
                 todo.append(each)
     return {key: each for key, each in found.items() if type(each) in _NAMES}

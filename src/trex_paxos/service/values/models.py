@@ -36,14 +36,15 @@ def pydantic_kind(cls: type[Any]) -> ObjectKind:
     if is_model:
         cls.model_rebuild()  # its annotations may name classes that were defined after it
     is_root = getattr(cls, "__pydantic_root_model__", False)
-    fields = [
-        FieldSpec(name, info.annotation, CONTENT if is_root else name, None, model_default(info))
-        for name, info in cls.__pydantic_fields__.items()
-    ]
-    if is_model:
-        is_frozen = cls.model_config.get("frozen", False)  # its private attributes can still change
-        return ModelKind(cls, fields, is_frozen=is_frozen and not cls.__private_attributes__)
-    return ValidatedKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)
+    fields = []
+    for name, info in cls.__pydantic_fields__.items():
+        key = CONTENT if is_root else name
+        fields.append(FieldSpec(name, info.annotation, key, None, model_default(info)))
+    if not is_model:
+        return ValidatedKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)
+    # The private attributes of a frozen model can still change.
+    is_frozen = cls.model_config.get("frozen", False) and not cls.__private_attributes__
+    return ModelKind(cls, fields, is_frozen=is_frozen)
 
 
 class ShownModel:
@@ -54,11 +55,17 @@ class ShownModel:
         self.content: Final[Any] = content
 
 
+def config_of(cls: type) -> Any:  # noqa: ANN401
+    """The configuration of a model or dataclass of pydantic. It is empty for any other class."""
+    return getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
+
+
 def alias_of(cls: Any, field: str) -> object:  # noqa: ANN401
     """Under what pydantic looks for a field: a text, which may be its name, or a path."""
-    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
     alias = cls.__pydantic_fields__[field].validation_alias
-    return alias if alias and config.get("validate_by_alias", True) else field
+    if alias and config_of(cls).get("validate_by_alias", True):
+        return alias
+    return field
 
 
 class ValidatedKind(ObjectKind):
@@ -82,11 +89,13 @@ class ValidatedKind(ObjectKind):
         validate = self.cls.__pydantic_validator__.validate_python
         if getattr(self.cls, "__pydantic_root_model__", False):
             return validate(self.parts[0].made(shown.content, is_json=True))
-        values, options = {}, {"strict": False}  # a strict dataclass takes no dict
+        values = {}
+        options = {"strict": False}  # a strict dataclass takes no dict
         for field, part in zip(self.fields, self.parts, strict=True):
             key = alias_of(self.cls, field.name)
-            if not isinstance(key, str):
-                key, options["by_name"] = field.name, True
+            if not isinstance(key, str):  # a path, or a choice of several
+                key = field.name
+                options["by_name"] = True
             if field.key in shown.content:
                 values[key] = made_at(field.key, part, shown.content[field.key], is_json=True)
         return validate(values, **options)
@@ -103,21 +112,30 @@ class ModelKind(ValidatedKind):
             self.assign = set_stored
 
     def _have_only_fields(self, column: Column) -> bool:  # noqa: ARG002
+        """Never for sure: each model also knows which of its fields were set."""
         return False
 
     def _hidden_of(self, value: Any, walk: Walk) -> object:  # noqa: ANN401
+        """The bytes for :data:`_of_model`, or UNSET if all its parts are empty."""
         unset = self._names - value.__pydantic_fields_set__
-        extra, private = value.__pydantic_extra__, value.__pydantic_private__
-        is_overruled = walk.keeps_more and (extra is not None) != self._is_open
+        extra = value.__pydantic_extra__
+        private = value.__pydantic_private__
+        takes_extra = extra is not None
+        is_overruled = walk.keeps_more and takes_extra != self._is_open
         if not (extra or private or is_overruled) and self._names.issuperset(vars(value)):
             return _only_unset(unset)
+
         others = self._encoded_others(value, walk)
         if is_overruled:
             walk.has_kept_more = True
-            others |= encode_attributes({_EXTRA: None if extra is None else {}}, walk)
-        private = dict(sorted((private or {}).items()))
-        parts = (encode_attributes(each or {}, walk) for each in (extra, private))
-        hidden = sorted(unset), *parts, others
+            others |= encode_attributes({_EXTRA: {} if takes_extra else None}, walk)
+        sorted_private = dict(sorted(private.items())) if private else {}
+        hidden = (
+            sorted(unset),
+            encode_attributes(extra or {}, walk),
+            encode_attributes(sorted_private, walk),
+            others,
+        )
         return encode_unsorted(hidden) if any(hidden) else UNSET
 
     def unpack(self, column: Column) -> Column:
@@ -134,33 +152,47 @@ class ModelKind(ValidatedKind):
         return True
 
     def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
-        cls, fields_set = self.cls, set(self._names)
+        """Set what pydantic's ``__init__`` sets beside the fields. No model works without it."""
+        cls = self.cls
+        fields_set = set(self._names)
         extra: dict[str, object] = {}
-        private = {
-            name: each.default_factory() if each.default_factory else copy.deepcopy(each.default)
-            for name, each in cls.__private_attributes__.items()
-            if each.default_factory or type(each.default).__name__ != "PydanticUndefinedType"
-        }
+        has_private = bool(cls.__private_attributes__)
+        private = _private_defaults(cls) if has_private else {}
         is_open = self._is_open
         if hidden:
             unset, *parts = _of_model.decode(hidden)
             extra, written, others = (decode_attributes(each) if each else {} for each in parts)
             fields_set = fields_set.difference(unset).union(extra)
             private |= written
-            if IS_STATE.get():
+            if IS_STATE.get():  # an argument cannot overrule its class
                 if _EXTRA in others:
                     is_open = others.pop(_EXTRA) is not None
                 is_open = is_open or bool(extra)
             self._add_others(new, others)
+
         self.assign(new, "__pydantic_fields_set__", fields_set)
-        if not cls.__pydantic_root_model__:
+        # A root model has None for the other two in its class.
+        is_root = cls.__pydantic_root_model__
+        if not is_root:
             self.assign(new, _EXTRA, extra if is_open else None)
-        if cls.__private_attributes__ or not cls.__pydantic_root_model__:
-            self.assign(
-                new, "__pydantic_private__", private if cls.__private_attributes__ else None
-            )
+        if has_private:
+            self.assign(new, "__pydantic_private__", private)
+        elif not is_root:
+            self.assign(new, "__pydantic_private__", None)
+
+
+def _private_defaults(cls: type[Any]) -> dict[str, object]:
+    """New values for the private attributes that have a default."""
+    defaults = {}
+    for name, attribute in cls.__private_attributes__.items():
+        if attribute.default_factory:
+            defaults[name] = attribute.default_factory()
+        elif type(attribute.default).__name__ != "PydanticUndefinedType":
+            defaults[name] = copy.deepcopy(attribute.default)
+    return defaults
 
 
 @lru_cache(maxsize=1024)
 def _only_unset(unset: frozenset[str]) -> object:
+    """The bytes for a model that holds nothing else. Most models of a class share them."""
     return encode_unsorted((sorted(unset), {}, {}, {})) if unset else UNSET

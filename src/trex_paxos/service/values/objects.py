@@ -3,6 +3,10 @@
 The wire form of an object is its *shadow*: a struct with the same fields, and without hooks. All
 fields are always written, so equal objects have equal bytes. An object is built again without its
 ``__init__``. What it holds beside its fields is written under the key ``HIDDEN``.
+
+That entry has three states. With bytes, it holds the other attributes. Empty, it says that there
+are none. If it is missing although the class has a ``__post_init__``, an older writer has left them
+to that hook, which then runs on a copy.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ from collections import deque, namedtuple
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
 from operator import attrgetter, contains, is_
 from types import MemberDescriptorType
 from typing import Any, Final, Literal, NamedTuple
@@ -44,6 +48,7 @@ from trex_paxos.service.values.untyped import decode_attributes, encode_attribut
 
 _CACHED_HASH: Final = "_attrs_cached_hash"
 _NOT_STATE: Final = frozenset(("__orig_class__", _CACHED_HASH))
+"""Attributes that ``typing`` and attrs add for their own use."""
 _NOTHING: Final = object()
 _others: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 
@@ -74,28 +79,41 @@ class ObjectKind(ValueKind):
         **options: Any,  # noqa: ANN401
     ) -> None:
         self.cls: Final[type[Any]] = cls
-        self.name, self.classes, self.fields = cls.__name__, (cls,), fields
-        self.is_mutable = not is_frozen or cls.__eq__ is object.__eq__  # type: ignore[comparison-overlap]
+        self.name = cls.__name__
+        self.classes = (cls,)
+        self.fields = fields
+        compares_by_identity = cls.__eq__ is object.__eq__  # type: ignore[comparison-overlap]
+        self.is_mutable = not is_frozen or compares_by_identity
         self.is_array: Final[bool] = options.get("array_like", False)
         self.tag = options.get("tag")
         self._order = tuple(field.name for field in fields)
         self._names = frozenset(self._order)
-        members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
-        self._caches = [name for name, it in members.items() if isinstance(it, cached_property)]
-        slots = {name for name, each in members.items() if isinstance(each, MemberDescriptorType)}
-        self._slots = {name for name in slots - self._names - _NOT_STATE if name[:2] != "__"}
+
+        # How the fields are read and set.
+        members = _members_of(cls)
         self._has_setters = any(_has_setter(members.get(name)) for name in self._order)
         self._read: Callable[..., Any] = field_of if self._has_setters else getattr
+        self._caches_hash = _caches_hash(cls)
+
+        # What an object may hold beside them.
         self._has_dict = bool(cls.__dictoffset__)
-        hashing = getattr(cls.__hash__, "__code__", None)
-        self._caches_hash = hashing is not None and _CACHED_HASH in hashing.co_names
+        self._caches = _names_of(cached_property, members)
+        slots = set(_names_of(MemberDescriptorType, members)) - self._names - _NOT_STATE
+        self._slots = {name for name in slots if not name.startswith("__")}
+        """The names in ``__slots__`` that are no fields."""
         is_open = (self._has_dict or self._slots) and not options.get("forbid_unknown_fields")
         hook = members.get("__post_init__") or members.get("__attrs_post_init__")
         self._hook = hook if is_open and not self.is_array else None
         """It may set attributes that are no fields."""
+        self._no_others = b"" if self._hook else UNSET
+        """What stands under ``HIDDEN`` for an object that has only its fields."""
+
+        # The shadow numbers its fields, because a key need not be an identifier. Their type is
+        # a stand-in until complete() is called.
         keys = {f"f{at}": field.key for at, field in enumerate(fields)}
         self._getters = list(map(attrgetter, keys))
-        keys |= {} if self.is_array else {"hidden": HIDDEN}
+        if not self.is_array:
+            keys["hidden"] = HIDDEN
         places = [(name, bytes, UNSET) for name in keys]
         self.wire = msgspec.defstruct(self.name, places, rename=keys, eq=False, gc=False, **options)
         self.wire_classes = (self.wire,)
@@ -103,13 +121,16 @@ class ObjectKind(ValueKind):
     def complete(self, parts: Sequence[ValueKind]) -> None:
         """Take the kinds of the fields. msgspec reads the shadow's annotations at its first use."""
         self.parts = parts
-        self.wire.__annotations__.update({f"f{at}": part.wire for at, part in enumerate(parts)})
+        for at, part in enumerate(parts):
+            self.wire.__annotations__[f"f{at}"] = part.wire
 
     @cached_property
     def row(self) -> type:
         """Another wire form for an array. msgspec refuses a union of structs of which only some
         are arrays."""
-        names = ["tag"] * (self.tag is not None) + list(self.wire.__struct_fields__)
+        names = list(self.wire.__struct_fields__)
+        if self.tag is not None:
+            names.insert(0, "tag")
         row: type = namedtuple("Row", names, defaults=[UNSET] * len(self.fields))  # type: ignore[misc]  # noqa: PYI024
         row.__annotations__ = self.wire.__annotations__  # the same dict: it may be incomplete
         row.__annotations__["tag"] = Literal[self.tag]
@@ -125,7 +146,8 @@ class ObjectKind(ValueKind):
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """As shadows."""
-        if len(column) == 1 and not walk.is_state and (shadow := self._packed_alone(column[0])):
+        is_one_argument = len(column) == 1 and not walk.is_state
+        if is_one_argument and (shadow := self._packed_alone(column[0])):
             return [shadow]
         self.check(column, walk)
         if not column:
@@ -140,16 +162,22 @@ class ObjectKind(ValueKind):
             except Unfaithful as fault:
                 fault.move(fault.at, f".{field.name}")
                 raise
+
         if self._have_only_fields(column):
-            hidden: Iterable[object] = repeat(b"" if self._hook else UNSET, len(column))
-        else:
-            hidden = [self._hidden_at(at, each, walk) for at, each in enumerate(column)]
-        if self.is_array:
-            return list(map(self.wire, *packed)) if packed else [self.wire() for _ in column]
-        return list(map(self.wire, *packed, hidden))
+            hidden: Iterable[object] = repeat(self._no_others, len(column))
+        else:  # also for arrays, which have no place for more: it raises for them
+            hidden = [self._hidden_at(at, value, walk) for at, value in enumerate(column)]
+        if not self.is_array:
+            return list(map(self.wire, *packed, hidden))
+        if packed:
+            return list(map(self.wire, *packed))
+        return [self.wire() for _ in column]
 
     def unpack(self, column: Column) -> Column:
-        """From shadows. A field that is missing gets its default."""
+        """From shadows. A field that is missing gets its default.
+
+        ``deque(calls, 0)`` runs the calls of a ``map`` in C, and keeps none of their results.
+        """
         if not column:
             return column
         objects = self._blanks(len(column))
@@ -157,14 +185,16 @@ class ObjectKind(ValueKind):
         if self._has_setters and not RUNS_SETTERS.get():
             assign = set_stored
             self._add_others_early(objects, column)
-        row = astuple(column[0]) if len(column) == 1 and self._as_is else (UNSET,)
-        if not any(map(is_, row[: len(self.fields) or 1], repeat(UNSET))):
+
+        is_alone = len(column) == 1 and self._as_is
+        row = astuple(column[0])[: len(self.fields)] if is_alone else None
+        if row and not any(map(is_, row, repeat(UNSET))):
             deque(map(assign, repeat(objects[0]), self._order, row), 0)
         else:
-            for name, values in zip(
-                self._order, self._unpacked_fields(column, objects), strict=True
-            ):
+            columns = self._unpacked_fields(column, objects)
+            for name, values in zip(self._order, columns, strict=True):
                 _run_in_pieces(map(assign, objects, repeat(name), values))
+
         if not self.is_array:
             hidden = list(map(attrgetter("hidden"), column))
             if self._needs_more(hidden):
@@ -173,29 +203,40 @@ class ObjectKind(ValueKind):
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """From a mapping, or from an object of another class with the same fields."""
-        pairs = list(zip(self.fields, self.parts, strict=True))
-        if type(loose) is self.cls:
-            values = [part.made(self._read(loose, it.name), is_json=False) for it, part in pairs]
+        pairs = zip(self.fields, self.parts, strict=True)
+        if type(loose) is self.cls:  # its hooks have run, and only its fields may need converting
+            values = []
+            for field, part in pairs:
+                value = self._read(loose, field.name)
+                values.append(part.made(value, is_json=False))
             return self._copy_with(loose, values)
+
         given = self._given(loose)
         if unknown := given.keys() - {field.key for field in self.fields}:
             raise ValueError(f"there is no field {shown(min(unknown, key=str))}")
-        made = {
-            at: made_at(it.key, part, given[it.key], is_json=is_json)
-            for at, (it, part) in enumerate(pairs)
-            if it.key in given
-        }
-        arguments = {name: made.pop(at) for at in list(made) if (name := self.fields[at].argument)}
+        arguments = {}
+        set_afterwards = {}  # the fields that __init__ does not take
+        for field, part in pairs:
+            if field.key not in given:
+                continue
+            value = made_at(field.key, part, given[field.key], is_json=is_json)
+            if field.argument:
+                arguments[field.argument] = value
+            else:
+                set_afterwards[field.name] = value
         new = self.cls(**arguments)
-        for at, value in made.items():
-            self.assign(new, self.fields[at].name, value)
+        for name, value in set_afterwards.items():
+            self.assign(new, name, value)
         return new
 
     def forms(self) -> list[StoredForm]:
         """By its tag, and by whether its fields have names or positions."""
         sort = "array" if self.is_array else "object"
-        parts = {f".{it.key}": part for it, part in zip(self.fields, self.parts, strict=True)}
-        return [StoredForm(sort if self.tag is None else f"{sort} {self.tag}", self.name, parts)]
+        if self.tag is not None:
+            sort = f"{sort} {self.tag}"
+        pairs = zip(self.fields, self.parts, strict=True)
+        parts = {f".{field.key}": part for field, part in pairs}
+        return [StoredForm(sort, self.name, parts)]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
         """The fields."""
@@ -209,47 +250,63 @@ class ObjectKind(ValueKind):
         for field, part in zip(self.fields, self.parts, strict=True):
             if field.key == key and field.default:
                 with suppress(Exception):  # it needs the object, or it does not fit
-                    one = encode_unsorted(part.pack([field.default(None)], Walk(is_state=False)))
-                    two = encode_unsorted(part.pack([field.default(None)], Walk(is_state=False)))
-                    return one != two
+                    first = _encoded_alone(part, field.default(None))
+                    second = _encoded_alone(part, field.default(None))
+                    return first != second
         return False
 
     def takes_others(self, names: Iterable[str]) -> bool:
         """Whether an object can have these attributes beside its fields."""
-        return all(it in self._slots or (self._has_dict and it not in self._names) for it in names)
+        without_slot = set(names) - self._slots
+        if not self._has_dict:
+            return not without_slot
+        return without_slot.isdisjoint(self._names)
 
     # --- what other kinds of objects do otherwise -------------------------------------------
 
     def _blanks(self, count: int) -> Column:
+        """Objects whose fields are yet to be set. No code of the user's has run for them."""
         blanks = list(map(object.__new__, repeat(self.cls, count)))
-        if self._caches_hash:
+        if self._caches_hash:  # attrs expects what its __init__ would have set
             deque(map(self.assign, blanks, repeat(_CACHED_HASH), repeat(None)), 0)
         return blanks
 
     def _copy_with(self, original: object, values: Sequence[object]) -> object:
+        """A copy with other values in its fields. The caller's own object must not change."""
         new = copy.copy(original)
         for field, value in zip(self.fields, values, strict=True):
             self.assign(new, field.name, value)
         return new
 
     def _have_only_fields(self, column: Column) -> bool:
+        """Whether surely no object has another attribute, so that none needs a closer look."""
         if self._slots:
             return False
-        return not self._has_dict or self._names.issuperset(set().union(*map(vars, column)))
+        if not self._has_dict:
+            return True
+        attributes = set().union(*map(vars, column))
+        return self._names.issuperset(attributes)
 
     def _hidden_of(self, value: object, walk: Walk) -> object:
+        """What stands under ``HIDDEN`` for one object."""
         others = self._encoded_others(value, walk)
-        if others and self.is_array:
+        if not others:
+            return self._no_others
+        if self.is_array:
             fault = "is no field, so it would be lost. Make it one"
             raise Unfaithful(0, fault, f".{min(others)}")
-        return encode_unsorted(others) if others else b"" if self._hook else UNSET
+        return encode_unsorted(others)
 
     def _needs_more(self, hidden: Column) -> bool:
-        return not set(hidden) <= ({b""} if self._hook else {b"", UNSET})
+        """Whether :meth:`_add_hidden` has anything to do for one of these entries."""
+        nothing_to_add = {b"", self._no_others}
+        return not nothing_to_add.issuperset(hidden)
 
     def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
+        """The inverse of :meth:`_hidden_of`, for an object that has its fields."""
         if hidden:
-            self._add_others(new, decode_attributes(_others.decode(hidden)))
+            encoded = _others.decode(hidden)
+            self._add_others(new, decode_attributes(encoded))
         elif hidden is UNSET and self._hook:
             self._add_others(new, self._others_by_hook(new, self._hook))
 
@@ -259,12 +316,15 @@ class ObjectKind(ValueKind):
     def _as_is(self) -> list[frozenset[type]]:
         """If all fields hold single values: the classes that each takes as they are. One such
         object, as most arguments are, is quicker to handle as a row than as columns."""
-        found = [it.as_is - {type(UNSET)} for it in self.parts if isinstance(it, ScalarKind)]
-        return found if len(found) == len(self.parts) and not self.is_array else []
+        scalars = [part for part in self.parts if isinstance(part, ScalarKind)]
+        if self.is_array or len(scalars) < len(self.parts):
+            return []
+        return [scalar.as_is - {type(UNSET)} for scalar in scalars]
 
     def _values_of(self, name: str, column: Column) -> Column:
+        """The column of one field. Raises :class:`Unfaithful` for an object that lacks it."""
         if not self._has_setters:
-            with suppress(AttributeError):
+            with suppress(AttributeError):  # then the slow way finds out which object it is
                 return list(map(attrgetter(name), column))
         values = list(map(self._read, column, repeat(name), repeat(_NOTHING)))
         for at, value in enumerate(values):
@@ -273,10 +333,14 @@ class ObjectKind(ValueKind):
         return values
 
     def _packed_alone(self, value: object) -> object:
-        if type(value) is self.cls and self._as_is:
-            row = list(map(self._read, repeat(value), self._order, repeat(self)))
-            if all(map(contains, self._as_is, map(type, row))) and self._have_only_fields([value]):
-                return self.wire(*row, b"" if self._hook else UNSET)
+        """The shadow of an object whose fields are their own wire forms. Else None."""
+        if type(value) is not self.cls or not self._as_is:
+            return None
+        # A missing field reads as this kind itself, whose class no field takes.
+        row = list(map(self._read, repeat(value), self._order, repeat(self)))
+        is_as_is = all(map(contains, self._as_is, map(type, row)))
+        if is_as_is and self._have_only_fields([value]):
+            return self.wire(*row, self._no_others)
         return None
 
     def _add_others_early(self, objects: Column, column: Column) -> None:
@@ -294,7 +358,8 @@ class ObjectKind(ValueKind):
                 continue
             if field.default is None:
                 raise ValueError(f"{self.name} lacks its field {field.key!r}, which has no default")
-            given = iter(part.unpack([each for each in values if each is not UNSET]))
+            written = [value for value in values if value is not UNSET]
+            given = iter(part.unpack(written))
             pairs = zip(objects, values, strict=True)
             yield [field.default(new) if each is UNSET else next(given) for new, each in pairs]
 
@@ -302,11 +367,16 @@ class ObjectKind(ValueKind):
         """What something of another class has for the fields, by key."""
         is_row = self.is_array and self.tag is None and type(loose) in (list, tuple)
         if is_row and len(loose) <= len(self.fields):
-            return dict(zip((field.key for field in self.fields), loose, strict=False))
-        if isinstance(loose, self.cls) or not (isinstance(loose, Mapping) or field_names(loose)):
+            keys = [field.key for field in self.fields]
+            return dict(zip(keys, loose, strict=False))
+        if isinstance(loose, self.cls):  # of a subclass, which would come back as its base
             raise self.misfit(0, loose)
         if not isinstance(loose, Mapping):
-            return {name: getattr(loose, name) for name in field_names(loose)}
+            names = field_names(loose)
+            if not names:
+                raise self.misfit(0, loose)
+            return {name: getattr(loose, name) for name in names}
+
         if self.tag is None:
             return loose
         tag_field = self.wire.__struct_config__.tag_field
@@ -327,7 +397,8 @@ class ObjectKind(ValueKind):
         for name in self._slots:
             with suppress(AttributeError):  # not by getattr, which may fill a cache of attrs
                 found[name] = object.__getattribute__(value, name)
-        return {name: found[name] for name in sorted(found.keys() - self._names - _NOT_STATE)}
+        names = found.keys() - self._names - _NOT_STATE
+        return {name: found[name] for name in sorted(names)}
 
     def _encoded_others(self, value: object, walk: Walk) -> dict[str, bytes]:
         others = self._others_of(value)
@@ -336,6 +407,8 @@ class ObjectKind(ValueKind):
         return encode_attributes(others, walk)
 
     def _add_others(self, new: object, others: Mapping[str, object]) -> None:
+        """Set the attributes that are no fields. One for which the class has no place is left
+        out."""
         for name, value in others.items():
             if name in self._slots:
                 self.assign(new, name, value)
@@ -356,7 +429,9 @@ class ObjectKind(ValueKind):
 
     @cached_property
     def _has_flat_fields(self) -> bool:
-        return not any(kind.is_mutable for part in self.parts for kind in part.within())
+        """Whether nothing within the fields can change, so that a shallow copy protects them."""
+        kinds = chain.from_iterable(part.within() for part in self.parts)
+        return not any(kind.is_mutable for kind in kinds)
 
 
 def set_stored(instance: object, name: str, value: object) -> None:
@@ -376,17 +451,7 @@ def set_stored(instance: object, name: str, value: object) -> None:
     if member is _NOTHING and name not in entries and hasattr(instance, name):
         setattr(instance, name, value)  # an entry would hide where __getattr__ finds it
         return
-    before = entries.get(name, _NOTHING)
-    entries[name] = _NOTHING
-    is_kept_elsewhere = _reads_as(instance, name, value)  # as in self._price
-    entries[name] = value
-    if not is_kept_elsewhere and _reads_as(instance, name, value):
-        return
-    if before is _NOTHING:
-        del entries[name]
-    else:
-        entries[name] = before
-    if is_kept_elsewhere:
+    if _set_without_setter(instance, entries, name, value):
         return
     if _has_setter(member):
         member.__set__(instance, value)
@@ -394,11 +459,55 @@ def set_stored(instance: object, name: str, value: object) -> None:
         setattr(instance, name, value)
 
 
+def _set_without_setter(
+    instance: object, entries: dict[str, object], name: str, value: object
+) -> bool:
+    """Try to make an attribute read as ``value`` through ``entries``, the instance's dict.
+
+    A getter cannot be inspected, so it is tried: first with a useless entry, then with the right
+    one. The entry stays only if it is what makes the difference.
+    """
+    before = entries.get(name, _NOTHING)
+    entries[name] = _NOTHING
+    is_kept_elsewhere = _reads_as(instance, name, value)  # as in self._price
+    entries[name] = value
+    if not is_kept_elsewhere and _reads_as(instance, name, value):
+        return True
+    if before is _NOTHING:
+        del entries[name]
+    else:
+        entries[name] = before
+    return is_kept_elsewhere
+
+
+def _members_of(cls: type) -> dict[str, Any]:
+    """All that a class and its bases define. Unlike ``getattr``, this runs no descriptor."""
+    members: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        members.update(vars(base))
+    return members
+
+
+def _names_of(sort: type, members: Mapping[str, object]) -> list[str]:
+    return [name for name, member in members.items() if isinstance(member, sort)]
+
+
+def _caches_hash(cls: type) -> bool:
+    """Whether attrs has made the class with ``cache_hash=True``, as its ``__hash__`` shows."""
+    code = getattr(cls.__hash__, "__code__", None)
+    return code is not None and _CACHED_HASH in code.co_names
+
+
 def _member_of(cls: type, name: str) -> Any:  # noqa: ANN401
-    return next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), _NOTHING)
+    """As :func:`_members_of`, for one name."""
+    for base in cls.__mro__:
+        if name in vars(base):
+            return vars(base)[name]
+    return _NOTHING
 
 
 def _has_setter(member: object) -> bool:
+    """Whether setting this attribute runs code. An entry of ``__slots__`` only stores."""
     return hasattr(type(member), "__set__") and not isinstance(member, MemberDescriptorType)
 
 
@@ -418,8 +527,12 @@ def _reads_as(instance: object, name: str, value: object) -> bool:
 def _deep_copy(value: object) -> object:
     try:
         return copy.deepcopy(value)
-    except TypeError:
+    except TypeError:  # a lock cannot be copied, so the copy shares it
         return copy.deepcopy(value, locks_in(value))
+
+
+def _encoded_alone(kind: ValueKind, value: object) -> bytes:
+    return encode_unsorted(kind.pack([value], Walk(is_state=False)))
 
 
 def _run_in_pieces(calls: Iterator[None]) -> None:
@@ -430,7 +543,10 @@ def _run_in_pieces(calls: Iterator[None]) -> None:
 
 def _check_unset(field: FieldSpec, values: Column) -> None:
     """A field that is UNSET is not written, and so comes back as its default."""
-    if UNSET in values and not (field.default and field.default(None) is UNSET):
+    if UNSET not in values:
+        return
+    comes_back = field.default and field.default(None) is UNSET
+    if not comes_back:
         raise Unfaithful(
             values.index(UNSET), "is UNSET, and would not come back so. Make that its default"
         )
@@ -441,7 +557,8 @@ def blank_struct(cls: type[Any]) -> Any:  # noqa: ANN401 - of the user's class
     without that makes it. That is slow: make one, and copy it by ``cls.__copy__``."""
     maker = cls
     if hasattr(cls, "__post_init__"):
-        maker = type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _: None})  # type: ignore[misc]
+        metaclass: Any = type(cls)
+        maker = metaclass(cls.__name__, (cls,), {"__post_init__": lambda _: None})
     blank = maker(**{name: [] for name in cls.__struct_fields__})  # lists, for the GC
     msgspec.structs.force_setattr(blank, "__class__", cls)
     return blank
@@ -464,7 +581,7 @@ class NamedTupleKind(ObjectKind):
     """A named tuple."""
 
     def unpack(self, column: Column) -> Column:
-        """From shadows."""
+        """From shadows. A tuple cannot be filled afterwards, so it is made of its values."""
         if not column or not self.fields:
             return [tuple.__new__(self.cls) for _ in column]
         rows = zip(*self._unpacked_fields(column, column), strict=True)

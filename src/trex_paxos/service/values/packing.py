@@ -39,9 +39,12 @@ expect."""
 
 _BIG_CODE, _FOLDED_CODE = 1, 2
 _SMALL: Final = range(-(1 << 63), 1 << 64)
+"""The integers that MessagePack has itself."""
 _SHORT_MAP, _SHORT_ARRAY, _LONG_ARRAYS = 0x8, 0x9, (0xDC, 0xDD)
 _LONG_MAPS: Final = {0xDE: 3, 0xDF: 5}
 """MessagePack's first bytes, and the lengths of these headers."""
+_LONGEST_ARRAY: Final = b"\xdd"
+"""The first byte of an array whose length follows in four bytes."""
 
 
 class _BigInteger(int):
@@ -58,13 +61,15 @@ class FoldedTime:
 
 
 def _extension(value: object) -> msgspec.msgpack.Ext:
+    """The encoder's hook, which gets each value that msgspec does not know."""
     if type(value) is ZonedTime:
         return msgspec.msgpack.Ext(ZONED_CODE, value)
     if type(value) is FoldedTime:
         return msgspec.msgpack.Ext(_FOLDED_CODE, value.text.encode())
     if type(value) is not _BigInteger:
         raise TypeError(f"a value of the type {type(value).__name__} cannot be encoded")
-    data = value.to_bytes(value.bit_length() // 8 + 1, signed=True)
+    length = value.bit_length() // 8 + 1  # with room for the sign
+    data = value.to_bytes(length, signed=True)
     return msgspec.msgpack.Ext(_BIG_CODE, data)
 
 
@@ -75,7 +80,8 @@ def extension_value(code: int, data: memoryview) -> int | dt.datetime | dt.time:
     if code != _FOLDED_CODE:
         raise ValueError(f"extension {code} is unknown")
     text = bytes(data).decode()
-    return (dt.datetime if "T" in text else dt.time).fromisoformat(text).replace(fold=1)
+    cls = dt.datetime if "T" in text else dt.time
+    return cls.fromisoformat(text).replace(fold=1)
 
 
 def _value_in_state(code: int, data: memoryview) -> object:
@@ -88,6 +94,7 @@ _encoder: Final = msgspec.msgpack.Encoder(enc_hook=_extension)
 _filling: Final = msgspec.msgpack.Encoder(
     enc_hook=lambda value: None if value is msgspec.UNSET else _extension(value)
 )
+"""It writes nil for the fields that an array lacks."""
 _untyped: Final = msgspec.msgpack.Decoder(ext_hook=extension_value)
 _of_state: Final = msgspec.msgpack.Decoder(ext_hook=_value_in_state)
 _array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -98,7 +105,7 @@ def encode_unsorted(value: object) -> bytes:
     """Encode a value at msgspec's full speed. Sets may come in any order."""
     try:
         return _encoder.encode(value)
-    except OverflowError:
+    except OverflowError:  # an integer beyond 64 bits, which only the slow way marks
         return encode_sorted(value)
 
 
@@ -134,7 +141,8 @@ def decode_state_as(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryv
     """As :func:`decode_as`, for a part of a state."""
     with suppress(msgspec.ValidationError):
         return decoder.decode(data)
-    return msgspec.convert(decode_untyped(data, _of_state), decoder.type, builtin_types=(bytes,))
+    untyped = decode_untyped(data, _of_state)
+    return msgspec.convert(untyped, decoder.type, builtin_types=(bytes,))
 
 
 @contextmanager
@@ -148,8 +156,10 @@ def unpacking_state() -> Iterator[None]:
 
 
 def _extensions_in(data: bytes | memoryview) -> set[int]:
+    """The codes of all extensions in ``data``."""
     codes: set[int] = set()
-    _decoded_by(msgspec.msgpack.Decoder(ext_hook=lambda code, _: codes.add(code)), data)
+    collecting = msgspec.msgpack.Decoder(ext_hook=lambda code, _: codes.add(code))
+    _decoded_by(collecting, data)
     return codes
 
 
@@ -175,10 +185,13 @@ class _AnyKey(dict[object, object]):
 
 
 def _with_any_keys(decoder: msgspec.msgpack.Decoder[Any], data: bytes) -> object:
+    """Decode piece by piece, into tuples and :class:`_AnyKey`, which can all be keys."""
     if (found := split(data)) is None:
         return decoder.decode(data)
     values = (_with_any_keys(decoder, each) for each in found.items)
-    return _AnyKey(zip(values, values, strict=True)) if found.is_map else tuple(values)
+    if found.is_map:  # keys and values come in turn
+        return _AnyKey(zip(values, values, strict=True))
+    return tuple(values)
 
 
 class EncodedItems(NamedTuple):
@@ -192,15 +205,27 @@ def split(data: bytes) -> EncodedItems | None:
     """Take an encoded array or map apart. None for any other value."""
     first = data[0] if data else 0
     is_map = first >> 4 == _SHORT_MAP or first in _LONG_MAPS
-    if is_map:  # it is an array but for its header
-        end = _LONG_MAPS.get(first, 1)
-        count = int.from_bytes(data[1:end]) if end > 1 else first & 0xF
-        if count > len(data):
-            raise ValueError("the data is cut off")
-        data = bytes(_LONG_ARRAYS[1:]) + (2 * count).to_bytes(4) + data[end:]
+    if is_map:
+        data = _as_array(data)
     elif first >> 4 != _SHORT_ARRAY and first not in _LONG_ARRAYS:
         return None
-    return EncodedItems(is_map, list(map(bytes, _array.decode(data))))
+    items = list(map(bytes, _array.decode(data)))
+    return EncodedItems(is_map, items)
+
+
+def _as_array(encoded_map: bytes) -> bytes:
+    """But for its header, a map is an array of twice as many items."""
+    first = encoded_map[0]
+    if first in _LONG_MAPS:
+        header_bytes = _LONG_MAPS[first]
+        count = int.from_bytes(encoded_map[1:header_bytes])
+    else:
+        header_bytes = 1
+        count = first & 0xF
+    if count > len(encoded_map):
+        raise ValueError("the data is cut off")
+    header = _LONGEST_ARRAY + (2 * count).to_bytes(4)
+    return header + encoded_map[header_bytes:]
 
 
 def shown_items(data: bytes) -> EncodedItems | bytes | None:
@@ -234,7 +259,9 @@ def check_depth(value: object) -> None:
         inner = [items for items in map(_items, level) if items is not None]
         if not inner:
             return
-        level = list({id(item): item for items in inner for item in items}.values())
+        # Each object once: with shared objects, the levels could double in size again and again.
+        by_id = {id(item): item for items in inner for item in items}
+        level = list(by_id.values())
     raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
 
 
@@ -247,7 +274,8 @@ class Ranked(NamedTuple):
 
 def ranked(values: Iterable[Any]) -> list[Ranked]:
     """The elements of a set, in the order and the form in which they are written."""
-    return sorted((Ranked(_rank(each), each) for each in map(_plain, values)), key=_first)
+    elements = [Ranked(_rank(plain), plain) for plain in map(_plain, values)]
+    return sorted(elements, key=_first)
 
 
 def _first(each: Ranked) -> tuple[Any, ...]:
@@ -255,13 +283,16 @@ def _first(each: Ranked) -> tuple[Any, ...]:
 
 
 def _rank(plain: object) -> tuple[Any, ...]:
-    if isinstance(plain, int | float) and plain == plain:
+    """Numbers come first, then texts, then tuples, and then all others by their bytes."""
+    if isinstance(plain, int | float) and plain == plain:  # NaN has no place among the numbers
         return 0, plain
     if isinstance(plain, str):
         return 1, plain
     if isinstance(plain, tuple):
         return 2, tuple(map(_rank, plain))
-    return 3, plain if isinstance(plain, bytes) else _encoder.encode(plain)
+    if isinstance(plain, bytes):
+        return 3, plain
+    return 3, _encoder.encode(plain)
 
 
 def _plain(value: object) -> object:
@@ -277,11 +308,9 @@ def _plain(value: object) -> object:
     if isinstance(value, dict):
         return {_plain(key): _plain(each) for key, each in value.items()}
     if names := field_names(value):
-        assign = (
-            msgspec.structs.force_setattr
-            if isinstance(value, msgspec.Struct)
-            else object.__setattr__
-        )
+        # The object may be frozen, and no hook of its class may run.
+        is_struct = isinstance(value, msgspec.Struct)
+        assign = msgspec.structs.force_setattr if is_struct else object.__setattr__
         value = copy.copy(value)
         for name in names:
             assign(value, name, _plain(getattr(value, name)))  # type: ignore[arg-type]
@@ -313,6 +342,7 @@ def is_model_field(value: object, name: str) -> bool:
 
 
 def _items(value: object) -> Any:  # noqa: ANN401 - an iterable, or None for a value that holds none
+    """The values directly within ``value``."""
     if isinstance(value, str | int | float):
         return None
     if isinstance(value, list | tuple | set | frozenset | deque):

@@ -15,8 +15,9 @@ import re
 import types
 import typing
 from collections import abc
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
+from itertools import chain
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
@@ -36,10 +37,15 @@ from trex_paxos.service.values.containers import (
     TupleKind,
     TypedDictKind,
 )
-from trex_paxos.service.values.defaults import attrs_default, constant_default, field_default
+from trex_paxos.service.values.defaults import (
+    Default,
+    attrs_default,
+    constant_default,
+    field_default,
+)
 from trex_paxos.service.values.kinds import ScalarKind, TextKind, ValueKind
 from trex_paxos.service.values.locks import local_kind
-from trex_paxos.service.values.models import ModelKind, pydantic_kind
+from trex_paxos.service.values.models import ModelKind, config_of, pydantic_kind
 from trex_paxos.service.values.objects import FieldSpec, ObjectKind
 from trex_paxos.service.values.unions import ClassUnionKind, UnionKind
 
@@ -48,16 +54,28 @@ _SCALARS: Final = (
     *(dt.datetime, dt.date, dt.time, dt.timedelta),
 )
 _ITEMS: Final[dict[object, type]] = {
-    **{cls: cls for cls in (list, set, frozenset)},
-    **dict.fromkeys((abc.Collection, abc.Sequence, abc.MutableSequence), list),
-    **dict.fromkeys((abc.Set, abc.MutableSet), set),
+    list: list,
+    set: set,
+    frozenset: frozenset,
+    abc.Collection: list,
+    abc.Sequence: list,
+    abc.MutableSequence: list,
+    abc.Set: set,
+    abc.MutableSet: set,
 }
+"""For the annotation of a collection, the class that its values must have."""
 _DICTS: Final = (dict, abc.Mapping, abc.MutableMapping)
 _MORE_THAN_DICTS: Final = (collections.defaultdict, collections.OrderedDict, collections.Counter)
+_MAPPINGS: Final = (*_DICTS, *_MORE_THAN_DICTS)
+_CONTAINERS: Final = (*_ITEMS, *_MAPPINGS, tuple, collections.deque)
 _VALIDATED_AS: Final = {
     "EmailStr": str,
-    **dict.fromkeys(("PastDate", "FutureDate"), dt.date),
-    **{f"{each}Datetime": dt.datetime for each in ("Aware", "Naive", "Past", "Future")},
+    "PastDate": dt.date,
+    "FutureDate": dt.date,
+    "AwareDatetime": dt.datetime,
+    "NaiveDatetime": dt.datetime,
+    "PastDatetime": dt.datetime,
+    "FutureDatetime": dt.datetime,
 }
 """pydantic's classes that only stand for a check, and the classes of their values."""
 
@@ -74,8 +92,12 @@ class AnnotationReader:
         self.is_native = True
         """Whether msgspec knows all its types, so that TRex took it before feature level 6."""
         self._objects: dict[object, ValueKind] = {}
+        """The kinds of the classes met so far. A class that holds itself finds its own here."""
         self._faults: list[str] = []
-        self._place, self._has_enum_values = "", False
+        self._place = ""
+        """The field that is being read, for messages."""
+        self._has_enum_values = False
+        """Whether that field is of a model with ``use_enum_values``, which holds no members."""
         self._is_checked = is_argument
         """Whether constraints count here. Within a class of pydantic, that class checks them."""
         self.kind: Final = self._read(annotation)
@@ -86,11 +108,14 @@ class AnnotationReader:
                 each.adopt_defaults()
 
     def _refuse(self, fault: str) -> ValueKind:
+        """Note a fault. The kind only stands in, so that reading goes on and finds all faults."""
         self._faults.append(f"in {self._place}, {fault}" if self._place else fault)
         return ScalarKind(None, (), "")
 
     def _read(self, annotation: Any) -> ValueKind:  # noqa: ANN401
-        origin, args = get_origin(annotation) or annotation, get_args(annotation)
+        """The kind of any annotation. Forms that only wrap another one are taken off first."""
+        origin = get_origin(annotation) or annotation
+        args = get_args(annotation)
         name = self._name_of(annotation)
         if origin is Annotated:
             return self._annotated(self._read(args[0]), args[1:])
@@ -100,10 +125,11 @@ class AnnotationReader:
             return self._read(annotation.__bound__ or Any)
         if isinstance(annotation, typing.NewType):
             return self._read(annotation.__supertype__)
-        if type(origin).__name__ == "TypeAliasType":
-            return self._read(_filled(origin.__value__, dict(zip(origin.__type_params__, args))))  # noqa: B905
+        if type(origin).__name__ == "TypeAliasType":  # by name: Python 3.11 lacks the class
+            given = dict(zip(origin.__type_params__, args, strict=False))
+            return self._read(_filled(origin.__value__, given))
         if origin in (Union, types.UnionType):
-            return self._union([each for each in args if each is not msgspec.UnsetType], args, name)
+            return self._union(args, name)
         if origin is Literal:
             return self._literal(args, name)
         if annotation is None:
@@ -124,6 +150,7 @@ class AnnotationReader:
         )
 
     def _annotated(self, kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
+        """``kind`` with msgspec's limits, which decoding checks, and with other constraints."""
         kind.wire = _limited(bare_of(kind), metadata).wire
         try:
             return constrained(kind, metadata) if self._is_checked else kind
@@ -131,17 +158,19 @@ class AnnotationReader:
             return self._refuse(str(error))
 
     def _single(self, cls: type, name: str) -> ValueKind | None:
+        """The kind of a class of single values. None for another class."""
         if issubclass(cls, enum.Enum) and self._has_enum_values:
             return self._literal(tuple(each.value for each in cls), name)
         if cls in _SCALARS or issubclass(cls, enum.Enum):
             return ScalarKind(cls, [cls], name)
-        package, found = cls.__module__.partition(".")[0], None
+        package = cls.__module__.partition(".")[0]
+        found = None
         if package == "pydantic" and (plain := _VALIDATED_AS.get(cls.__name__)):
             found = self._annotated(self._read(plain), [cls])
         elif package == "pydantic" and cls.__name__ == "SecretStr":
             found = TextKind(cls, lambda secret: secret.get_secret_value())
         elif issubclass(cls, pathlib.PurePath):
-            found = TextKind(type(cls()))
+            found = TextKind(type(cls()))  # a Path is really a PosixPath
         elif package == "ipaddress" or (package == "pydantic" and hasattr(cls, "unicode_string")):
             found = TextKind(cls)
         self.is_native &= found is None
@@ -150,74 +179,96 @@ class AnnotationReader:
     def _container(
         self, annotation: object, cls: type, args: tuple[Any, ...], name: str
     ) -> ValueKind | None:
-        if cls not in (*_ITEMS, *_DICTS, *_MORE_THAN_DICTS, tuple, collections.deque):
+        """The kind of a built-in container. None for another class."""
+        if cls not in _CONTAINERS:
             return None
-        if not args and not (cls is tuple and hasattr(annotation, "__args__")):
+        may_be_empty_tuple = cls is tuple and hasattr(annotation, "__args__")  # tuple[()]
+        if not args and not may_be_empty_tuple:
             return self._refuse(f"{name} may hold anything. Give the exact types, as in list[str]")
         self.is_native &= cls not in (*_MORE_THAN_DICTS, collections.deque)
+
         parts = [self._read(each) for each in args if each is not ...]
         if cls is tuple:
             return ItemsKind(tuple, parts[0], name) if ... in args else TupleKind(parts, name)
-        if cls is collections.Counter:
+        if cls is collections.Counter:  # its annotation names only the keys
             parts.append(self._read(int))
-        if len(parts) != (2 if cls in (*_DICTS, *_MORE_THAN_DICTS) else 1):
+        expected = 2 if cls in _MAPPINGS else 1
+        if len(parts) != expected:
             return self._refuse(f"{name} has a wrong number of types")
-        if len(parts) == 2:
-            return DictKind(dict if cls in _DICTS else cls, parts[0], parts[1], name)
-        return (
-            ItemsKind(_ITEMS[cls], parts[0], name) if cls in _ITEMS else DequeKind(parts[0], name)
-        )
+        if cls in _MAPPINGS:
+            key, value = parts
+            return DictKind(dict if cls in _DICTS else cls, key, value, name)
+        if cls in _ITEMS:
+            return ItemsKind(_ITEMS[cls], parts[0], name)
+        return DequeKind(parts[0], name)
 
     def _literal(self, values: tuple[Any, ...], name: str) -> ValueKind:
-        enums = {type(each): None for each in values if isinstance(each, enum.Enum)}
-        plain = tuple(each for each in values if not isinstance(each, enum.Enum))
-        members = [ScalarKind(Literal[plain], map(type, plain), name)] if plain else []
+        """The kind of a ``Literal``. For an enum's member in it, the whole enum stands in."""
+        enums = dict.fromkeys(type(value) for value in values if isinstance(value, enum.Enum))
+        plain = tuple(value for value in values if not isinstance(value, enum.Enum))
+        members: list[ValueKind] = []
+        if plain:
+            members.append(ScalarKind(Literal[plain], map(type, plain), name))
         self.is_native &= not enums
-        return _merged([*members, *map(self._read, enums)], name)
+        members += map(self._read, enums)
+        return _merged(members, name)
 
-    def _union(self, members: list[Any], args: tuple[Any, ...], name: str) -> ValueKind:
-        kinds = [self._read(each) for each in members]
-        union = self._bare_union(list(map(bare_of, kinds)), name, is_unset=len(members) < len(args))
-        if not any(isinstance(each, ConstrainedKind) for each in kinds):
+    def _union(self, args: tuple[Any, ...], name: str) -> ValueKind:
+        """The kind of a union. The constraints of its members move to the union as a whole."""
+        kinds = [self._read(member) for member in args if member is not msgspec.UnsetType]
+        bare_kinds = list(map(bare_of, kinds))
+        union = self._bare_union(bare_kinds, name, is_unset=len(kinds) < len(args))
+        if not any(isinstance(kind, ConstrainedKind) for kind in kinds):
             return union
-        return ConstrainedKind(union, [it for each in kinds for it in constraints_of(each)])
+        constraints = chain.from_iterable(map(constraints_of, kinds))
+        return ConstrainedKind(union, list(constraints))
 
     def _bare_union(self, kinds: list[ValueKind], name: str, *, is_unset: bool) -> ValueKind:
-        kinds = [it for each in kinds for it in (each.parts if _is_union(each) else [each])]
-        untagged = [
-            each
-            for each in kinds
-            if isinstance(each, ObjectKind) and not each.is_array and each.tag is None
-        ]
+        """A union whose members can be told apart by their classes alone.
+
+        For that, all classes without a tag become one member, and so do all single values.
+        """
+        kinds = _flattened(kinds)
+        untagged = [kind for kind in kinds if isinstance(kind, ObjectKind) and _is_untagged(kind)]
         if len(untagged) > 1:
             self.is_native = False
-            kinds = [ClassUnionKind(untagged), *(each for each in kinds if each not in untagged)]
-        scalars: list[ValueKind] = [each for each in kinds if isinstance(each, ScalarKind)]
+            rest = [kind for kind in kinds if kind not in untagged]
+            kinds = [ClassUnionKind(untagged), *rest]
+
+        scalars: list[ValueKind] = [kind for kind in kinds if isinstance(kind, ScalarKind)]
         if is_unset:  # msgspec leaves out a field that is UNSET
             scalars.append(ScalarKind(msgspec.UnsetType, [msgspec.UnsetType], name))
-        others = [each for each in kinds if not isinstance(each, ScalarKind)]
-        kinds = others + ([_merged(scalars, name)] if scalars else [])
-        for group in ("classes", "wire_classes"):
-            classes = [cls for each in kinds for cls in getattr(each, group) or each.classes]
-            if len(set(classes)) < len(classes):
-                return self._refuse(f"the members of {name} cannot be told apart once encoded")
-        return kinds[0] if len(kinds) == 1 else UnionKind(kinds, _any_wire(kinds), name)
+        members = [kind for kind in kinds if not isinstance(kind, ScalarKind)]
+        if scalars:
+            members.append(_merged(scalars, name))
+
+        # Packing chooses a member by the class of a value, and unpacking by that of its wire form.
+        classes = [member.classes for member in members]
+        wire_classes = [member.wire_classes or member.classes for member in members]
+        if _overlap(classes) or _overlap(wire_classes):
+            return self._refuse(f"the members of {name} cannot be told apart once encoded")
+        if len(members) == 1:
+            return members[0]
+        return UnionKind(members, _any_wire(members), name)
 
     def _object(
         self, annotation: object, cls: type[Any], args: tuple[Any, ...]
     ) -> ValueKind | None:
+        """The kind of a class with fields. None for another class."""
         is_checked = self._is_checked and not hasattr(cls, "__pydantic_validator__")
         if (annotation, is_checked) in self._objects:
             return self._objects[annotation, is_checked]
         if (found := _described(cls, args)) is None:
             return None
         kind, fields = found
-        self._objects[annotation, is_checked] = kind
+        self._objects[annotation, is_checked] = kind  # before its fields, which may hold it
         is_hidden = hasattr(cls, "__attrs_attrs__") and any(name[0] == "_" for name in fields)
         self.is_native &= not is_hidden and not isinstance(kind, ModelKind)
-        outer, parts = (self._place, self._has_enum_values, self._is_checked), []
+
+        outer = self._place, self._has_enum_values, self._is_checked
         self._is_checked = is_checked
-        config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
+        config = config_of(cls)
+        parts = []
         for name, hint in fields.items():
             self._place = f"{cls.__name__}.{name}"
             self._has_enum_values = bool(config.get("use_enum_values"))
@@ -227,127 +278,179 @@ class AnnotationReader:
         return kind
 
 
-def _is_union(kind: ValueKind) -> bool:
-    return isinstance(kind, UnionKind | ClassUnionKind)
+# --- unions
+
+
+def _flattened(kinds: list[ValueKind]) -> list[ValueKind]:
+    """``kinds``, with the members of each union in its place. An alias may hide a union."""
+    members: list[ValueKind] = []
+    for kind in kinds:
+        if isinstance(kind, UnionKind | ClassUnionKind):
+            members += kind.parts
+        else:
+            members.append(kind)
+    return members
+
+
+def _is_untagged(kind: ObjectKind) -> bool:
+    """Whether it is written as a map in which nothing names its class."""
+    return not kind.is_array and kind.tag is None
+
+
+def _overlap(groups: list[tuple[type, ...]]) -> bool:
+    classes = list(chain.from_iterable(groups))
+    return len(set(classes)) < len(classes)
 
 
 def _any_wire(kinds: list[ValueKind]) -> object:
+    """The union of their wire forms. Beside a struct that is a map, an array must be a row."""
     union: Any = Union
-    arrays = [each for each in kinds if isinstance(each, ObjectKind) and each.is_array]
-    wires = [each.wire for each in kinds if each not in arrays]
-    has_maps = any(isinstance(each, type(msgspec.Struct)) for each in wires)
-    return union[(*wires, *(each.row if has_maps else each.wire for each in arrays))]
+    arrays = [kind for kind in kinds if isinstance(kind, ObjectKind) and kind.is_array]
+    wires = [kind.wire for kind in kinds if kind not in arrays]
+    has_maps = any(isinstance(wire, type(msgspec.Struct)) for wire in wires)
+    wires += [array.row if has_maps else array.wire for array in arrays]
+    return union[tuple(wires)]
 
 
 def _merged(scalars: list[ValueKind], name: str) -> ValueKind:
-    return ScalarKind(_any_wire(scalars), (cls for each in scalars for cls in each.classes), name)
+    """One kind for several kinds of single values, which msgspec tells apart itself."""
+    classes = chain.from_iterable(scalar.classes for scalar in scalars)
+    return ScalarKind(_any_wire(scalars), classes, name)
 
 
 def _limited(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
+    """``kind``, after adding each ``msgspec.Meta`` to its wire form."""
     limits = [each for each in metadata if isinstance(each, msgspec.Meta)]
-    if limits and not isinstance(
-        kind, ObjectKind | TypedDictKind
-    ):  # those are shared, and take no limits
+    is_shared = isinstance(kind, ObjectKind | TypedDictKind)  # by all uses of its class
+    if limits and not is_shared:
         kind.wire = Annotated[(kind.wire, *limits)]
     return kind
+
+
+# --- classes with fields
 
 
 def _described(
     cls: type[Any], args: tuple[Any, ...]
 ) -> tuple[ObjectKind | TypedDictKind, dict[str, Any]] | None:
     """The incomplete kind of a class with fields, and their annotations. None for another class."""
-    kind: ObjectKind
-    if hasattr(cls, "__pydantic_validator__"):
+    if hasattr(cls, "__pydantic_validator__"):  # first, because it may be a dataclass, too
         kind = pydantic_kind(cls)
     elif issubclass(cls, msgspec.Struct):
-        config, hints = cls.__struct_config__, _hints(cls, args)
-        fields = [
-            FieldSpec(
-                it.name,
-                hints[it.name],
-                it.encode_name,
-                it.name,
-                field_default(it, msgspec.NODEFAULT),
-            )
-            for it in msgspec.structs.fields(cls)
-        ]
-        names = ("tag", "tag_field", "array_like", "forbid_unknown_fields")
-        options = {name: getattr(config, name) for name in names}
-        kind = objects.StructKind(cls, fields, is_frozen=config.frozen, **options)
+        kind = _struct_kind(cls, _hints(cls, args))
     elif dataclasses.is_dataclass(cls):
-        hints = _hints(cls, args)
-        fields = [
-            _field(
-                it.name, hints, it.name if it.init else None, field_default(it, dataclasses.MISSING)
-            )
-            for it in dataclasses.fields(cls)
-        ]
-        kind = ObjectKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)  # type: ignore[attr-defined]
+        kind = _dataclass_kind(cls, _hints(cls, args))
     elif hasattr(cls, "__attrs_attrs__"):
-        hints = _hints(cls, args)
-        fields = [
-            _field(it.name, hints, it.alias if it.init else None, attrs_default(it.default))
-            for it in cls.__attrs_attrs__
-        ]
-        kind = ObjectKind(cls, fields, is_frozen=cls.__setattr__.__name__ == "_frozen_setattrs")
+        kind = _attrs_kind(cls, _hints(cls, args))
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
-        hints, defaults = _hints(cls, args), cls._field_defaults  # type: ignore[attr-defined]
-        fields = [
-            _field(
-                name, hints, name, constant_default(defaults[name]) if name in defaults else None
-            )
-            for name in cls._fields
-        ]
-        options = {"array_like": True, "forbid_unknown_fields": True}
-        kind = objects.NamedTupleKind(cls, fields, is_frozen=True, **options)
+        kind = _named_tuple_kind(cls, _hints(cls, args))
     elif issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
-        hints = _hints(cls, args)  # __required_keys__ overlooks marks in annotations that are text
-        marked = {mark: {key for key in hints if get_origin(hints[key]) is mark} for mark in _MARKS}
-        required = (cls.__required_keys__ | marked[typing.Required]) - marked[typing.NotRequired]
-        return TypedDictKind(cls, hints, required), hints
+        hints = _hints(cls, args)
+        return TypedDictKind(cls, hints, _required_keys(cls, hints)), hints
     else:
         return None
     return kind, {field.name: field.annotation for field in kind.fields}
 
 
-_MARKS: Final = (typing.Required, typing.NotRequired)
+def _struct_kind(cls: type[Any], hints: Mapping[str, Any]) -> ObjectKind:
+    fields = [
+        FieldSpec(
+            name=field.name,
+            annotation=hints[field.name],
+            key=field.encode_name,
+            argument=field.name,
+            default=field_default(field, msgspec.NODEFAULT),
+        )
+        for field in msgspec.structs.fields(cls)
+    ]
+    config = cls.__struct_config__
+    return objects.StructKind(
+        cls,
+        fields,
+        is_frozen=config.frozen,
+        # With these options, the shadow has the same bytes as the struct itself.
+        tag=config.tag,
+        tag_field=config.tag_field,
+        array_like=config.array_like,
+        forbid_unknown_fields=config.forbid_unknown_fields,
+    )
+
+
+def _dataclass_kind(cls: type[Any], hints: Mapping[str, Any]) -> ObjectKind:
+    fields = []
+    for field in dataclasses.fields(cls):
+        argument = field.name if field.init else None
+        default = field_default(field, dataclasses.MISSING)
+        fields.append(_field(field.name, hints, argument, default))
+    return ObjectKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)
+
+
+def _attrs_kind(cls: type[Any], hints: Mapping[str, Any]) -> ObjectKind:
+    fields = []
+    for field in cls.__attrs_attrs__:
+        argument = field.alias if field.init else None
+        fields.append(_field(field.name, hints, argument, attrs_default(field.default)))
+    is_frozen = cls.__setattr__.__name__ == "_frozen_setattrs"
+    return ObjectKind(cls, fields, is_frozen=is_frozen)
+
+
+def _named_tuple_kind(cls: type[Any], hints: Mapping[str, Any]) -> ObjectKind:
+    defaults = cls._field_defaults
+    fields = []
+    for name in cls._fields:
+        default = constant_default(defaults[name]) if name in defaults else None
+        fields.append(_field(name, hints, name, default))
+    return objects.NamedTupleKind(
+        cls, fields, is_frozen=True, array_like=True, forbid_unknown_fields=True
+    )
+
+
+def _required_keys(cls: type[Any], hints: Mapping[str, Any]) -> frozenset[str]:
+    """Of a ``TypedDict``, whose own list overlooks marks in annotations that are text."""
+    required = {key for key, hint in hints.items() if get_origin(hint) is typing.Required}
+    optional = {key for key, hint in hints.items() if get_origin(hint) is typing.NotRequired}
+    return frozenset((cls.__required_keys__ | required) - optional)
 
 
 def _field(
-    name: str,
-    hints: Mapping[str, Any],
-    argument: str | None,
-    default: Callable[[Any], object] | None,
+    name: str, hints: Mapping[str, Any], argument: str | None, default: Default
 ) -> FieldSpec:
+    """A field whose key is its name. Without an annotation it is ``Any``, which is refused."""
     return FieldSpec(name, hints.get(name, Any), name, argument, default)
 
 
 def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
     """The annotations of a class, with its type variables and those of its bases filled in."""
     hints = typing.get_type_hints(cls, include_extras=True)
-    given = dict(zip(getattr(cls, "__parameters__", ()), args))  # noqa: B905 - there may be none
+    variables = getattr(cls, "__parameters__", ())
+    given = dict(zip(variables, args, strict=False))  # there may be no args
     names = inspect.get_annotations(cls)  # its own. Since Python 3.14, vars() lacks them
     for name in names:
         hints[name] = _filled(hints[name], given)
+
+    # A TypedDict lists the keys of its bases as its own, so there the bases always decide.
+    own = () if issubclass(cls, dict) else names
     for base in vars(cls).get("__orig_bases__", cls.__bases__):
         origin = get_origin(base) or base
         if isinstance(origin, type) and issubclass(origin, typing.Generic):
-            inherited = _hints(origin, tuple(_filled(each, given) for each in get_args(base)))
-            own = () if issubclass(cls, dict) else names
+            base_args = tuple(_filled(arg, given) for arg in get_args(base))
+            inherited = _hints(origin, base_args)
             hints |= {name: hint for name, hint in inherited.items() if name not in own}
     return hints
 
 
 def _filled(annotation: Any, given: Mapping[Any, Any]) -> Any:  # noqa: ANN401
+    """An annotation with the ``given`` types in place of its type variables."""
     if isinstance(annotation, TypeVar):
         return given.get(annotation, annotation)
-    if (
-        given
-        and get_origin(annotation)
-        and (variables := getattr(annotation, "__parameters__", ()))
-    ):
-        return annotation[tuple(given.get(each, each) for each in variables)]
-    return annotation
+    if not given or not get_origin(annotation):
+        return annotation
+    variables = getattr(annotation, "__parameters__", ())
+    filled = tuple(given.get(variable, variable) for variable in variables)
+    return annotation[filled] if filled else annotation
+
+
+# --- names
 
 
 def name_of(annotation: object) -> str:
@@ -357,7 +460,7 @@ def name_of(annotation: object) -> str:
     if isinstance(annotation, type):
         return annotation.__name__
     text = re.sub(r" at 0x[0-9a-fA-F]+(?=>)", "", repr(annotation))  # a validator's address
-    return re.sub(r"(?:[\w<>]+\.)+(?=[A-Za-z_])", "", text)
+    return re.sub(r"(?:[\w<>]+\.)+(?=[A-Za-z_])", "", text)  # the modules before each name
 
 
 def stable_name_of(annotation: object) -> str:

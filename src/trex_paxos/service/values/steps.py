@@ -62,7 +62,9 @@ def steps_for(loose: object) -> int:
         return 1 + len(loose) // CHARS_PER_STEP
     if isinstance(loose, int):  # its digits take quadratic time
         return 1 + (loose.bit_length() // 512) ** 2
-    return 1 + len(loose) // 8 if isinstance(loose, dict) else 1
+    if isinstance(loose, dict):
+        return 1 + len(loose) // 8
+    return 1
 
 
 # --- making values
@@ -82,20 +84,24 @@ def made_at(step: object, kind: ValueKind, loose: object, *, is_json: bool) -> o
 def made_by_first(members: Sequence[ValueKind], loose: object, *, is_json: bool) -> object:
     """What the first member of a union that takes ``loose`` makes of it. If none does, the error
     is that of the member which got furthest. No member is tried twice on the same value."""
-    failures = (_budget.get() or StepBudget()).failures
+    budget = _budget.get() or StepBudget()
+    failures = budget.failures
     errors = []
     for member in members:
-        if (member, id(loose)) not in failures:
+        attempt = (member, id(loose))
+        if attempt not in failures:
             if is_json:
                 spend(steps_for(loose))
             try:
                 return member.made(loose, is_json=is_json)
             except (ValueError, TypeError) as failure:
-                failures[member, id(loose)] = failure, path_of(failure), loose
-        error, path, _ = failures[member, id(loose)]
+                failures[attempt] = failure, path_of(failure), loose
+        error, path, _ = failures[attempt]
         vars(error)[_PATH] = path  # an earlier try has added the way to this union
         errors.append(error)
-    raise max(reversed(errors), key=lambda each: len(path_of(each))).with_traceback(None)
+    # Backwards, so that of those which got equally far, the last member is reported.
+    furthest = max(reversed(errors), key=lambda each: len(path_of(each)))
+    raise furthest.with_traceback(None)
 
 
 def path_of(error: BaseException) -> tuple[object, ...]:
@@ -115,12 +121,17 @@ def loose_json(text: str | bytes, value_steps: int = 1) -> Any:  # noqa: ANN401
 
 
 def values_in_json(data: bytes) -> int:
-    """The number of values in ``data``, if it is JSON and the budget allows so many."""
-    unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    """The number of values in ``data``, if it is JSON and the budget allows so many.
+
+    It builds none of them. Beside the outermost, a value follows each comma, and each opening
+    bracket that is not closed at once. Those within texts must not count.
+    """
+    unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")  # now each quote borders a text
     between_texts = unescaped.split(b'"', 4 * STEPS_MAX)[::2]
     marks = b'"'.join(between_texts).translate(None, b" \t\r\n")
+    opened = marks.count(b"[") + marks.count(b"{")
     empty = marks.count(b"[]") + marks.count(b"{}")
-    return 1 + marks.count(b",") + marks.count(b"[") + marks.count(b"{") - empty
+    return 1 + marks.count(b",") + opened - empty
 
 
 def _token_sizes() -> list[int]:
@@ -135,9 +146,18 @@ def _token_sizes() -> list[int]:
 
 
 _SIZES: Final = _token_sizes()
-_LENGTH_BYTES: Final = dict(
-    zip(b"\xc4\xc5\xc6\xc7\xc8\xc9\xd9\xda\xdb", (1, 2, 4) * 3, strict=True)
-)
+_LENGTH_BYTES: Final = {
+    0xC4: 1,
+    0xC5: 2,
+    0xC6: 4,  # bytes
+    0xC7: 1,
+    0xC8: 2,
+    0xC9: 4,  # extensions
+    0xD9: 1,
+    0xDA: 2,
+    0xDB: 4,  # texts
+}
+"""By the first byte of a value: how many bytes follow with the length of its content."""
 _LONG_MAPS: Final = (0xDE, 0xDF)
 _LONG_EXTENSIONS: Final = (0xC8, 0xC9)
 _CONTAINERS: Final = frozenset((*range(0x80, 0xA0), 0xDC, 0xDD, *_LONG_MAPS))

@@ -1,4 +1,7 @@
-"""The kinds of unions."""
+"""The kinds of unions.
+
+A column of a union is split by member, so that each member still works on a whole column.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +29,11 @@ class UnionKind(ValueKind):
     """A union. Its members differ in their classes, and in those of their wire forms."""
 
     def __init__(self, members: Sequence[ValueKind], wire: Any, name: str) -> None:  # noqa: ANN401
-        self.parts, self.wire, self.name = members, wire, name
+        self.parts = members
+        self.wire = wire
+        self.name = name
         self._scalar = next((each for each in members if isinstance(each, ScalarKind)), None)
+        """All single values of a union are merged into one member."""
 
     @property
     def classes(self) -> tuple[type, ...]:  # type: ignore[override]
@@ -42,7 +48,7 @@ class UnionKind(ValueKind):
     def pack(self, column: Column, walk: Walk) -> Column:
         """Each value by its member."""
         members = {cls: member for member in self.parts for cls in member.classes}
-        if float in members:
+        if float in members:  # an int may stand for a float, unless int is a member
             members.setdefault(int, members[float])
         chosen = list(map(members.get, map(type, column)))
         if None in chosen:
@@ -59,6 +65,7 @@ class UnionKind(ValueKind):
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """By the member of its class, or else by the first that takes it."""
         fitting = [member for member in self.parts if isinstance(loose, member.classes)]
+        # The single values are tried first, and the others in their order.
         members = fitting or sorted(self.parts, key=lambda each: each is not self._scalar)
         return made_by_first(members, loose, is_json=is_json)
 
@@ -90,34 +97,44 @@ class ClassUnionKind(ValueKind):
             raise TypeError(f"two classes in {self.name} have the same name")
         self._places: Final = {each: f"as{at}" for at, each in enumerate(self.keys)}
         """Their names in the wire form. A key is no identifier if its model is generic."""
-        places = [(name, each.wire, UNSET) for each, name in self._places.items()]
-        keys = {name: self.keys[each] for each, name in self._places.items()}
-        self.wire = msgspec.defstruct(self.name, places, bases=(self._first.wire,), rename=keys)
+
+        # The wire form is that of the first class, with one more field for each other class.
+        fields = [(name, member.wire, UNSET) for member, name in self._places.items()]
+        keys = {name: self.keys[member] for member, name in self._places.items()}
+        self.wire = msgspec.defstruct(self.name, fields, bases=(self._first.wire,), rename=keys)
         self.wire_classes = (self.wire,)
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """Each value by its class."""
 
         def packed(member: ObjectKind, values: Column) -> Column:
-            shadows, key = member.pack(values, walk), self._places.get(member)
-            return [self.wire(**{key: each}) for each in shadows] if key else shadows
+            shadows = member.pack(values, walk)
+            place = self._places.get(member)
+            if place is None:  # the first class is not wrapped
+                return shadows
+            return [self.wire(**{place: shadow}) for shadow in shadows]
 
         self.check(column, walk)
         members = dict(zip(self.classes, self.parts, strict=True))
-        return _by_member(column, [members[type(each)] for each in column], packed)
+        chosen = [members[type(value)] for value in column]
+        return _by_member(column, chosen, packed)
 
     def wrapped(self, member: ValueKind, shadow: msgspec.Struct) -> object:
         """The decoded wire form of the union, for that of one ``member``."""
-        key = next((key for each, key in self._places.items() if each is member), None)
-        return self.wire(**{key: shadow}) if key else self.wire(*msgspec.structs.astuple(shadow))
+        for later, place in self._places.items():
+            if later is member:
+                return self.wire(**{place: shadow})
+        return self.wire(*msgspec.structs.astuple(shadow))
 
     def unpack(self, column: Column) -> Column:
-        """Each value by its key."""
-        chosen, shadows = [self._first] * len(column), column.copy()
-        for member, key in self._places.items():
-            for at, inner in enumerate(map(attrgetter(key), column)):
+        """Each value by its key. Without one, it is of the first class."""
+        chosen = [self._first] * len(column)
+        shadows = column.copy()
+        for member, place in self._places.items():
+            for at, inner in enumerate(map(attrgetter(place), column)):
                 if inner is not UNSET:
-                    chosen[at], shadows[at] = member, inner
+                    chosen[at] = member
+                    shadows[at] = inner
         return _by_member(shadows, chosen, lambda member, values: member.unpack(values))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
@@ -128,17 +145,18 @@ class ClassUnionKind(ValueKind):
         if isinstance(loose, ShownModel):  # any other class would be wrapped
             return self._first.made(loose, is_json=is_json)
         if isinstance(loose, self.classes) and type(loose) not in self.classes:
-            raise self.misfit(0, loose)
+            raise self.misfit(0, loose)  # of a subclass, which would come back as its base
         fitting = [each for each in self.parts if type(loose) in each.classes]
         return made_by_first(fitting or self.parts, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
         """That of the first class, whose name now matters, and one for each key."""
         (first,) = self._first.forms()
-        others = (
-            StoredForm(key, each.name, each.forms()[0].parts) for each, key in self.keys.items()
-        )
-        return [StoredForm(first.sort, first.name, first.parts, {"is_named": True}), *others]
+        forms = [StoredForm(first.sort, first.name, first.parts, {"is_named": True})]
+        for member, key in self.keys.items():
+            (own,) = member.forms()
+            forms.append(StoredForm(key, member.name, own.parts))
+        return forms
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
         """Each class, with all the values."""

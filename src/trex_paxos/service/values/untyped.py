@@ -9,13 +9,14 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Mapping
 from decimal import Decimal
+from itertools import chain
 from typing import Any, Final
 from uuid import UUID
 
 import msgspec
 
 from trex_paxos.service.values.hashes import check_hashes
-from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, Walk, with_article
+from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, ValueKind, Walk, with_article
 from trex_paxos.service.values.locks import LocalKind, LockKind, LoggerKind, local_kind
 from trex_paxos.service.values.packing import (
     DEPTH_MAX,
@@ -30,11 +31,16 @@ SCALARS: Final = {
     cls.__name__: (ScalarKind(cls, [cls], cls.__name__), msgspec.msgpack.Decoder(cls))
     for cls in (*_SINGLE, dt.datetime, dt.date, dt.time, dt.timedelta)
 }
+"""By the name of a class of single values: its kind, and its decoder."""
 CONTAINERS: Final[dict[str, Any]] = {
     cls.__name__: cls for cls in (tuple, list, set, frozenset, dict)
 }
 LOCALS: Final = {kind.name: kind for kind in (LockKind(), LoggerKind())}
 _named: Final = msgspec.msgpack.Decoder(tuple[str, list[bytes]])
+"""The name of a class, and the encoded value. A container has its items there, and a dict its keys
+and values in turn."""
+_EXTENSION_STARTS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
+"""The first bytes of MessagePack's extensions."""
 
 
 def encode_attributes(attributes: Mapping[str, object], walk: Walk) -> dict[str, bytes]:
@@ -58,10 +64,15 @@ def decode_attributes(encoded: Mapping[str, bytes]) -> dict[str, object]:
 
 
 def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
+    """One value with the name of its class. ``depth`` more containers may follow within it."""
     cls = type(value)
-    if cls.__name__ in SCALARS and cls in (scalar := SCALARS[cls.__name__][0]).classes:
-        return encode_unsorted((cls.__name__, [encode_unsorted(*scalar.pack([value], walk))]))
-    is_container = CONTAINERS.get(cls.__name__) is cls
+    name = cls.__name__
+    # A user's class may have the same name as one of ours, so the class is compared, too.
+    if name in SCALARS:
+        scalar, _ = SCALARS[name]
+        if cls in scalar.classes:
+            return _encoded_single(scalar, value, walk)
+    is_container = CONTAINERS.get(name) is cls
     if walk.is_state and not is_container and (local := local_kind(cls)):
         return _encoded_local(local, value, walk)
     if not is_container or not depth:
@@ -72,31 +83,49 @@ def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
         )
     if cls in (list, set, dict):
         walk.note([value])
-    inner = [each for pair in value.items() for each in pair] if cls is dict else value
-    items = [_encoded(each, walk, depth - 1) for each in inner]
-    return encode_unsorted((cls.__name__, sorted(items) if cls in (set, frozenset) else items))
+    inner = list(chain.from_iterable(value.items())) if cls is dict else value
+    items = [_encoded(item, walk, depth - 1) for item in inner]
+    if cls in (set, frozenset):  # their order differs between replicas
+        items.sort()
+    return encode_unsorted((name, items))
+
+
+def _encoded_single(kind: ValueKind, value: object, walk: Walk) -> bytes:
+    (wire,) = kind.pack([value], walk)
+    return encode_unsorted((kind.name, [encode_unsorted(wire)]))
 
 
 def _encoded_local(kind: LocalKind, value: object, walk: Walk) -> bytes:
     if not walk.keeps_more:
         raise Unfaithful(0, f"is no field, and holds a {kind.name}, which needs feature level 7")
     walk.has_kept_more = True
-    return encode_unsorted((kind.name, [encode_unsorted(*kind.pack([value], walk))]))
+    return _encoded_single(kind, value, walk)
 
 
 def _decoded(data: bytes, depth: int) -> object:
+    """The inverse of :func:`_encoded`. An argument may hold less than a state."""
     name, encoded = _named.decode(data)
     if name in SCALARS:
-        decoder = SCALARS[name][1]
+        _, decoder = SCALARS[name]
+        single = encoded[0]
         if IS_STATE.get():
-            return decode_state_as(decoder, encoded[0])
-        is_extension = encoded[0][0] in (0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9))
-        return decode_as(decoder, encoded[0]) if is_extension else decoder.decode(encoded[0])
+            return decode_state_as(decoder, single)
+        if single[0] in _EXTENSION_STARTS:
+            return decode_as(decoder, single)
+        return decoder.decode(single)
     if name in LOCALS and IS_STATE.get():
-        return LOCALS[name].unpack([SCALARS["str"][1].decode(encoded[0])])[0]
+        _, text_decoder = SCALARS["str"]
+        text = text_decoder.decode(encoded[0])
+        return LOCALS[name].unpack([text])[0]
+
     if not depth:
         raise ValueError(f"an attribute is nested more than {DEPTH_MAX} deep")
-    cls, items = CONTAINERS[name], [_decoded(each, depth - 1) for each in encoded]
-    if cls in (set, frozenset, dict):
-        check_hashes(items[::2] if cls is dict else items)
-    return dict(zip(items[::2], items[1::2], strict=True)) if cls is dict else cls(items)
+    cls = CONTAINERS[name]
+    items = [_decoded(item, depth - 1) for item in encoded]
+    if cls is dict:
+        keys, values = items[::2], items[1::2]
+        check_hashes(keys)
+        return dict(zip(keys, values, strict=True))
+    if cls in (set, frozenset):
+        check_hashes(items)
+    return cls(items)

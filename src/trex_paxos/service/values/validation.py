@@ -63,8 +63,9 @@ class _Rehearsal:
         schema = self._unwrapped(schema, value)
         sort = schema["type"]
         if sort == "union":
-            for each in schema["choices"]:
-                self.visit(each[0] if isinstance(each, tuple) else each, value, unions + 1)
+            for choice in schema["choices"]:
+                member = choice[0] if isinstance(choice, tuple) else choice  # it may have a label
+                self.visit(member, value, unions + 1)
             return
         steps = VALUE_STEPS + 2 * max(0, unions - 1)
         spend(steps, _DISCRIMINATE if unions else SPLIT)
@@ -72,11 +73,12 @@ class _Rehearsal:
         for inner, item in self._parts(schema, value):
             is_leaf = False
             self.visit(inner, item, unions)
-        if is_leaf:
+        if is_leaf:  # it may fail here, and its error then gets a copy
             self._copy(value)
             spend(steps_for(value) - 1)
         elif sort in ("set", "frozenset") or "keys_schema" in schema:
-            self._check_keys(schema.get("keys_schema") or schema.get("items_schema"), value)
+            key_schema = schema.get("keys_schema") or schema.get("items_schema")
+            self._check_keys(key_schema, value)
 
     def _unwrapped(self, schema: _Schema, value: object) -> _Schema:
         """The schema within that looks at ``value`` itself."""
@@ -105,7 +107,8 @@ class _Rehearsal:
             case "tagged-union", _:
                 return [(each, value) for each in self._chosen(schema, value)]
             case "tuple", list() if row := schema["items_schema"]:
-                return [(row[min(at, len(row) - 1)], each) for at, each in enumerate(value)]
+                last = len(row) - 1  # in tuple[int, ...], it stands for all further items
+                return [(row[min(at, last)], each) for at, each in enumerate(value)]
             case _, list() if "items_schema" in schema and schema["type"] != "tuple":
                 return [(schema["items_schema"], each) for each in value]
             case _, dict() if "values_schema" in schema:
@@ -121,7 +124,8 @@ class _Rehearsal:
     def _fields(
         self, fields: _Schema | list[_Schema], value: dict[str, object], extras: _Schema | None
     ) -> Iterator[tuple[_Schema, object]]:
-        if isinstance(fields, list):
+        """The values that an object has for its fields, and for its extra fields."""
+        if isinstance(fields, list):  # as a dataclass has them
             fields = {each["name"]: each for each in fields}
         spend(len(fields) // 4)
         if others := [each for key, each in value.items() if key not in fields]:
@@ -133,7 +137,7 @@ class _Rehearsal:
                 found = _first_at([*_paths(alias), [name]], value)
             if found is not _ABSENT:
                 yield field["schema"], found
-            elif field["schema"]["type"] != "default":
+            elif field["schema"]["type"] != "default":  # the error for a missing field
                 spend(2)
                 self._copy(value)
 
@@ -163,14 +167,17 @@ class _Rehearsal:
             check_hashes(made)
 
     def _copy(self, value: object) -> None:
+        """Spend the steps for one copy of ``value``."""
         spend(self._size(value) // _COPIED_PER_STEP)
 
     def _size(self, value: object) -> int:
+        """The size of ``value`` with all in it. It is remembered, because each level asks again."""
         if not isinstance(value, list | dict):
             return steps_for(value)
         if id(value) not in self._sizes:
             items = [*value, *value.values()] if isinstance(value, dict) else value
-            self._sizes[id(value)] = _COPIED_PER_STEP + sum(map(self._size, items)), value
+            size = _COPIED_PER_STEP + sum(map(self._size, items))
+            self._sizes[id(value)] = size, value
         return self._sizes[id(value)][0]
 
 
@@ -182,6 +189,7 @@ def _paths(alias: Any) -> list[list[Any]]:  # noqa: ANN401
 
 
 def _first_at(paths: list[list[Any]], value: Any) -> object:  # noqa: ANN401
+    """What the first of the ``paths`` that exists in ``value`` leads to."""
     for path in paths:
         with suppress(LookupError, TypeError):
             found = value

@@ -23,23 +23,29 @@ def state_wire(kind: ValueKind) -> Any:  # noqa: ANN401 - an annotation
     kinds = kind.within()
     if not any(isinstance(each, ScalarKind) and each.keeps_ints for each in kinds):
         return kind.wire
-    copies: dict[type, type] = {}
+    copies: dict[type, type] = {}  # the widened copy of each class in the wire form
     wire = _widened(kind.wire, copies)
-    for each in kinds:
+    for each in kinds:  # a union finds its member by the class of the decoded value
         each.wire_classes += tuple(copies[cls] for cls in each.wire_classes if cls in copies)
     return wire
 
 
 def _widened(wire: Any, copies: dict[type, type]) -> Any:  # noqa: ANN401
+    """A copy of an annotation, with ``int | float`` for each ``float`` in it."""
     union: Any = Union
     origin, args = get_origin(wire), get_args(wire)
     if _bare(wire) is float:
         return union[int, wire]
     if origin is Annotated:
-        return Annotated[(_widened(args[0], copies), *args[1:])]
+        inner, *limits = args
+        return Annotated[(_widened(inner, copies), *limits)]
     if origin in (Union, UnionType):
-        kept = [each for each in args if _bare(each) is float and any(map(_is_int, args))]
-        return union[tuple(each if each in kept else _widened(each, copies) for each in args)]
+        has_ints = any(map(_is_int, args))
+        members = []
+        for member in args:
+            stays = has_ints and _bare(member) is float  # an integer has its member already
+            members.append(member if stays else _widened(member, copies))
+        return union[tuple(members)]
     if origin in (list, tuple, dict):
         return GenericAlias(origin, tuple(_widened(each, copies) for each in args))
     if origin is None and isinstance(wire, type):
@@ -69,11 +75,13 @@ def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
     else:
         return cls
     copies[cls] = copy
-    copy.__annotations__.update({name: _widened(hint, copies) for name, hint in hints.items()})
+    widened = {name: _widened(hint, copies) for name, hint in hints.items()}
+    copy.__annotations__.update(widened)
     return copies[cls]
 
 
 def _bare(wire: object) -> Any:  # noqa: ANN401
+    """An annotation without its limits."""
     return get_args(wire)[0] if get_origin(wire) is Annotated else wire
 
 

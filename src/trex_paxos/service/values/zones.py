@@ -44,6 +44,7 @@ class ZonedTime(bytes):
 
 def zoned(value: AnyTime, zone: bytes) -> ZonedTime:
     """The wire form of a time. ``zone`` is from :func:`encode_zone`."""
+    # The first argument by which pickle would make it. From protocol 4 on, that includes fold.
     local: bytes = value.__reduce_ex__(4)[1][0]  # type: ignore[assignment]
     return ZonedTime(b"%c%b%b" % (len(local), local, zone))
 
@@ -72,7 +73,9 @@ def zone_of(stored: StoredZone) -> dt.tzinfo:
     """The zone itself. Raises ``ValueError``."""
     offset = stored.offset_us * MICROSECOND
     if stored.sort == "timezone":
-        return dt.timezone(offset) if stored.name is None else dt.timezone(offset, stored.name)
+        if stored.name is None:
+            return dt.timezone(offset)
+        return dt.timezone(offset, stored.name)
     try:
         if stored.sort == "ZoneInfo":
             return ZoneInfo(stored.name or "")
@@ -95,12 +98,14 @@ def _zone_in(data: bytes) -> dt.tzinfo:
 
 def decode_zoned(data: bytes) -> AnyTime:
     """The time that the bytes of a :class:`ZonedTime` stand for."""
-    end = data[0] + 1
-    value: AnyTime = _CLASSES[data[0]](data[1:end], _zone_in(data[end:]))
+    length = data[0]
+    end = 1 + length
+    value: AnyTime = _CLASSES[length](data[1:end], _zone_in(data[end:]))
     return value
 
 
 def split_zoned(data: bytes) -> tuple[AnyTime, bytes]:
     """As :func:`decode_zoned`, but the local time and the bytes of its zone."""
-    end = data[0] + 1
-    return _CLASSES[data[0]](data[1:end]), data[end:]
+    length = data[0]
+    end = 1 + length
+    return _CLASSES[length](data[1:end]), data[end:]
