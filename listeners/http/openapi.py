@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from trex_paxos.listeners.http.parameters import Anything
+from trex_paxos.listeners.http.parameters import ReadParameters
 from trex_paxos.runtime.http.errors import JSON, Failure
 from trex_paxos.version import VERSION
 
@@ -63,7 +63,7 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
             "parameters": parameters,
             "responses": {
                 "200": {"description": "The answer.", "headers": _SLOT, "content": content},
-                **({"304": _UNCHANGED} if issubclass(each.question, Anything) else {}),
+                **({"304": _UNCHANGED} if issubclass(each.question, ReadParameters) else {}),
                 "default": failure,
             },
         }

@@ -61,7 +61,7 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         return min(WAIT_S_MAX, int(number) * _UNITS_S[self.wait[len(number) :]])
 
 
-class Anything(Level, frozen=True, kw_only=True):
+class ReadParameters(Level, frozen=True, kw_only=True):
     """The parameters of every read of the state."""
 
     after: Annotated[
@@ -73,19 +73,19 @@ class Anything(Level, frozen=True, kw_only=True):
     ] = None
 
 
-class OfPrefix(Anything, frozen=True, kw_only=True):
+class OfPrefix(ReadParameters, frozen=True, kw_only=True):
     """The parameters for reading the configuration keys with a prefix."""
 
     prefix: Annotated[str, Meta(description="How the keys begin.")] = ""
 
 
-class OfKey(Anything, frozen=True, kw_only=True):
+class OfKey(ReadParameters, frozen=True, kw_only=True):
     """The parameters for a request about one key."""
 
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
 
 
-class OfRing(Anything, frozen=True, kw_only=True):
+class OfRing(ReadParameters, frozen=True, kw_only=True):
     """The parameters for reading one ring."""
 
     ring: RingName = DEFAULT_RING
@@ -112,7 +112,7 @@ class OfKeyNodes(Level, frozen=True, kw_only=True):
     ] = "linearizable"
 
 
-class OfMember(Anything, frozen=True, kw_only=True):
+class OfMember(ReadParameters, frozen=True, kw_only=True):
     """The parameters for reading one member."""
 
     id: Annotated[str, Meta(description="The id of the member, percent-encoded.")]

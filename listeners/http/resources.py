@@ -24,12 +24,12 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import (
     DEFAULT_RING,
     SLOT_IN_TAG,
-    Anything,
     OfKey,
     OfMember,
     OfPrefix,
     OfRing,
     OfRingKey,
+    ReadParameters,
     asked,
 )
 from trex_paxos.listeners.http.watch import Touches, Watch
@@ -53,7 +53,7 @@ class Resource(NamedTuple):
     """
 
     path: str
-    question: type[Anything]
+    question: type[ReadParameters]
     answer: Any
     touches: Callable[[Listener, Any, ReadAccess], Touches]
     content: Callable[[Listener, Any, ReadAccess], Content]
@@ -83,14 +83,14 @@ def _member(listener: Listener, about: OfMember, _access: ReadAccess) -> Content
     return responses.member_answer(found, listener.applied)
 
 
-def _members(listener: Listener, _about: Anything, access: ReadAccess) -> Content:
+def _members(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
     """Read all members."""
     state = listener.state
     rows = (responses.member(state.members[each]) for each in access.names(state.ids))
     return responses.listed(listener.applied, "members", rows)
 
 
-def _rings(listener: Listener, _about: Anything, access: ReadAccess) -> Content:
+def _rings(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
     """List the rings, with their prefixes and settings."""
     state = listener.state
     rows = [responses.ring(DEFAULT_RING, "", settings_in(state))]
@@ -132,7 +132,7 @@ def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
 
 
-def _targets(listener: Listener, _about: Anything, access: ReadAccess) -> Content:
+def _targets(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
     state = listener.state
     members = (state.members[each] for each in access.names(state.ids))
@@ -145,7 +145,7 @@ def _of_prefix(_listener: Listener, about: OfPrefix, access: ReadAccess) -> Touc
     )
 
 
-def _of_members(_listener: Listener, _about: Anything, access: ReadAccess) -> Touches:
+def _of_members(_listener: Listener, _about: ReadParameters, access: ReadAccess) -> Touches:
     return access.cut(lambda change: change.kind == "member")
 
 
@@ -157,7 +157,7 @@ def _ring_set_by(change: Change) -> str | None:
     return parts[0] if parts else ""
 
 
-def _of_rings(listener: Listener, _about: Anything, access: ReadAccess) -> Touches:
+def _of_rings(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Touches:
     def touches(change: Change) -> bool:
         name = _ring_set_by(change)
         if name is None:
@@ -223,13 +223,13 @@ RESOURCES: Final = (
         _member,
         lambda _listener, about: (about.id, f"the member {about.id!r}"),
     ),
-    Resource("/v1/members", Anything, responses.MembersAnswer, _of_members, _members, None),
-    Resource("/v1/rings", Anything, responses.RingsAnswer, _of_rings, _rings, None),
+    Resource("/v1/members", ReadParameters, responses.MembersAnswer, _of_members, _members, None),
+    Resource("/v1/rings", ReadParameters, responses.RingsAnswer, _of_rings, _rings, None),
     Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
     Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_ring, _owner, ring_needs),
     Resource(
         "/v1/prometheus/targets",
-        Anything,
+        ReadParameters,
         tuple[responses.Targets, ...],
         _of_members,
         _targets,
@@ -266,7 +266,9 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     return answer(request, slot, content)
 
 
-def _check(resource: Resource, listener: Listener, about: Anything, access: ReadAccess) -> None:
+def _check(
+    resource: Resource, listener: Listener, about: ReadParameters, access: ReadAccess
+) -> None:
     if resource.needs is not None:
         access.need(*resource.needs(listener, about))
 
