@@ -106,11 +106,16 @@ bench-nodes *args:
 dist:
     .venv/bin/python -m tests.distribution
 
-# write the parts of the documentation that are made from the code
+# write the parts of the manual that are made from the code, and build its site in build/manual/site
 docs:
     .venv/bin/python -m tests.generated
+    .venv/bin/python -m tests.website
 
-# the pictures of README and docs, from those recordings
+# the same, and serve the site on this machine until Ctrl-C
+site port="8000": docs
+    .venv/bin/python -m http.server --bind 127.0.0.1 --directory build/manual/site {{port}}
+
+# the pictures of README and docs, from recordings and a live cluster (two minutes)
 screenshots:
     .venv/bin/python -m tests.dashboard.screenshots
 
