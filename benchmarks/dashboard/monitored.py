@@ -97,6 +97,20 @@ class Prometheus:
         return found
 
 
+def with_unit(value: float, unit: str) -> str:
+    """``value`` as text. ``unit`` is Grafana's name of its unit."""
+    match unit:
+        case "s":
+            return f"{value:.3g} s" if value >= 1 else f"{value * 1000:.3g} ms"
+        case "ops":
+            return f"{value:.3g} a second"
+        case "bytes":
+            return f"{value / 2**20:,.0f} MiB"
+        case "percentunit":
+            return f"{value * 100:.0f} %"
+    return f"{value:,.0f}"
+
+
 def drawn(panel: dict[str, Any], lines: list[tuple[str, list[tuple[float, float]]]]) -> str:
     """One panel as SVG: ``lines`` are names and points, in seconds from the beginning."""
     total_s = sum(length for _, length in PHASES)
@@ -108,7 +122,8 @@ def drawn(panel: dict[str, Any], lines: list[tuple[str, list[tuple[float, float]
         if "killed" in name:
             parts.append(f'<rect x="{x}" y="24" width="{width}" height="130" fill="#fdd"/>')
         at += length
-    parts.append(f'<text x="{WIDTH - 14}" y="16" text-anchor="end" fill="#666">{top:.3g}</text>')
+    scale = f"0 to {with_unit(top, panel['fieldConfig']['defaults']['unit'])}, over {total_s} s"
+    parts.append(f'<text x="{WIDTH - 14}" y="16" text-anchor="end" fill="#666">{scale}</text>')
     for number, (name, points) in enumerate(lines):
         colour = COLOURS[number % len(COLOURS)]
         path, before_s = "", -GAP_S

@@ -17,7 +17,7 @@ def bars(rows: list[dict[str, Any]], systems: list[str]) -> str:
             load = found.setdefault((row["connections"], row["writers"]), {})
             load.setdefault(row["system"], []).append(row["commits_per_s"])
     highest = max((median(each) for load in found.values() for each in load.values()), default=1)
-    parts = []
+    parts = [f'<text x="{GAP}" y="42" font-weight="bold">commits a second (more is better)</text>']
     x = GAP
     for (connections, writers), load in found.items():
         for name in systems:
@@ -30,7 +30,8 @@ def bars(rows: list[dict[str, Any]], systems: list[str]) -> str:
             )
             x += BAR
         middle = x - BAR * len(systems) / 2
-        names = (f"{writers} clients", "" if connections == writers else "one connection")
+        clients = "1 client" if writers == 1 else f"{writers} clients"
+        names = (clients, "" if connections == writers else "one connection")
         for line, text in enumerate(names):
             parts.append(
                 f'<text x="{middle}" y="{HEIGHT + 15 + 13 * line}" text-anchor="middle">'

@@ -66,7 +66,7 @@ def _panel(rows: list[dict[str, Any]], left: int, title: str, value, powers: ran
     if limit:
         parts += (
             rule(limit, "black"),
-            _text(left + 2, y(limit) - 4, f"{limit} are accepted", "start"),
+            _text(left + 2, y(limit) - 4, f"limit: {limit} a second", "start"),
         )
     parts += [_text(x(size), TOP + HEIGHT + 16, f"{size:,}") for size in sizes]
     parts.append(_text(left + WIDTH / 2, TOP + HEIGHT + 32, "listeners"))
@@ -87,17 +87,21 @@ def plot(rows: list[dict[str, Any]]) -> str:
     """An SVG with three panels, and a line for each way and scenario."""
     panels = (
         (
-            "requests and reports at a voter, worst second",
+            "peak requests and reports a second at a voter",
             lambda row: row["worst_second"]["requests"] + row["worst_second"]["reports"],
             range(5),
         ),
         (
-            "connects at an archive, worst second",
+            "peak connections a second at an archive",
             lambda row: row["worst_second"]["connects"],
             range(5),
             GREETINGS_PER_S,
         ),
-        ("ms until the last listener has a slot", lambda row: row["last_ms"]["max"], range(6)),
+        (
+            "milliseconds until the last listener has a slot",
+            lambda row: row["last_ms"]["max"],
+            range(6),
+        ),
     )
     parts = [_text(10, 22, "Simulated, not measured", "start", ' font-size="15"')]
     parts += [_panel(rows, LEFT + at * (WIDTH + LEFT), *each) for at, each in enumerate(panels)]
