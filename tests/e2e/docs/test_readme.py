@@ -32,8 +32,8 @@ def test_no_block_is_left_out():
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
-def test_the_first_screen(tmp_path):
-    program, (session,) = blocks("python")[0], blocks("console")
+def test_the_service_and_etcds_api(tmp_path):
+    program, (session,) = blocks("python")[1], blocks("console")
     assert len(program.splitlines()) <= 15
     (tmp_path / "accounts.py").write_text(program)
     lines = session.splitlines()
@@ -55,12 +55,10 @@ def test_the_first_screen(tmp_path):
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     """Typed in the order of the README."""
     (tmp_path / ".venv").symlink_to(VENV)
-    (tmp_path / "engine.py").write_text(blocks("python")[1])
+    (tmp_path / "engine.py").write_text(blocks("python")[0])
     output = run_block("\n".join(shell_blocks()[2:]), tmp_path)
-    assert output.count("colour") >= 3
-    assert output.count("green") >= 3
-    assert "leads" in output
-    assert re.search(r"node-1 is the owner as of slot \d+\nSlotChanges\(.*'node-1'", output), output
+    (shown,) = blocks("text")
+    assert shown in output, output
 
 
 @pytest.fixture(scope="module")
