@@ -1,64 +1,103 @@
-"""The screenshots in README and docs: SVG screens of recorded runs of real clusters.
+"""The screenshots in README and docs: SVG screens of real clusters, live or recorded.
 
 ``just screenshots`` regenerates them in ``docs/screenshots``.
 """
 
 import os
+import re
 import tempfile
 import time
 from pathlib import Path
 
 import anyio
 
+from tests.dashboard.record import START_S, Stage
+from trex_paxos import connect, read_cluster
+from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
+from trex_paxos.dashboard.tui.feed import open_feed
 from trex_paxos.dashboard.tui.replay import open_replay
 
 HERE = Path(__file__).parent
 PLACE = HERE.parent.parent / "docs" / "screenshots"
 SCREENS = (
-    ("overview", "failover", 12_000, (120, 34), ()),
-    ("election", "failover", 8_300, (120, 34), ()),
-    ("no-quorum", "quorum", 17_000, (120, 34), ()),
-    ("explain", "failover", 12_000, (120, 34), ("down", "down", "down", "down", "e")),
-    ("listeners", "lagging", 24_000, (120, 26), ("2",)),
-    ("members", "failover", 20_000, (120, 34), ("3",)),
     ("members-nodes", "nodes", 15_000, (120, 26), ("3",)),
-    ("sql", "failover", 20_000, (120, 30), ("4", "f2", "enter")),
     ("keys", "applications", 10_500, (80, 24), ("6", "down", "right", *["down"] * 3)),
     ("keys-filter", "applications", 10_500, (80, 24), ("6", "slash", *"time", "enter")),
     ("service", "shards", 8_500, (80, 24), ("7",)),
 )
 """(name, recording, milliseconds into it, size, keys pressed)"""
+LIVE_S = 100
+"""The timeline has a column for each second, and should be full."""
 
 
-async def screen(
-    name: str, run: str, at_ms: int, size: tuple[int, int], keys: tuple[str, ...], theme: str
+def save(app: DashApp, name: str) -> None:
+    """Write the screen without Rich's web fonts, which would be loaded from another host."""
+    assert app.failure is None, app.failure
+    picture = re.sub(
+        r"@font-face \{.*?\}\s*", "", app.export_screenshot(title="trex-dash"), flags=re.DOTALL
+    )
+    (PLACE / f"{name}.svg").write_text(picture)
+    print(PLACE / f"{name}.svg")
+
+
+async def settle(app: DashApp, pilot) -> None:
+    for _ in range(20):  # an answer, a ring: worked out beside
+        await pilot.pause(0.05)
+    app.fold()
+    await pilot.pause()
+
+
+async def replayed(
+    name: str, run: str, at_ms: int, size: tuple[int, int], keys: tuple[str, ...]
 ) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         recording = HERE / "recordings" / f"{run}.trexrec.gz"
-        app = DashApp(
-            lambda: open_replay(recording, directory=Path(scratch), speed=0, at_ms=at_ms),
-            theme=theme,
-        )
+        app = DashApp(lambda: open_replay(recording, directory=Path(scratch), speed=0, at_ms=at_ms))
         async with app.run_test(size=size) as pilot:
             with anyio.fail_after(60):
                 while not app.view.voters or app.view.followed is None:
                     await pilot.pause()
             app.fold()
             await pilot.press(*keys)
-            for _ in range(20):  # an answer, a ring: worked out beside
-                await pilot.pause(0.05)
-            app.fold()
-            await pilot.pause()
-            PLACE.mkdir(parents=True, exist_ok=True)
-            (PLACE / f"{name}.svg").write_text(app.export_screenshot(title="trex-dash"))
-            print(PLACE / f"{name}.svg")
+            await settle(app, pilot)
+            save(app, name)
+
+
+async def live() -> None:
+    """Five healthy voters under light load, and a ring of six members in three zones."""
+    with (
+        tempfile.TemporaryDirectory(prefix="trex-record-") as folder,
+        LocalCluster(Path(folder), name="harbour") as cluster,
+    ):
+        cluster.start_voters()
+        config, _ = read_cluster(cluster.config_path)
+        admin = cluster.credentials()
+        app = DashApp(
+            lambda: open_feed(config, admin, name="dash", directory=Path(folder) / "dash")
+        )
+        async with (
+            connect(config, admin, deadline_s=START_S) as client,
+            anyio.create_task_group() as tasks,
+        ):
+            await client.put("ring/tokens_per_weight", "4")
+            tasks.start_soon(Stage(cluster, client).writing)
+            async with app.run_test(size=(110, 30)) as pilot:
+                for number, zone in enumerate("abcabc", 1):
+                    await anyio.sleep(LIVE_S / 6)
+                    await client.join(f"node-{number}", zone=zone, address=f"10.0.0.{number}:9000")
+                await settle(app, pilot)
+                save(app, "overview")
+                await pilot.press("3")
+                await settle(app, pilot)
+                save(app, "members")
+            tasks.cancel_scope.cancel()
 
 
 async def main() -> None:
-    for name, run, at_ms, size, keys in SCREENS:
-        await screen(name, run, at_ms, size, keys, "textual-dark")
-    await screen("overview-light", "failover", 12_000, (80, 24), (), "textual-light")
+    for each in SCREENS:
+        await replayed(*each)
+    await live()
 
 
 if __name__ == "__main__":

@@ -83,6 +83,12 @@ def test_the_pages_that_the_product_cites_exist():
     assert cited and dead([(ROOT / page, anchor) for page, anchor in cited]) == []
 
 
+def test_every_picture_is_on_a_page():
+    shown = {file for page in PAGES for file, _ in links(page)}
+    pictures = [each for each in ROOT.glob("docs/**/*.*") if each.suffix != ".md"]
+    assert pictures and [each.name for each in pictures if each.resolve() not in shown] == []
+
+
 def test_the_index_lists_every_page():
     listed = {file for file, _ in links(INDEX)}
     missing = [page.name for page in MANUAL if page != INDEX and page.resolve() not in listed]
