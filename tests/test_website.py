@@ -22,6 +22,8 @@ def test_the_site_has_every_page_and_needs_no_other_host(tmp_path):
     for page in ROOT.glob("docs/**/*.md"):
         name = str(page.relative_to(ROOT).with_suffix(".html")).replace("README", "index")
         assert (site / name).exists() and name in searched
+    reference = (site / "docs" / "reference.html").read_text()
+    assert re.findall(r"^ *- <code>.*|.*</code>\\$", reference, re.MULTILINE) == [], "a broken list"
     for file in site.rglob("*"):
         if file.suffix in (".html", ".css", ".svg"):
             assert not LOADED_FROM_ELSEWHERE.search(file.read_text()), file

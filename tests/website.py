@@ -51,13 +51,24 @@ def page_for(source: Path) -> Path:
     return source.with_name(f"{source.name}.md")
 
 
+def in_zensicals_dialect(text: str) -> str:
+    """Zensical reads lists and line breaks otherwise than GitHub, for which the pages are made."""
+    parts = re.split(r"(^```.*?^```)", text, flags=re.MULTILINE | re.DOTALL)
+    for at in range(0, len(parts), 2):  # those between the blocks of code
+        prose = parts[at].replace("\\\n", "<br>\n")
+        prose = re.sub(r"^ {2,3}(?=\S)", "    ", prose, flags=re.MULTILINE)
+        # After an item's second paragraph, the next item needs an empty line.
+        parts[at] = re.sub(r"(\n\n(?: {4}.*\n)+)(?=- |\d+\. )", r"\1\n", prose)
+    return "".join(parts)
+
+
 def as_markdown(source: Path) -> str:
     """A page as it is, a folder as a list of its files, and any other file as a block of code."""
     if source.is_dir():
         names = sorted(each.name for each in source.iterdir() if each.name[0] not in "._")
         return f"# {source.name}/\n\n" + "".join(f"- [{name}]({name})\n" for name in names)
     if source.suffix == ".md":
-        return source.read_text()
+        return in_zensicals_dialect(source.read_text())
     hidden = "---\nsearch:\n  exclude: true\n---\n"
     return f"{hidden}# {source.name}\n\n```{source.suffix[1:]}\n{source.read_text()}\n```\n"
 
