@@ -25,6 +25,10 @@ class NotNowError(Exception):
     """The port cannot serve now, but may later."""
 
 
+class LongAnswerError(ConfigError):
+    """An answer is longer than its reader allows."""
+
+
 class PortFailure(msgspec.Struct):
     """The body of an error. The HTTP port has a word in ``error``, the etcd port a text."""
 
@@ -69,6 +73,8 @@ class PortExchange:
     def __init__(self, address: PortAddress, streams: Streams, silence_s: float) -> None:
         self.address: Final = address
         self.silence_s = silence_s
+        self.headers: dict[str, str] = {}
+        """Further headers of each request."""
         self._reader, self._writer = streams
         self._http = h11.Connection(h11.CLIENT)
         self._unread = bytearray()
@@ -85,6 +91,7 @@ class PortExchange:
             self._http.start_next_cycle()
         data = b"" if body is None else msgspec.json.encode(body)
         headers = [("host", self.address.authority), ("content-length", str(len(data)))]
+        headers += self.headers.items()
         target = (self.address.path if self.address.port else "") + path
         request = h11.Request(method="POST" if data else "GET", target=target, headers=headers)
         parts = (request, h11.Data(data), h11.EndOfMessage())
@@ -130,7 +137,7 @@ class PortExchange:
             return False
         self._unread += event.data
         if len(self._unread) > bytes_max:
-            raise ConfigError(NO_LISTENER)
+            raise LongAnswerError(NO_LISTENER)
         return True
 
     async def _event(self) -> object:
