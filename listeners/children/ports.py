@@ -75,6 +75,8 @@ class Ports:
         client_ca, users = (
             Path(e) if e else None for e in (web.callers.client_ca, web.callers.users)
         )
+        if web.callers.needs_certificate:
+            check_cert_auth(ports, client_ca)
         self._is_plain = check_ports(ports, client_ca, users)
         self._service: Supervisor | None = None
         self._endpoint: EtcdChild | None = None
@@ -154,20 +156,40 @@ class PortTls(NamedTuple):
     certificate: Path | None
     is_insecure: bool
 
+    @property
+    def has_tls(self) -> bool:
+        """Whether the port is open, and serves TLS."""
+        if not self.address or self.is_insecure:
+            return False
+        return self.certificate is not None or is_exposed(self.option, self.address)
+
+
+def check_cert_auth(ports: tuple[PortTls, ...], client_ca: Path | None) -> None:
+    """Raise :class:`ConfigError` unless every port can do what ``--client-cert-auth`` asks for."""
+    if client_ca is None:
+        raise ConfigError(
+            "--client-cert-auth needs the authorities of the clients' certificates. Add --client-ca"
+        )
+    for port in ports:
+        if port.address and not port.has_tls:
+            raise ConfigError(
+                f"--client-cert-auth holds for every port, but {port.option} {port.address} has no "
+                f"TLS, so nobody could show a certificate there. Give it HOST:PORT and "
+                f"{port.option}-certificate, or leave that port out"
+            )
+
 
 def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path | None) -> bool:
     """Refuse options that would protect nothing, and warn of plain text. Returns whether there is
     such a warning. Raises :class:`ConfigError`."""
-    has_tls = is_plain = False
+    has_tls, is_plain = any(each.has_tls for each in ports), False
     for option, address, certificate, is_insecure in ports:
         if is_insecure and certificate:
             why = f"{option}-insecure turns TLS off, and {option}-certificate turns it on"
             raise ConfigError(f"{why}. Give one of them")
         if is_insecure and not address:
             raise ConfigError(f"{option}-insecure needs an address. Add {option} HOST:PORT")
-        is_reached = bool(address) and is_exposed(option, address)
-        has_tls |= bool(address and certificate) or (is_reached and not is_insecure)
-        if is_reached and is_insecure:
+        if is_insecure and is_exposed(option, address):
             is_plain = True
             why = (
                 f"{option}-insecure: keys, values and passwords travel in plain text, and without "

@@ -25,6 +25,7 @@ def admitting(
     users: Logins | None = None,
     authorities: Authorities | None = None,
     is_plain: bool = False,
+    needs_certificate: bool = False,
 ) -> Admit:
     """Admits callers by the revocations that ``listener`` knows. See :class:`Guard`."""
     replica = replica_of(listener)
@@ -38,6 +39,7 @@ def admitting(
         users=users,
         authorities=authorities,
         is_plain=is_plain,
+        needs_certificate=needs_certificate,
     )
 
     def admit(visitor: Visitor) -> Grant | None:
@@ -53,6 +55,8 @@ def admitting(
         try:
             if visitor.is_probe or (users is not None and visitor.is_before_login):
                 guard.check_page(shown)
+                if not visitor.is_probe:
+                    guard.check_login(shown)
                 return None
             return guard.admit(shown).grant
         except RefusedError as refusal:

@@ -33,8 +33,10 @@ def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointP
         host = _certified(setup.certificate or setup.writer, ip)
     address = with_port(host, port) if host else ""
     callers, machine = setup.callers, _machine() if is_loopback(ip) or host in ANY_HOSTS else ""
-    kind = is_tls, is_loopback(ip), machine, bool(callers.users), bool(callers.client_ca)
-    return EndpointPlace(ip, address if len(address) <= ETCD_ADDRESS_BYTES_MAX else "", repr(kind))
+    kind = repr((is_tls, is_loopback(ip), machine, bool(callers.users), bool(callers.client_ca)))
+    if callers.needs_certificate:  # the others keep the kind that older endpoints have too
+        kind += " --client-cert-auth"
+    return EndpointPlace(ip, address if len(address) <= ETCD_ADDRESS_BYTES_MAX else "", kind)
 
 
 def group_of(place: EndpointPlace, grant: Grant | None) -> int:

@@ -164,6 +164,7 @@ async def serve(
             users=users,
             authorities=tls.authorities if tls else None,
             is_plain=callers.is_plain(sock),
+            needs_certificate=callers.needs_certificate,
         )
         async with serving(
             endpoint.handlers | (auth.handlers(keyspace, users) if users else {}),

@@ -77,6 +77,7 @@ async def guarded(
         authorities=tls.authorities if tls else None,
         ceiling=Ceiling(setup.ceiling, replica.cluster_id) if setup.ceiling else None,
         is_plain=is_plain,
+        needs_certificate=callers.needs_certificate,
     )
     async with serving(Guarded(either, guard, watch.ready), sock, tls):
         yield

@@ -18,7 +18,7 @@ from tests.credentials import papers
 from tests.voters.archive.test_archive import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
-from trex_paxos.listeners.children.ports import PortTls, check_ports
+from trex_paxos.listeners.children.ports import PortTls, check_cert_auth, check_ports
 from trex_paxos.runtime.http import refusals
 from trex_paxos.runtime.http.binding import Callers, Site, proofs
 from trex_paxos.runtime.http.errors import RefusedError
@@ -217,6 +217,20 @@ def test_plain_text_admits_programs_but_no_web_page(caplog):
         assert refusal(host) == "foreign_host", host
         assert refusal(host, only_reads=False) is None
     assert "--http-allow-host" in logged(caplog)[-1]["why"]
+
+
+def test_certificates_are_demanded_at_every_port_or_not_at_all(tmp_path):
+    safe, closed = (
+        PortTls("--etcd", f"{HERE}:1", tmp_path, False),
+        PortTls("--http", "", None, False),
+    )
+    check_cert_auth((closed, safe), tmp_path)
+    check_cert_auth((closed._replace(address="0.0.0.0:1"), safe), tmp_path)
+    with pytest.raises(ConfigError, match="Add --client-ca"):
+        check_cert_auth((closed, safe), None)
+    for address, is_insecure in ((f"{HERE}:2", False), ("unix:h", False), ("0.0.0.0:2", True)):
+        with pytest.raises(ConfigError, match=f"--http {address} has no TLS"):
+            check_cert_auth((PortTls("--http", address, None, is_insecure), safe), tmp_path)
 
 
 def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):

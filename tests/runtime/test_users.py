@@ -99,6 +99,71 @@ async def test_with_users_everybody_needs_a_proof(file):
         assert [verdict(port, None, each) for each in ("", "bad", token)] == [401, 401, ANN]
 
 
+async def test_a_certificate_and_a_password_can_both_be_demanded(file):
+    trex_user(file, "add bob --role reader")
+    guard = replace(GUARD, users=Logins(file, "--http"), needs_certificate=True)
+    guard = replace(guard, tokens=SimpleNamespace(have=lambda sent: sent == "Bearer good"))
+    token = await outcome(guard.users, "ann", b"secret")
+    sent = ("", "bad", token, "Bearer good")
+    for shown, expected in (
+        (None, [403, 403, 403, 403]),
+        (certificate("ann", THEIRS, days=-1), [403, 403, 403, 403]),
+        (certificate("ann", THEIRS), [401, 401, ANN, None]),
+        (certificate("bob", THEIRS), [Grant("bob", "reader"), 401, ANN, None]),
+        (certificate("machine", THEIRS), [403, 401, ANN, None]),
+    ):
+        assert [verdict(guard, shown, each) for each in sent] == expected
+    assert verdict(guard, certificate("x", OURS, uri_of(ANN, CLUSTER))) == ANN
+    assert trex_user(file, "add ann --no-password").exit_code == 0
+    assert verdict(guard, certificate("ann", THEIRS)) == ANN
+    assert verdict(guard, certificate("ann", THEIRS), token) == 401
+
+
+async def test_without_a_certificate_no_password_is_checked(file):
+    guard = replace(GUARD, users=Logins(file, "--http"), needs_certificate=True)
+    for login in (b"ann:secret", b"ann:wrong"):
+        basic = f"Basic {base64.b64encode(login).decode()}"
+        with pytest.raises(RefusedError, match="--client-cert-auth"):
+            await guard.with_token(Presented(None, None, None, authorization=basic))
+
+
+@pytest.mark.parametrize(
+    ("words", "password"), [("add ann", "new"), ("add ann --no-password", None)]
+)
+async def test_nobody_is_a_user_whose_password_is_not_set_yet(file, words, password):
+    file.write_bytes(users.encode_users({"ann": users.User("reader", is_locked=True)}))
+    guard = replace(GUARD, users=Logins(file, "--http"))
+    changed = trex_user(file, "add ann --role writer --prefix app/")
+    assert "Nobody can log in as ann" in changed.stderr
+    for port in (guard, replace(guard, needs_certificate=True)):
+        assert verdict(port, certificate("ann", THEIRS)) == 403
+    assert await outcome(guard.users, "ann", b"") == 401
+    assert "Nobody" not in trex_user(file, words, password).stderr
+    assert verdict(guard, certificate("ann", THEIRS)) == ANN
+
+
+@pytest.mark.parametrize(
+    ("rights", "cells", "said"),
+    [
+        ("writer --prefix a/", "a/ all", "To limit reading too, add --read-prefix"),
+        ("writer --prefix a/ --read-prefix a/", "a/ a/", ""),
+        ("writer", "all all", "may read and change all keys"),
+        ("admin", "all all", "may read and change all keys"),
+        ("reader", "- all", "may read all keys"),
+        ("reader --read-prefix a/", "- a/", ""),
+    ],
+)
+def test_the_command_says_where_a_user_has_no_limit(tmp_path, rights, cells, said):
+    file = tmp_path / "users.json"
+    added = trex_user(file, f"add bob --role {rights}")
+    assert said in added.stderr and bool(said) == bool(added.stderr)
+    for printed in (added, trex_user(file, "list")):
+        assert printed.stdout.split()[-3:-1] == cells.split()
+    (row,) = json.loads(trex_user(file, "list --json").stdout)
+    assert list(row) == ["name", "role", "prefixes", "read_prefixes", "has_password"]
+    assert row["read_prefixes"] == ([] if said else ["a/"])
+
+
 async def test_a_token_holds_at_every_port_until_the_password_changes(file):
     here, there = Logins(file, "--http"), Logins(file, "--etcd")
     token = await outcome(here, "ann", b"secret")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -71,6 +71,12 @@ def user_add(
     password_stdin: Annotated[
         bool, typer.Option("--password-stdin", help="Read a new password from standard input.")
     ] = False,
+    no_password: Annotated[
+        bool,
+        typer.Option(
+            "--no-password", help="Remove its password, so that its certificate is enough."
+        ),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Add a user, or replace its rights. It keeps its password unless you give a new one. A user
@@ -85,7 +91,10 @@ def user_add(
     from trex_paxos.runtime.http.users import User, UserRole
 
     known = next((each for each in get_args(UserRole) if each == role), None)
-    if known is None and (role or prefix or read_prefix or not password_stdin):
+    if password_stdin and no_password:
+        end(USAGE, "--password-stdin sets a password, and --no-password removes it. Give one")
+    sets_password = password_stdin or no_password
+    if known is None and (role or prefix or read_prefix or not sets_password):
         end(USAGE, "--role must be reader, writer or admin")
     wanted = known and User(known, tuple(prefix or ()), tuple(read_prefix or ()))
     if wanted:
@@ -103,11 +112,14 @@ def user_add(
                 f"{name} has prefixes, and would have none. Give them again, or leave --role out "
                 "to keep its rights. To lift the limit, first run `trex user remove`",
             )
-        password = before.password if before else None
+        password = before.password if before and not no_password else None
         if given is not None:
             password = _stored(given, password)
-        users[name] = replace(user, password=password)
-    show([_row(name, users[name])], as_json)
+        is_locked = before is not None and before.is_locked and not sets_password
+        users[name] = replace(user, password=password, is_locked=is_locked)
+    show_users({name: users[name]}, as_json)
+    if wanted and not wanted.read_prefixes:
+        say(_reads_all(name, wanted))
     if before is not None and before.grant(name) != users[name].grant(name):
         say(f"{name} was a user already. Its rights were replaced.")
 
@@ -118,7 +130,7 @@ def user_list(file: File, as_json: Json = False) -> None:
     """List the users and their rights."""
     from trex_paxos.runtime.http.users import read_users
 
-    show([_row(*each) for each in read_users(file).items()], as_json, "no users")
+    show_users(read_users(file), as_json)
 
 
 @user_app.command("remove")
@@ -156,14 +168,41 @@ def _loses_a_limit(before: User, after: User) -> bool:
     )
 
 
-def _row(name: str, user: User) -> dict[str, object]:
-    return {
+def _reads_all(name: str, user: User) -> str:
+    said = f"{name} may read all keys."
+    if user.prefixes:
+        return f"{said} --prefix limits only writing. To limit reading too, add --read-prefix."
+    if user.role == "reader":
+        return f"{said} To limit that, add --read-prefix."
+    return f"{name} may read and change all keys."
+
+
+def show_users(users: Mapping[str, User], as_json: bool) -> None:
+    """Print ``users`` with their rights, and name those that nobody can log in as."""
+    show([_row(name, user, as_json) for name, user in users.items()], as_json, "no users")
+    if locked := [name for name, user in users.items() if user.is_locked]:
+        say(
+            f"Nobody can log in as {', '.join(locked)} yet. Set each password with `trex user add "
+            "NAME --users FILE --password-stdin`, or give --no-password if a certificate is enough."
+        )
+
+
+def _row(name: str, user: User, as_json: bool) -> dict[str, object]:
+    row: dict[str, object] = {
         "name": name,
         "role": user.role,
         "prefixes": list(user.prefixes),
         "read_prefixes": list(user.read_prefixes),
         "has_password": user.password is not None,
     }
+    if as_json:
+        return row
+    # A table shows an empty list as "-", which people take for "nothing".
+    if not user.read_prefixes:
+        row["read_prefixes"] = "all"
+    if not user.prefixes and user.role != "reader":
+        row["prefixes"] = "all"
+    return row
 
 
 @contextmanager

@@ -147,7 +147,7 @@ class Holder:
 class Site:
     """A listener with both ports on TLS, and its files."""
 
-    def __init__(self, stack: ExitStack, here, at) -> None:
+    def __init__(self, stack: ExitStack, here, at, *options: str) -> None:
         self.stack, self.cluster, self.ports = stack, here, at
         names = "users.json", "seen.json", "authorities.crt", "tokens", "server.pem"
         self.users, self.seen, self.bundle, self.tokens, self.own = (
@@ -168,6 +168,7 @@ class Site:
             *(f"--etcd=127.0.0.1:{at[1]}", f"--etcd-certificate={self.own}", "--no-store"),
             *(f"--users={self.seen}", f"--client-ca={self.bundle}", f"--http-token={self.tokens}"),
             f"--health=127.0.0.1:{at[2]}",
+            *options,
         )
         self.admin = stack.enter_context(connect_blocking(here.config_path, deadline_s=SOON_S))
         self.health = stack.enter_context(client(at[2]))

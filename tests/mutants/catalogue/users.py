@@ -26,12 +26,25 @@ PROOF = UNIT + "with_users_everybody_needs_a_proof"
 TOKEN = UNIT + "a_token_holds_at_every_port_until_the_password_changes"
 DAMAGE = UNIT + "a_file_that_cannot_be_used_admits_nobody_until_it_is_mended"
 REAL = "e2e/security/test_users.py::test_a_password_from_the_login_to_the_removal"
+BOTH = UNIT + "a_certificate_and_a_password_can_both_be_demanded"
+UNSET = UNIT + "nobody_is_a_user_whose_password_is_not_set_yet"
+WAYS = "e2e/security/test_cert_auth.py::test_every_way_in_needs_both"
 
 # fmt: off
 MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("issuer-is-believed", "only the authority's signature makes a certificate of the cluster", CERTIFICATES, "read.verify_directly_issued_by(own)", "holder_of(certificate, cluster_id) if read.extensions else read.verify_directly_issued_by(own)", SIGNED),
     ("own-is-foreign", "a certificate of the cluster's authority is never a foreign one", CERTIFICATES, "            return None\n", "            holder_of(certificate, cluster_id)\n            break\n", SIGNED),
     ("expired", "a foreign certificate expires", GUARD, "time.time() >= foreigner.not_after_s", "False", SIGNED),
+    ("cert-auth-ignored", "--client-cert-auth admits no password alone", GUARD, "if self.needs_certificate:\n            why", "if False:\n            why", BOTH),
+    ("cert-auth-no-password", "with --client-cert-auth, a user with a password must send it", GUARD, "self.needs_certificate and self.users.has_password(foreigner.name)", "False", BOTH),
+    ("cert-auth-unasked", "without --client-cert-auth, a user's certificate is enough", GUARD, "self.needs_certificate and self.users.has_password", "self.users.has_password", PROOF),
+    ("cert-auth-guess-http", "HTTP checks no password of a caller without a certificate", GUARD, "        self.check_login(shown)\n", "", UNIT + "without_a_certificate_no_password_is_checked"),
+    ("cert-auth-guess-etcd", "etcd's port gives no token to a caller without a certificate", "listeners/etcd/guard.py", "guard.check_login(shown)", "pass", WAYS),
+    ("cert-auth-not-http", "--client-cert-auth holds at the HTTP port", "listeners/http/service.py", "        needs_certificate=callers.needs_certificate,\n", "", WAYS),
+    ("cert-auth-not-etcd", "--client-cert-auth holds at the etcd port", "listeners/etcd/process.py", "            needs_certificate=callers.needs_certificate,\n", "", WAYS),
+    ("cert-auth-plain-port", "--client-cert-auth leaves no port without TLS", PORTS_SETUP, "if port.address and not port.has_tls:", "if False:", PORTS + "certificates_are_demanded_at_every_port_or_not_at_all"),
+    ("unset-admits", "nobody is a user whose password is not set yet", LOGINS, " if not user.is_locked}", "}", UNSET),
+    ("unset-is-lost", "new rights do not unlock a user", "dashboard/cli/commands/user.py", "is_locked=is_locked", "is_locked=False", UNSET),
     ("any-name", "a common name must be a user", GUARD, "self.users.named(foreigner.name)", 'self.users.named("ann")', PROOF),
     ("local", "with users, a local caller needs a proof", GUARD, "is_local and self.tokens is None and self.users is None", "is_local and self.tokens is None", PROOF),
     ("plain", "with users, a caller by plain text needs a proof", GUARD, "is_plain and self.tokens is None and self.users is None", "is_plain and self.tokens is None", PROOF),

@@ -29,12 +29,13 @@ _HOST_AND_PORT: Final = r"(?P<host>[a-z0-9_.-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?"
 
 
 class Callers(msgspec.Struct, frozen=True):
-    """Whom else a port admits: the values of ``--client-ca`` and ``--users``, and of the port's own
-    ``--http-insecure`` or ``--etcd-insecure``."""
+    """Whom else a port admits: the values of ``--client-ca`` and ``--users``, of the port's own
+    ``--http-insecure`` or ``--etcd-insecure``, and of ``--client-cert-auth``."""
 
     client_ca: str = ""
     users: str = ""
     is_insecure: bool = False
+    needs_certificate: bool = False
 
     def is_plain(self, sock: socket.socket) -> bool:
         """Whether other machines can reach ``sock`` without TLS."""

@@ -10,10 +10,12 @@ TLS                holders of a token, or of a cluster certificate that is valid
 =================  ============================================================================
 
 If there is a file of tokens or users, every caller needs a token, a password or a certificate.
-A certificate of ``--client-ca`` is the user with its common name. The operator can allow
-further values of ``Host`` and ``Origin``, such as those of a proxy. No web page may write, whatever
-its site. A port asks again while a request is open, so a stream ends when its access does. What a
-grant allows is for the application to decide.
+A certificate of ``--client-ca`` is the user with its common name. With ``--client-cert-auth``,
+nothing counts without a certificate, and a user that has a password must send it too.
+
+The operator can allow further values of ``Host`` and ``Origin``, such as those of a proxy. No web
+page may write, whatever its site. A port asks again while a request is open, so a stream ends when
+its access does. What a grant allows is for the application to decide.
 """
 
 from __future__ import annotations
@@ -99,6 +101,8 @@ class Guard:
     """Returns the rights of the write credentials, if they are to limit what all callers read."""
     is_plain: bool = False
     """Whether other machines can connect without TLS. Then ``is_local`` is false."""
+    needs_certificate: bool = False
+    """The value of ``--client-cert-auth``."""
     refusals: RefusalLog = field(default_factory=RefusalLog)
 
     def admit(self, shown: Presented) -> Admitted:
@@ -117,6 +121,7 @@ class Guard:
         scheme, _, encoded = shown.authorization.partition(" ")
         if self.users is None or scheme.lower() != "basic":
             return shown
+        self.check_login(shown)
         try:
             name, _, password = base64.b64decode(encoded).partition(b":")
             token = await self.users.token_for(name_of(name), password, shown.address)
@@ -124,10 +129,21 @@ class Guard:
             return shown  # it has no token either, so it is refused
         return shown._replace(authorization=token)
 
+    def check_login(self, shown: Presented) -> None:
+        """Raise :class:`RefusedError` if the caller may not even try a password. Otherwise the
+        answer would tell a caller without a certificate whether its guess was right."""
+        if self.needs_certificate:
+            try:
+                self._certified(shown)
+            except RefusedError as refusal:
+                self.log(shown, refusal)
+                raise
+
     def log(self, shown: Presented, refusal: RefusedError) -> None:
         """Log a refusal, at a bounded rate."""
         why = str(refusal)
-        if refusal.reason == "unauthorized" and not (self.is_local or self.is_plain):
+        lacks_certificate = not (self.is_local or self.is_plain or self.needs_certificate)
+        if refusal.reason == "unauthorized" and lacks_certificate:
             why += ". --client-ca admits certificates of another authority, and --users passwords"
         if refusal.reason != "not_ready":
             self.refusals.add(self.option, refusal.reason, shown.address, why)
@@ -137,16 +153,22 @@ class Guard:
         """Whether other machines need no credentials."""
         return self.is_plain and self.tokens is None and self.users is None
 
-    def _caller(self, shown: Presented) -> Admitted:
-        foreigner = None
+    def _certified(self, shown: Presented) -> Grant | Foreigner | None:
+        """The holder of the caller's certificate, which is valid now; None if it shows none."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
-            foreigner = self._foreigner(certificate, shown.session)
-            if foreigner is None:
-                grant = self._grant(certificate)
-                return Admitted(f"{grant.role} {grant.name}", grant, "certificate")
+            return self._foreigner(certificate, shown.session) or self._grant(certificate)
+        if self.needs_certificate:
+            why = "this port has --client-cert-auth. Connect with a certificate of its --client-ca"
+            raise RefusedError(403, "forbidden", why)
+        return None
+
+    def _caller(self, shown: Presented) -> Admitted:
+        holder = self._certified(shown)
+        if isinstance(holder, Grant):
+            return Admitted(f"{holder.role} {holder.name}", holder, "certificate")
         if self.tokens is not None and self.tokens.have(shown.authorization):
             return Admitted("" if self.is_local else shown.address, None, "token")
-        if grant_of_user := self._user(shown.authorization, foreigner):
+        if grant_of_user := self._user(shown.authorization, holder):
             return Admitted(f"user {grant_of_user.name}", grant_of_user, "user")
         if self.is_local and self.tokens is None and self.users is None:
             return Admitted("", None, None)
@@ -168,6 +190,12 @@ class Guard:
             return self.users.bearer(authorization)
         if foreigner is None:
             return None
+        if self.needs_certificate and self.users.has_password(foreigner.name):
+            why = (
+                f"the user {foreigner.name!r} has a password, and this port has "
+                "--client-cert-auth. Send the name and password too"
+            )
+            raise RefusedError(401, "unauthorized", why, CHALLENGE)
         if grant := self.users.named(foreigner.name):
             return grant
         why = f"your certificate's common name {foreigner.name!r} is no user. See `trex user add`"

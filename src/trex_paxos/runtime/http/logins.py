@@ -65,6 +65,11 @@ class Logins:
         self._refresh()
         return self._grants.get(name)
 
+    def has_password(self, name: str) -> bool:
+        """Whether ``name`` is a user with a password."""
+        self._refresh()
+        return name in self._passwords
+
     def bearer(self, authorization: str) -> Grant | None:
         """The rights of the user whose token is in that header, with or without a scheme."""
         self._refresh()
@@ -157,6 +162,7 @@ class Logins:
             self._trouble = str(error)
             return
         self._trouble = ""
+        users = {name: user for name, user in users.items() if not user.is_locked}
         self._grants = {name: user.grant(name) for name, user in users.items()}
         self._passwords = {name: user.password for name, user in users.items() if user.password}
         current = set(self._passwords.values())

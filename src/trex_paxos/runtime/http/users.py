@@ -50,6 +50,8 @@ class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     prefixes: tuple[str, ...] = ()
     read_prefixes: tuple[str, ...] = ()
     password: Password | None = None
+    is_locked: bool = False
+    """Its password is not known yet. Until it is, nobody is this user, not even by certificate."""
 
     def grant(self, name: str) -> Grant:
         """Its rights. Raises :class:`ConfigError` if they make no sense."""
