@@ -16,8 +16,9 @@ from trex_paxos.listeners.etcd.rpc import (
     RpcError,
     Unary,
     etcd_error,
+    id_of,
 )
-from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace, id_of
+from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace
 from trex_paxos.listeners.etcd.wire import messages
 
 NO_SIZE: Final = 1

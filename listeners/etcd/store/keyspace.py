@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import time
 from collections.abc import Callable
@@ -20,7 +19,15 @@ from trex_paxos.core.metadata.kv.commands import KvDelete, KvDone, KvRevoke, KvT
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA, STALL_MS
 from trex_paxos.core.wire.messages import Kind, Submit
-from trex_paxos.listeners.etcd.rpc import Code, Proto, Readable, RpcCaller, RpcError, etcd_error
+from trex_paxos.listeners.etcd.rpc import (
+    Code,
+    Proto,
+    Readable,
+    RpcCaller,
+    RpcError,
+    etcd_error,
+    id_of,
+)
 from trex_paxos.listeners.etcd.store import errors
 from trex_paxos.listeners.etcd.store.history import KeyHistory
 from trex_paxos.listeners.etcd.store.readable import readable_by
@@ -247,8 +254,3 @@ def _allowed(command: Level4, *grants: Grant | None) -> Level4:
     if any(why_denied(grant, request, lambda _: named) for grant in limited):
         raise errors.denied()
     return command
-
-
-def id_of(name: bytes) -> int:
-    """A number above 0 that fits a signed 64-bit field."""
-    return int.from_bytes(hashlib.sha256(name).digest()[:8]) >> 1 or 1
