@@ -69,7 +69,7 @@ def carry_out(
         try:
             passed: tuple[str, ...] = ()
             if planned and not dry_run:
-                with _progress(len(planned)) as report_progress:
+                with progress_bar(len(planned), "writing") as report_progress:
                     passed = await bulk.write(client, planned, slots, report_progress)
         except bulk.StoppedError as error:
             stop(error)
@@ -113,7 +113,7 @@ def _print_difference(planned: tuple[Edit, ...]) -> None:
 
 
 @contextmanager
-def _progress(keys: int) -> Iterator[Callable[[int], None]]:
+def progress_bar(keys: int, what: str) -> Iterator[Callable[[int], None]]:
     """Show a progress bar on a terminal. Yields the function that updates it."""
     if keys < PROGRESS_KEYS or not sys.stderr.isatty():
         yield lambda _: None
@@ -122,7 +122,7 @@ def _progress(keys: int) -> Iterator[Callable[[int], None]]:
     from rich.progress import Progress
 
     with Progress(console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("writing", total=keys)
+        task = progress.add_task(what, total=keys)
         yield lambda written: progress.update(task, completed=written)
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from trex_paxos.dashboard.cli import etcd_options
 from trex_paxos.dashboard.cli.common import (
     REFUSED,
     USAGE,
@@ -355,32 +356,71 @@ def config_apply(
 @on_cluster()
 def config_import(
     call: Call,
-    file: File,
+    file: Annotated[
+        Path | None, typer.Argument(metavar="FILE", help="`-`: read it from standard input.")
+    ] = None,
     format_: Annotated[
-        str,
+        str | None,
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_IMPORT_FORMAT",
-            help="consul: what `consul kv export` writes. etcd: what `etcdctl get --prefix PREFIX "
-            "-w json` writes.",
+            help="Of FILE. consul: what `consul kv export` writes. etcd: what `etcdctl get "
+            "--prefix PREFIX -w json` writes.",
         ),
-    ],
+    ] = None,
     skip_binary: Annotated[
         bool,
         typer.Option(
             "--skip-binary",
             envvar="TREX_CONFIG_IMPORT_SKIP_BINARY",
-            help="Leave out keys and values that are not UTF-8 text, and list those keys.",
+            help="Leave out the keys and values of FILE that are not UTF-8 text, and list those "
+            "keys.",
         ),
     ] = False,
     dry_run: DryRun = False,
+    from_etcd: etcd_options.FromEtcd = None,
+    overwrite: etcd_options.Overwrite = False,
+    prune: etcd_options.Prune = False,
+    keep_others: etcd_options.KeepOthers = False,
+    cacert: etcd_options.Cacert = None,
+    cert: etcd_options.Cert = None,
+    key: etcd_options.CertKey = None,
+    insecure_skip_tls_verify: etcd_options.SkipVerify = False,
+    user: etcd_options.User = None,
+    password: etcd_options.Password = None,
 ) -> None:
-    """Write the keys and values that Consul or etcd exported.
+    """Copy a running etcd, or write the keys and values that Consul or etcd exported to FILE.
 
-    It shows and writes the difference like `trex config apply`, and removes nothing. Values that
-    are not UTF-8 text need feature level 3 (`trex upgrade`), and such keys level 4. Otherwise
-    nothing is written, unless --skip-binary leaves those keys out.
+    --from-etcd copies all keys and leases, and only reads there. Run again, it copies the
+    difference, deletions too. The exit code is 0 only if both sides are equal, and etcd has not
+    changed since the copy. Keys that it has not written itself stop it, unless an option says what
+    to do with them.
+
+    With FILE, it shows and writes the difference like `trex config apply`, and removes nothing.
+    Values that are not UTF-8 text need feature level 3 (`trex upgrade`), and such keys level 4.
+    Otherwise nothing is written, unless --skip-binary leaves those keys out.
     """
+    if from_etcd is None:
+        if file is None or format_ is None:
+            end(USAGE, "Give a FILE and its --format, or --from-etcd URL")
+        if overwrite or prune or keep_others:
+            end(USAGE, "--overwrite, --prune and --keep-others are only for --from-etcd")
+        _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run)
+        return
+    if file is not None or skip_binary:
+        end(USAGE, "--from-etcd copies all keys of etcd. Leave out FILE and --skip-binary")
+    if prune and keep_others:
+        end(USAGE, "Give --prune or --keep-others, not both")
+    from trex_paxos.dashboard.cli.move import move
+    from trex_paxos.dashboard.keyfiles.etcd.difference import Permits
+    from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess
+
+    login = etcd_options.login_of(user, password)
+    access = EtcdAccess(from_etcd, cacert, cert, key, insecure_skip_tls_verify, *login)
+    move(call, access, Permits(overwrite, prune, keep_others), dry_run=dry_run)
+
+
+def _import_file(call: Call, file: Path, format_: str, *, skip_binary: bool, dry_run: bool) -> None:
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import consul_etcd, formats
 

@@ -1,0 +1,89 @@
+"""The options of ``trex config import --from-etcd``. Those for TLS and users are etcdctl's."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from trex_paxos.dashboard.cli.common import USAGE, end
+
+FromEtcd = Annotated[
+    str | None,
+    typer.Option(
+        "--from-etcd",
+        metavar="URL",
+        help="Copy the etcd that has a member at this address, such as https://etcd-1:2379.",
+    ),
+]
+Overwrite = Annotated[
+    bool,
+    typer.Option(
+        "--overwrite", help="Replace keys that the import has not written with those of etcd."
+    ),
+]
+Prune = Annotated[
+    bool,
+    typer.Option("--prune", help="Delete all keys that etcd lacks, whoever has written them."),
+]
+KeepOthers = Annotated[
+    bool,
+    typer.Option(
+        "--keep-others",
+        help="Leave keys that etcd lacks and the import has not written, and do not compare them.",
+    ),
+]
+Cacert = Annotated[
+    Path | None,
+    typer.Option("--cacert", envvar="ETCDCTL_CACERT", help="The authority of etcd's certificate."),
+]
+Cert = Annotated[
+    Path | None, typer.Option("--cert", envvar="ETCDCTL_CERT", help="Your certificate for etcd.")
+]
+CertKey = Annotated[
+    Path | None, typer.Option("--key", envvar="ETCDCTL_KEY", help="The private key of --cert.")
+]
+SkipVerify = Annotated[
+    bool,
+    typer.Option(
+        "--insecure-skip-tls-verify",
+        envvar="ETCDCTL_INSECURE_SKIP_TLS_VERIFY",
+        help="Do not check etcd's certificate.",
+    ),
+]
+User = Annotated[
+    str | None,
+    typer.Option(
+        "--user",
+        envvar="ETCDCTL_USER",
+        metavar="NAME",
+        help="A user of etcd that may read every key. NAME:PASSWORD gives its password too.",
+    ),
+]
+Password = Annotated[
+    str | None,
+    typer.Option(
+        "--password", envvar="ETCDCTL_PASSWORD", help="The password of --user (default: ask)."
+    ),
+]
+
+
+def login_of(user: str | None, password: str | None) -> tuple[str, str]:
+    """The name and the password, as etcdctl finds them. Both are empty without a ``user``."""
+    if not user:
+        return "", ""
+    if password:
+        return user, password
+    name, colon, password = user.partition(":")
+    if colon:
+        return name, password
+    if not (sys.stdin and sys.stdin.isatty()):
+        end(USAGE, f"The password of {name!r} is missing. Give --password, or ETCDCTL_PASSWORD")
+    import getpass
+
+    try:
+        return name, getpass.getpass(f"Password of {name} in etcd: ")
+    except EOFError:
+        end(USAGE, "No password was given")

@@ -1,0 +1,155 @@
+"""What an import from etcd has to write, and what keeps it from that. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.kv.keys import config_key
+from trex_paxos.core.metadata.state import QUOTAS
+from trex_paxos.dashboard.keyfiles.bulk import is_note
+from trex_paxos.dashboard.keyfiles.etcd.reading import (
+    CHANGE_THERE,
+    EtcdCopy,
+    Obstacle,
+    SourceKey,
+    row_bytes_of,
+    shown,
+)
+from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, TargetKey
+
+RECORD_BYTES: Final = 16 << 10
+RECORD_LEASE_BYTES: Final = 32
+"""The import's own two keys take about RECORD_BYTES of the quota, and this much for each lease."""
+_NOT_OWN: Final = "was not written by this import"
+_OVERWRITE: Final = "--overwrite replaces keys of the cluster with those of etcd"
+_OTHERS: Final = "--keep-others leaves the keys that only the cluster has, and --prune deletes them"
+
+
+class Permits(NamedTuple):
+    """What the user allows for keys that the import has not written."""
+
+    overwrite: bool = False
+    prune: bool = False
+    keep_others: bool = False
+
+
+class EtcdDifference(NamedTuple):
+    """The steps that make the cluster equal to the copy, in their order. A key that must get
+    another place in the order of creation is both ``deleted`` and ``created``."""
+
+    deleted: list[bytes]
+    revoked: list[int]
+    granted: list[int]
+    changed: list[SourceKey]
+    created: list[SourceKey]
+
+
+def difference(copy: EtcdCopy, target: EtcdTarget, permits: Permits) -> EtcdDifference:
+    """The steps for ``target``. Check them with :func:`obstacles`."""
+    kept = kept_leases(copy, target)
+    revoked = sorted(target.own_leases - kept.keys())
+    ending = {target.leases[each].id for each in revoked}
+    staying = {key: each for key, each in target.keys.items() if each.lease not in ending}
+
+    # Leases run out between two runs. That must not make all younger keys be copied again.
+    leased = [each for each in copy.keys if each.lease]
+    unleased = [each for each in copy.keys if not each.lease]
+    anew = {each.key for keys in (leased, unleased) for each in _misplaced(keys, staying)}
+
+    def differs(wanted: SourceKey) -> bool:
+        found = target.keys[wanted.key]
+        lease = kept.get(wanted.lease) if wanted.lease else 0
+        return (found.digest, found.lease) != (wanted.digest, lease)
+
+    gone = [
+        key
+        for key in _only_in_target(copy, target)
+        if permits.prune or target.keys[key].slot in target.own_slots
+    ]
+    return EtcdDifference(
+        deleted=[*gone, *(key for key in target.keys if key in anew)],
+        revoked=revoked,
+        granted=sorted(copy.leases.keys() - kept.keys()),
+        changed=[each for each in copy.keys if each.key not in anew and differs(each)],
+        created=[each for each in copy.keys if each.key in anew],
+    )
+
+
+def kept_leases(copy: EtcdCopy, target: EtcdTarget) -> dict[int, int]:
+    """The slots of the import's own leases that are as in etcd, by their ids."""
+    own = (target.leases[each] for each in target.own_leases)
+    return {
+        each.alias: each.id for each in own if each.ttl_ms == 1000 * copy.leases.get(each.alias, 0)
+    }
+
+
+def _misplaced(keys: Sequence[SourceKey], found: Mapping[bytes, TargetKey]) -> Sequence[SourceKey]:
+    """``keys`` from the first on that is missing, or was created too early. A key on a lease must
+    not share the revision of an older one, or both would hold their lock."""
+    revision = before = newest = 0
+    for at, each in enumerate(keys):
+        if each.created != revision:
+            revision, before = each.created, newest
+        earliest = before + 1 if each.lease else before
+        if each.key not in found or found[each.key].created < earliest:
+            return keys[at:]
+        newest = max(newest, found[each.key].created)
+    return ()
+
+
+def _only_in_target(copy: EtcdCopy, target: EtcdTarget) -> list[bytes]:
+    """Without the progress of other imports, which is the cluster's own."""
+    others = target.keys.keys() - {each.key for each in copy.keys}
+    return sorted(
+        key
+        for key in others
+        if target.keys[key].slot in target.own_slots or not is_note(config_key(key) or "")
+    )
+
+
+def obstacles(
+    copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, permits: Permits
+) -> Iterator[Obstacle]:
+    """What the ``steps`` would destroy without the user's consent, or leave unequal."""
+    if copy.revision < target.revision and not permits.overwrite:
+        why = f"is at revision {copy.revision}, and an earlier import read {target.revision}"
+        yield Obstacle("etcd", why, "If etcd was restored or replaced, --overwrite follows it")
+    for lease in steps.granted:
+        if lease in target.leases and lease not in target.own_leases:
+            why = "exists in the cluster, and was not granted by this import"
+            advice = f"`trex lease revoke {target.leases[lease].id}` ends that lease, with its keys"
+            yield Obstacle(f"lease {lease:x}", why, advice)
+    for each in (*steps.changed, *steps.created):
+        found = target.keys.get(each.key)
+        if found and found.slot not in target.own_slots and not permits.overwrite:
+            yield Obstacle(shown(each.key), f"is in the cluster, and {_NOT_OWN}", _OVERWRITE)
+    ending = {target.leases[each].id for each in steps.revoked}
+    for key in sorted({*_only_in_target(copy, target)} - {*steps.deleted}):
+        if target.keys[key].lease in ending:
+            why = f"is on a lease that has ended in etcd, and {_NOT_OWN}"
+            yield Obstacle(shown(key), why, "--prune deletes the keys that only the cluster has")
+        elif not permits.keep_others:
+            yield Obstacle(shown(key), f"is only in the cluster, and {_NOT_OWN}", _OTHERS)
+
+
+def over_quotas(
+    copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, used: Sequence[int]
+) -> Iterator[Obstacle]:
+    """The quotas that the ``steps`` would exceed. ``used`` is as in a voter's status."""
+    written = (*steps.changed, *steps.created)
+    replaced = (*steps.deleted, *(each.key for each in steps.changed))
+    leases = len(steps.granted) - len(steps.revoked)
+    size = sum(row_bytes_of(each.key, each.size) for each in written)
+    size -= sum(target.keys[key].row_bytes for key in replaced)
+    size += leases * (limits.ROW_BYTES + RECORD_LEASE_BYTES) + RECORD_BYTES
+    keys = len(written) - len(replaced) + [target.record_slot, target.mark_slot].count(0)
+    if not copy.is_whole:
+        keys, size = copy.count, copy.row_bytes
+        used = [0] * len(QUOTAS)
+    growth = {"bytes": size, "keys": keys, "leases": leases}
+    for quota, now in zip(QUOTAS, used, strict=False):
+        if quota.name in growth and (needed := now + growth[quota.name]) > quota.limit:
+            why = f"would need {needed} {quota.name}, and the limit is {quota.limit}"
+            yield Obstacle("the cluster", why, CHANGE_THERE)

@@ -1,0 +1,290 @@
+"""Reading one revision of etcd with its leases, and finding out whether it has changed since.
+
+etcd sends keys in the order of their names, and they are written in the order of their creation.
+So the values wait in a file, and only the names stay in memory.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import closing, suppress
+from typing import IO, Final, NamedTuple
+
+import msgspec
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.kv.commands import TO_LAST, TTL_S_MIN
+from trex_paxos.core.metadata.kv.keys import HIDDEN, config_key
+from trex_paxos.core.wire.messages import KV_COMMAND_BYTES_MAX
+from trex_paxos.dashboard.keyfiles.etcd.source import EtcdError, EtcdSource
+from trex_paxos.voters.client.watch.exchange import LongAnswerError
+
+VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX - (12 << 10)
+"""The largest value. The rest of its command is for the key, and for the import's own record."""
+FIRST_PAGE_KEYS: Final = 8
+PAGE_KEYS_MAX: Final = 4000
+PAGE_BYTES: Final = 4 << 20
+"""The size of keys and values that a page should have."""
+SHOWN_BYTES: Final = 200
+NAMED_KEYS: Final = 10
+EVENTS_MAX: Final = 1000
+"""So many of etcd's later changes are read, to name what still writes there."""
+CHANGE_THERE: Final = "Change or delete in etcd what does not fit"
+_ALL: Final[dict[str, object]] = {"key": b"\0", "range_end": TO_LAST}
+_HIDDEN_SIZE: Final = 1
+"""The size of its data that an endpoint of TRex reports to a user who may not read all of it."""
+
+
+class Obstacle(NamedTuple):
+    """Something that keeps the import from starting: what it is, why, and what to do."""
+
+    what: str
+    why: str
+    advice: str
+
+
+class SourceKey(msgspec.Struct, frozen=True, gc=False):
+    """A key of etcd. Its value is the ``size`` bytes at ``offset`` in the file of the copy."""
+
+    key: bytes
+    created: int
+    lease: int
+    digest: bytes
+    size: int
+    offset: int
+
+
+class _EtcdKey(msgspec.Struct, gc=False):
+    key: bytes
+    value: bytes = b""
+    lease: int = 0
+    create_revision: int = 0
+    mod_revision: int = 0
+
+
+class EtcdHeader(msgspec.Struct):
+    """Which etcd has answered, and its newest revision."""
+
+    revision: int = 0
+    cluster_id: int = 0
+
+
+class _EtcdRange(msgspec.Struct):
+    header: EtcdHeader
+    kvs: list[_EtcdKey] = []
+    more: bool = False
+    count: int = 0
+
+
+class _EtcdLease(msgspec.Struct, rename={"id": "ID", "ttl_s": "grantedTTL"}):
+    id: int = 0
+    ttl_s: int = 0
+
+
+class _EtcdLeases(msgspec.Struct):
+    header: EtcdHeader
+    leases: list[_EtcdLease] = []
+
+
+class _EtcdStatus(msgspec.Struct, rename={"size": "dbSize"}):
+    size: int = 0
+
+
+class _EtcdEvent(msgspec.Struct):
+    kv: _EtcdKey
+
+
+class _EtcdEvents(msgspec.Struct):
+    events: list[_EtcdEvent] = []
+    canceled: bool = False
+
+
+class _EtcdWatched(msgspec.Struct):
+    result: _EtcdEvents
+
+
+def digest_of(value: bytes) -> bytes:
+    """What stands for a value when both sides are compared."""
+    return hashlib.sha256(value).digest()[:16]
+
+
+def row_bytes_of(key: bytes, size: int) -> int:
+    """What ``key`` with a value of ``size`` bytes takes of the cluster's quota."""
+    return limits.ROW_BYTES + limits.text_bytes(config_key(key) or key) + size
+
+
+def shown(key: bytes) -> str:
+    """A key for a message, in quotes."""
+    start = key[:SHOWN_BYTES]
+    try:
+        text = repr(start.decode())
+    except UnicodeDecodeError:
+        text = repr(start).removeprefix("b")
+    return text if start == key else f"{text}..."
+
+
+class EtcdCopy:
+    """What etcd held at ``revision``. ``file`` is empty, and takes the values."""
+
+    def __init__(self, header: EtcdHeader, file: IO[bytes]) -> None:
+        self.cluster_id: Final = header.cluster_id
+        self.revision: Final = header.revision
+        self.keys: list[SourceKey] = []
+        """In the order of their creation."""
+        self.leases: dict[int, int] = {}
+        """The time to live of each lease, in seconds, by its id."""
+        self.orphans: list[bytes] = []
+        """The keys whose lease etcd did not have any more. They are not in ``keys``."""
+        self.misfits: list[Obstacle] = []
+        self.count = 0
+        self.row_bytes = 0
+        self._file = file
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the quotas of an empty cluster would hold it. If not, ``keys`` has only some."""
+        return self.count <= limits.CONFIG_KEYS_MAX and self.row_bytes <= limits.STATE_BYTES_MAX
+
+    def value_of(self, key: SourceKey) -> bytes:
+        """The value of one of ``keys``."""
+        self._file.seek(key.offset)
+        return self._file.read(key.size)
+
+    async def read(self, source: EtcdSource, told: Callable[[int], None]) -> None:
+        """Fill the copy. ``told`` is called with the number of keys so far."""
+        on_lease: Counter[int] = Counter()
+        async for page in _pages(source, self.revision):
+            for each in page:
+                self._add(each)
+            on_lease.update(each.lease for each in page if each.lease)
+            told(self.count)
+        for lease, count in on_lease.items():
+            if count > limits.LEASE_KEYS_MAX:
+                why = f"has {count} keys, and the limit is {limits.LEASE_KEYS_MAX}"
+                self.misfits.append(Obstacle(f"lease {lease:x}", why, CHANGE_THERE))
+        for lease in await _lease_ids(source):
+            found = await source.call("lease/timetolive", {"ID": str(lease)}, _EtcdLease)
+            if found.ttl_s:  # or it has just ended
+                self.leases[lease] = max(found.ttl_s, TTL_S_MIN)
+        ended = on_lease.keys() - self.leases.keys()
+        self.orphans = [each.key for each in self.keys if each.lease in ended]
+        self.keys = [each for each in self.keys if each.lease not in ended]
+        self.keys.sort(key=lambda each: each.created)
+
+    def _add(self, sent: _EtcdKey) -> None:
+        size = len(sent.value)
+        self.count += 1
+        self.row_bytes += row_bytes_of(sent.key, size)
+        if why := _why_unfit(sent.key, size):
+            self.misfits.append(Obstacle(shown(sent.key), why, CHANGE_THERE))
+        elif self.is_whole:
+            digest, offset = digest_of(sent.value), self._file.tell()
+            self._file.write(sent.value)
+            self.keys.append(
+                SourceKey(sent.key, sent.create_revision, sent.lease, digest, size, offset)
+            )
+
+
+def _why_unfit(key: bytes, size: int) -> str:
+    if config_key(key) is None:
+        prefix = next(each for each in HIDDEN if key.startswith(each.encode()))
+        return f"begins with {prefix}, as only the cluster's own keys may"
+    if len(key) > limits.KEY_BYTES_MAX:
+        return f"has {len(key)} bytes, and the limit is {limits.KEY_BYTES_MAX}"
+    if size > VALUE_BYTES_MAX:
+        return f"has a value of {size} bytes, and the limit is {VALUE_BYTES_MAX}"
+    return ""
+
+
+async def newest(source: EtcdSource) -> tuple[EtcdHeader, int]:
+    """The newest revision and its number of keys. The read is linearizable, so a member that is
+    cut off does not answer. etcd refuses it to a user who may not read every key."""
+    answer = await source.call("kv/range", {**_ALL, "count_only": True}, _EtcdRange)
+    return answer.header, answer.count
+
+
+async def check_shows_all(source: EtcdSource) -> None:
+    """Unlike etcd, an endpoint of TRex does not refuse such a user, but leaves keys out."""
+    try:
+        status = await source.call("maintenance/status", {}, _EtcdStatus)
+    except EtcdError as error:
+        if error.refusal.endswith("permission denied"):  # some versions of etcd tell only root
+            return
+        raise
+    if status.size == _HIDDEN_SIZE:
+        raise EtcdError(
+            f"{source.url} shows only some of its keys to you. Give a --user or a --cert that may "
+            "read every key"
+        )
+
+
+async def _pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdKey]]:
+    start, limit = b"\0", FIRST_PAGE_KEYS
+    while True:
+        request = {**_ALL, "key": start, "revision": revision, "limit": limit}
+        try:
+            page = await source.call("kv/range", request, _EtcdRange)
+        except LongAnswerError:
+            if limit == 1:
+                raise EtcdError(
+                    f"A value in etcd is far above the limit of {VALUE_BYTES_MAX} bytes. It is "
+                    f"that of the first key from {shown(start)} on. Delete it there"
+                ) from None
+            limit = max(1, limit // 16)
+            continue
+        yield page.kvs
+        if not (page.more and page.kvs):
+            return
+        start = page.kvs[-1].key + b"\0"
+        size = sum(len(each.key) + len(each.value) for each in page.kvs)
+        limit = max(1, min(4 * limit, PAGE_KEYS_MAX, limit * PAGE_BYTES // size))
+
+
+async def _lease_ids(source: EtcdSource) -> set[int]:
+    return {each.id for each in (await source.call("lease/leases", {}, _EtcdLeases)).leases}
+
+
+async def changes_since(source: EtcdSource, copy: EtcdCopy) -> str:
+    """How etcd differs from ``copy`` by now, as the end of a sentence; empty if it does not."""
+    header, count = await newest(source)
+    if header.cluster_id != copy.cluster_id or header.revision < copy.revision:
+        return "another etcd answers at this address now"
+    if header.revision != copy.revision:
+        written = await _written(source, copy.revision, header.revision)
+        return f"it has gone on to revision {header.revision}{_by_writes(written)}"
+    if differing := await _lease_ids(source) ^ copy.leases.keys():
+        return f"leases have begun or ended there, such as {min(differing):x}"
+    if copy.orphans:
+        return (
+            f"it has keys on leases that it does not know, such as {shown(copy.orphans[0])}. "
+            "Delete those keys there"
+        )
+    if count != len(copy.keys):
+        return f"it counts {count} keys, and has sent {len(copy.keys)}"
+    return ""
+
+
+def _by_writes(written: Counter[bytes]) -> str:
+    if not written:
+        return ""
+    most = ", ".join(shown(key) for key, _ in written.most_common(NAMED_KEYS))
+    more = len(written) - NAMED_KEYS
+    return f", by writes to {most}" + (f" and {more} more" if more > 0 else "")
+
+
+async def _written(source: EtcdSource, after: int, last: int) -> Counter[bytes]:
+    """How often keys were written or deleted after a revision, as far as etcd still says."""
+    written: Counter[bytes] = Counter()
+    watch = {**_ALL, "start_revision": after + 1, "fragment": True}
+    with closing(source), suppress(EtcdError):
+        line = await source.first_of("watch", {"create_request": watch}, _EtcdWatched)
+        while True:
+            events = line.result.events
+            written.update(each.kv.key for each in events)
+            is_last = bool(events) and events[-1].kv.mod_revision >= last
+            if is_last or line.result.canceled or written.total() >= EVENTS_MAX:
+                break
+            line = await source.next_of(_EtcdWatched)
+    return written
