@@ -14,6 +14,7 @@ FromEtcd = Annotated[
     str | None,
     typer.Option(
         "--from-etcd",
+        envvar="TREX_CONFIG_IMPORT_FROM_ETCD",
         metavar="URL",
         help="Copy the etcd that has a member at this address, such as https://etcd-1:2379.",
     ),
@@ -21,17 +22,24 @@ FromEtcd = Annotated[
 Overwrite = Annotated[
     bool,
     typer.Option(
-        "--overwrite", help="Replace keys that the import has not written with those of etcd."
+        "--overwrite",
+        envvar="TREX_CONFIG_IMPORT_OVERWRITE",
+        help="Replace keys that the import has not written with those of etcd.",
     ),
 ]
 Prune = Annotated[
     bool,
-    typer.Option("--prune", help="Delete all keys that etcd lacks, whoever has written them."),
+    typer.Option(
+        "--prune",
+        envvar="TREX_CONFIG_IMPORT_PRUNE",
+        help="Delete all keys that etcd lacks, whoever has written them.",
+    ),
 ]
 KeepOthers = Annotated[
     bool,
     typer.Option(
         "--keep-others",
+        envvar="TREX_CONFIG_IMPORT_KEEP_OTHERS",
         help="Leave keys that etcd lacks and the import has not written, and do not compare them.",
     ),
 ]
