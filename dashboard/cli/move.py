@@ -35,7 +35,7 @@ from trex_paxos.dashboard.keyfiles.etcd.difference import (
     obstacles,
     over_quotas,
 )
-from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, Obstacle
+from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, MoveObstacle
 from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess, EtcdSource
 from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, OvertakenError
 from trex_paxos.listeners.etcd.rpc import id_of
@@ -142,7 +142,7 @@ class EtcdMove:
         await target.read()
         used = (await client.status(client.driver.leader)).used
 
-        def compare() -> tuple[EtcdDifference, list[Obstacle]]:
+        def compare() -> tuple[EtcdDifference, list[MoveObstacle]]:
             steps = difference(copy, target, self._permits)
             found = list(copy.misfits)
             if any(steps) or not copy.is_whole:
@@ -158,7 +158,7 @@ class EtcdMove:
             self._refuse(found)
         return target, steps
 
-    def _refuse(self, found: list[Obstacle]) -> NoReturn:
+    def _refuse(self, found: list[MoveObstacle]) -> NoReturn:
         with reader_may_leave():
             if self._call.as_json:
                 self._call.show([dict(each._asdict()) for each in found])

@@ -12,7 +12,7 @@ from trex_paxos.dashboard.keyfiles.bulk import is_note
 from trex_paxos.dashboard.keyfiles.etcd.reading import (
     CHANGE_THERE,
     EtcdCopy,
-    Obstacle,
+    MoveObstacle,
     SourceKey,
     row_bytes_of,
     shown,
@@ -111,32 +111,34 @@ def _only_in_target(copy: EtcdCopy, target: EtcdTarget) -> list[bytes]:
 
 def obstacles(
     copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, permits: Permits
-) -> Iterator[Obstacle]:
+) -> Iterator[MoveObstacle]:
     """What the ``steps`` would destroy without the user's consent, or leave unequal."""
     if copy.revision < target.revision and not permits.overwrite:
         why = f"is at revision {copy.revision}, and an earlier import read {target.revision}"
-        yield Obstacle("etcd", why, "If etcd was restored or replaced, --overwrite follows it")
+        yield MoveObstacle("etcd", why, "If etcd was restored or replaced, --overwrite follows it")
     for lease in steps.granted:
         if lease in target.leases and lease not in target.own_leases:
             why = "exists in the cluster, and was not granted by this import"
             advice = f"`trex lease revoke {target.leases[lease].id}` ends that lease, with its keys"
-            yield Obstacle(f"lease {lease:x}", why, advice)
+            yield MoveObstacle(f"lease {lease:x}", why, advice)
     for each in (*steps.changed, *steps.created):
         found = target.keys.get(each.key)
         if found and found.slot not in target.own_slots and not permits.overwrite:
-            yield Obstacle(shown(each.key), f"is in the cluster, and {_NOT_OWN}", _OVERWRITE)
+            yield MoveObstacle(shown(each.key), f"is in the cluster, and {_NOT_OWN}", _OVERWRITE)
     ending = {target.leases[each].id for each in steps.revoked}
     for key in sorted({*_only_in_target(copy, target)} - {*steps.deleted}):
         if target.keys[key].lease in ending:
             why = f"is on a lease that has ended in etcd, and {_NOT_OWN}"
-            yield Obstacle(shown(key), why, "--prune deletes the keys that only the cluster has")
+            yield MoveObstacle(
+                shown(key), why, "--prune deletes the keys that only the cluster has"
+            )
         elif not permits.keep_others:
-            yield Obstacle(shown(key), f"is only in the cluster, and {_NOT_OWN}", _OTHERS)
+            yield MoveObstacle(shown(key), f"is only in the cluster, and {_NOT_OWN}", _OTHERS)
 
 
 def over_quotas(
     copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, used: Sequence[int]
-) -> Iterator[Obstacle]:
+) -> Iterator[MoveObstacle]:
     """The quotas that the ``steps`` would exceed. ``used`` is as in a voter's status."""
     written = (*steps.changed, *steps.created)
     replaced = (*steps.deleted, *(each.key for each in steps.changed))
@@ -152,4 +154,4 @@ def over_quotas(
     for quota, now in zip(QUOTAS, used, strict=False):
         if quota.name in growth and (needed := now + growth[quota.name]) > quota.limit:
             why = f"would need {needed} {quota.name}, and the limit is {quota.limit}"
-            yield Obstacle("the cluster", why, CHANGE_THERE)
+            yield MoveObstacle("the cluster", why, CHANGE_THERE)

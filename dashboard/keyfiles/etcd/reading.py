@@ -37,7 +37,7 @@ _HIDDEN_SIZE: Final = 1
 """The size of its data that an endpoint of TRex reports to a user who may not read all of it."""
 
 
-class Obstacle(NamedTuple):
+class MoveObstacle(NamedTuple):
     """Something that keeps the import from starting: what it is, why, and what to do."""
 
     what: str
@@ -137,7 +137,7 @@ class EtcdCopy:
         """The time to live of each lease, in seconds, by its id."""
         self.orphans: list[bytes] = []
         """The keys whose lease etcd did not have any more. They are not in ``keys``."""
-        self.misfits: list[Obstacle] = []
+        self.misfits: list[MoveObstacle] = []
         self.count = 0
         self.row_bytes = 0
         self._file = file
@@ -163,7 +163,7 @@ class EtcdCopy:
         for lease, count in on_lease.items():
             if count > limits.LEASE_KEYS_MAX:
                 why = f"has {count} keys, and the limit is {limits.LEASE_KEYS_MAX}"
-                self.misfits.append(Obstacle(f"lease {lease:x}", why, CHANGE_THERE))
+                self.misfits.append(MoveObstacle(f"lease {lease:x}", why, CHANGE_THERE))
         for lease in await _lease_ids(source):
             found = await source.call("lease/timetolive", {"ID": str(lease)}, _EtcdLease)
             if found.ttl_s:  # or it has just ended
@@ -178,7 +178,7 @@ class EtcdCopy:
         self.count += 1
         self.row_bytes += row_bytes_of(sent.key, size)
         if why := _why_unfit(sent.key, size):
-            self.misfits.append(Obstacle(shown(sent.key), why, CHANGE_THERE))
+            self.misfits.append(MoveObstacle(shown(sent.key), why, CHANGE_THERE))
         elif self.is_whole:
             digest, offset = digest_of(sent.value), self._file.tell()
             self._file.write(sent.value)
