@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -20,9 +18,10 @@ from trex_paxos.dashboard.cli.common import (
     say,
     show,
 )
+from trex_paxos.dashboard.cli.user_file import edited_users, say_who_is_locked, stored_password
 
 if TYPE_CHECKING:
-    from trex_paxos.runtime.http.users import Password, User
+    from trex_paxos.runtime.http.users import User
 
 user_app = typer.Typer(
     help="Users of a listener's etcd and HTTP ports: add, list, remove.", no_args_is_help=True
@@ -102,7 +101,7 @@ def user_add(
     if password_stdin and ":" in name:
         end(USAGE, "a user with a password cannot have a colon in its name: clients split there")
     given = _read_password() if password_stdin else None
-    with _edited(file) as users:
+    with edited_users(file) as users:
         before = users.get(name)
         if (user := wanted or before) is None:
             end(USAGE, f"{file} has no user {name!r}. A new one needs --role")
@@ -114,10 +113,10 @@ def user_add(
             )
         password = before.password if before and not no_password else None
         if given is not None:
-            password = _stored(given, password)
+            password = stored_password(given, password)
         is_locked = before is not None and before.is_locked and not sets_password
         users[name] = replace(user, password=password, is_locked=is_locked)
-    show_users({name: users[name]}, as_json)
+    _show_users({name: users[name]}, as_json)
     if wanted and not wanted.read_prefixes:
         say(_reads_all(name, wanted))
     if before is not None and before.grant(name) != users[name].grant(name):
@@ -130,14 +129,14 @@ def user_list(file: File, as_json: Json = False) -> None:
     """List the users and their rights."""
     from trex_paxos.runtime.http.users import read_users
 
-    show_users(read_users(file), as_json)
+    _show_users(read_users(file), as_json)
 
 
 @user_app.command("remove")
 @reports_errors
 def user_remove(name: Name, file: File) -> None:
     """Remove a user. Listeners that read the file end its streams within a second."""
-    with _edited(file) as users:
+    with edited_users(file) as users:
         if users.pop(name, None) is None:
             end(REFUSED, f"{file} has no user {name!r}. `trex user list` shows them")
 
@@ -149,16 +148,6 @@ def _read_password() -> bytes:
     if not text or "\n" in text:
         end(USAGE, "--password-stdin needs the password on standard input, as one line")
     return text.encode()
-
-
-def _stored(password: bytes, before: Password | None) -> Password:
-    """The hash of ``password``. The same password keeps its hash: a new salt would give a new
-    token, and so end the user's streams."""
-    from trex_paxos.runtime.http.users import SALT_BYTES, hashed
-
-    if before is not None and hashed(password, before.salt) == before:
-        return before
-    return hashed(password, os.urandom(SALT_BYTES))
 
 
 def _loses_a_limit(before: User, after: User) -> bool:
@@ -177,14 +166,9 @@ def _reads_all(name: str, user: User) -> str:
     return f"{name} may read and change all keys."
 
 
-def show_users(users: Mapping[str, User], as_json: bool) -> None:
-    """Print ``users`` with their rights, and name those that nobody can log in as."""
+def _show_users(users: Mapping[str, User], as_json: bool) -> None:
     show([_row(name, user, as_json) for name, user in users.items()], as_json, "no users")
-    if locked := [name for name, user in users.items() if user.is_locked]:
-        say(
-            f"Nobody can log in as {', '.join(locked)} yet. Set each password with `trex user add "
-            "NAME --users FILE --password-stdin`, or give --no-password if a certificate is enough."
-        )
+    say_who_is_locked(users)
 
 
 def _row(name: str, user: User, as_json: bool) -> dict[str, object]:
@@ -203,38 +187,3 @@ def _row(name: str, user: User, as_json: bool) -> dict[str, object]:
     if not user.prefixes and user.role != "reader":
         row["prefixes"] = "all"
     return row
-
-
-@contextmanager
-def _edited(given: Path) -> Iterator[dict[str, User]]:
-    """The users of a file, which gets them back in one step. It keeps its owner and mode, so that
-    its listener can still read it. Other edits wait, so none is lost."""
-    import errno
-    import fcntl
-
-    from trex_paxos.runtime.durable import write_whole
-    from trex_paxos.runtime.files import SETTINGS_BYTES_MAX, is_stream
-    from trex_paxos.runtime.http.users import encode_users, read_users
-
-    file = Path(os.path.realpath(given))
-    if is_stream(given) or not file.parent.is_dir():
-        end(USAGE, f"--users {given}: name a regular file, in a folder that exists")
-    folder = os.open(file.parent, os.O_RDONLY)
-    try:
-        fcntl.flock(folder, fcntl.LOCK_EX)
-        before = file.stat() if file.exists() else None
-        users = read_users(given) if before else {}
-        yield users
-        if len(data := encode_users(users)) > SETTINGS_BYTES_MAX:
-            end(REFUSED, f"{given} would be above {SETTINGS_BYTES_MAX >> 20} MiB. Remove users")
-        write_whole(file, [data], like=before)
-    except OSError as error:
-        if error.errno != errno.EBUSY:
-            raise
-        end(
-            REFUSED,
-            f"{given} is mounted as a single file, so it cannot be replaced. Nothing was changed. "
-            "Mount its folder instead",
-        )
-    finally:
-        os.close(folder)

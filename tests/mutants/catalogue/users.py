@@ -29,6 +29,8 @@ REAL = "e2e/security/test_users.py::test_a_password_from_the_login_to_the_remova
 BOTH = UNIT + "a_certificate_and_a_password_can_both_be_demanded"
 UNSET = UNIT + "nobody_is_a_user_whose_password_is_not_set_yet"
 WAYS = "e2e/security/test_cert_auth.py::test_every_way_in_needs_both"
+ROLES = "dashboard/keyfiles/etcd/roles.py"
+NO_WIDER = "dashboard/keyfiles/test_etcd_roles.py::test_no_right_is_wider_and_each_loss_is_named"
 
 # fmt: off
 MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
@@ -45,6 +47,13 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("cert-auth-plain-port", "--client-cert-auth leaves no port without TLS", PORTS_SETUP, "if port.address and not port.has_tls:", "if False:", PORTS + "certificates_are_demanded_at_every_port_or_not_at_all"),
     ("unset-admits", "nobody is a user whose password is not set yet", LOGINS, " if not user.is_locked}", "}", UNSET),
     ("unset-is-lost", "new rights do not unlock a user", "dashboard/cli/commands/user.py", "is_locked=is_locked", "is_locked=False", UNSET),
+    ("etcd-reads-all", "a right of etcd on a prefix limits reading too", ROLES, "else each for each in (writes, reads)]", "else each for each in (writes, ())]", NO_WIDER),
+    ("etcd-write-only", "a right to write gives no right to read", ROLES, "_shortest(shared_prefixes(reads, writes))", "writes", NO_WIDER),
+    ("etcd-read-only", "a right to read gives no right to write", ROLES, ' if kind != "READ"]', "]", NO_WIDER),
+    ("etcd-no-right", "a user without a right does not read everything", ROLES, "    if not reads:\n", "    if False:\n", NO_WIDER),
+    ("etcd-range", "a range is not rounded up to a prefix", ROLES, " or permission.range_end != _end_of(permission.key)", "", NO_WIDER),
+    ("etcd-empty-key", "a right on the empty key is none", ROLES, "if permission.key and prefix == EVERY_KEY", "if prefix == EVERY_KEY", NO_WIDER),
+    ("etcd-own-keys", "no prefix of etcd reaches the cluster's own keys", ROLES, "own.startswith(prefix) or prefix.startswith(own)", "False", NO_WIDER),
     ("any-name", "a common name must be a user", GUARD, "self.users.named(foreigner.name)", 'self.users.named("ann")', PROOF),
     ("local", "with users, a local caller needs a proof", GUARD, "is_local and self.tokens is None and self.users is None", "is_local and self.tokens is None", PROOF),
     ("plain", "with users, a caller by plain text needs a proof", GUARD, "is_plain and self.tokens is None and self.users is None", "is_plain and self.tokens is None", PROOF),
