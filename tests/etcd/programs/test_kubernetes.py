@@ -32,7 +32,7 @@ SOON_S = 300.0
 ADDRESS = "192.0.2.1"
 DEFAULT = "/api/v1/namespaces/default"
 MAPS = f"{DEFAULT}/configmaps"
-ENDPOINT, KEYS, API_SERVER, CONTROLLERS, DEPLOY, SEED, MIRROR, TIDY = blocks(
+ENDPOINT, KEYS, API_SERVER, CONTROLLERS, DEPLOY, SEED, IMPORT = blocks(
     "sh", README.parent / "docs" / "guides" / "kubernetes-on-trex.md"
 )
 
@@ -304,19 +304,17 @@ def test_a_cluster_moves_from_etcd():
         site.create(f"{DEFAULT}/secrets", "kept", stringData={"colour": "green"})
         site.create(f"{DEFAULT}/events", "brief", involvedObject={"namespace": "default"})
         before = site.get(f"{DEFAULT}/secrets/kept")
+        site.typed(f"{IMPORT} || test $? = 1")  # the API server may write meanwhile
         site.stop("api")
-
-        site.start("mirror", MIRROR)
-        with site.trex() as trex:
-            site.until(lambda: trex.get("/registry/~end"))
-        site.stop("mirror")
-        site.typed(TIDY)
+        site.until(lambda: site.typed(f"{IMPORT} > /dev/null 2>&1 && echo equal || test $? = 1"))
         keys = json.loads(site.typed(f"etcdctl --endpoints {url} -w json get --prefix /registry/"))
         site.stop("etcd")
         with site.trex() as trex:
             for each in keys["kvs"]:
                 key = base64.b64decode(each["key"]).decode()
-                assert (trex.get(key) is None) == ("lease" in each or key.endswith("~end")), key
+                if "lease" not in each:  # the others may have expired by now
+                    assert trex.get(key).raw == base64.b64decode(each["value"]), key
+            assert trex.get("/registry/events/default/brief").lease
 
         site.start_api_server(API_SERVER)
         after = site.get(f"{DEFAULT}/secrets/kept")
