@@ -76,6 +76,15 @@ Password = Annotated[
         "--password", envvar="ETCDCTL_PASSWORD", help="The password of --user (default: ask)."
     ),
 ]
+UsersFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--users",
+        metavar="FILE",
+        help="Also write etcd's users and their rights into this new file, for a listener's "
+        "--users. At a terminal, it asks for their passwords.",
+    ),
+]
 
 
 def login_of(user: str | None, password: str | None) -> tuple[str, str]:

@@ -388,6 +388,7 @@ def config_import(
     insecure_skip_tls_verify: etcd_options.SkipVerify = False,
     user: etcd_options.User = None,
     password: etcd_options.Password = None,
+    users: etcd_options.UsersFile = None,
 ) -> None:
     """Copy a running etcd, or write the keys and values that Consul or etcd exported to FILE.
 
@@ -403,8 +404,8 @@ def config_import(
     if from_etcd is None:
         if file is None or format_ is None:
             end(USAGE, "Give a FILE and its --format, or --from-etcd URL")
-        if overwrite or prune or keep_others:
-            end(USAGE, "--overwrite, --prune and --keep-others are only for --from-etcd")
+        if overwrite or prune or keep_others or users:
+            end(USAGE, "--overwrite, --prune, --keep-others and --users are only for --from-etcd")
         _import_file(call, file, format_, skip_binary=skip_binary, dry_run=dry_run)
         return
     if file is not None or skip_binary:
@@ -417,6 +418,10 @@ def config_import(
 
     login = etcd_options.login_of(user, password)
     access = EtcdAccess(from_etcd, cacert, cert, key, insecure_skip_tls_verify, *login)
+    if users is not None:
+        from trex_paxos.dashboard.cli.move_users import move_users
+
+        move_users(access, users, dry_run=dry_run)
     move(call, access, Permits(overwrite, prune, keep_others), dry_run=dry_run)
 
 
