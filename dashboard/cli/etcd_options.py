@@ -80,6 +80,7 @@ UsersFile = Annotated[
     Path | None,
     typer.Option(
         "--users",
+        envvar="TREX_CONFIG_IMPORT_USERS",
         metavar="FILE",
         help="Also write etcd's users and their rights into this new file, for a listener's "
         "--users. At a terminal, it asks for their passwords.",

@@ -12,7 +12,8 @@ from typing import Final, TypeVar
 import typer
 from msgspec.structs import replace
 
-from trex_paxos.dashboard.cli.common import USAGE, end, say
+from trex_paxos.dashboard.cli.common import REFUSED, USAGE, end, say
+from trex_paxos.dashboard.cli.edits import refusals
 from trex_paxos.dashboard.cli.user_file import edited_users, say_who_is_locked, stored_password
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.keyfiles.etcd.roles import differences_of, map_user, read_etcd_users
@@ -25,6 +26,13 @@ _T = TypeVar("_T")
 
 def move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
     """Write ``file``, unless it exists, and say on stderr what it cannot hold."""
+    if not file.parent.is_dir():  # before anybody types passwords
+        end(USAGE, f"--users {file}: name a file in a folder that exists")
+    with refusals(USAGE if dry_run else REFUSED):  # for --dry-run, 1 means "there is a difference"
+        _move_users(access, file, dry_run=dry_run)
+
+
+def _move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
     found = _asked(access, read_etcd_users)
     if not found:
         end(USAGE, f"etcd at {access.url} has no users, so nobody could log in. Leave out --users")

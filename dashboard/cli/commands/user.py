@@ -73,7 +73,9 @@ def user_add(
     no_password: Annotated[
         bool,
         typer.Option(
-            "--no-password", help="Remove its password, so that its certificate is enough."
+            "--no-password",
+            envvar="TREX_USER_NO_PASSWORD",
+            help="Remove its password, so that its certificate is enough.",
         ),
     ] = False,
     as_json: Json = False,

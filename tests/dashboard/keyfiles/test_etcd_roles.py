@@ -196,6 +196,10 @@ def test_the_users_of_a_real_etcd(tmp_path, monkeypatch, capsys):
         assert all(user.is_locked for user in unasked.values())
 
         etcdctl(address, "auth enable")
+        for wrong, path in ((access._replace(password="x"), file), (access, file / "no" / "u")):
+            with pytest.raises(typer.Exit) as ended:
+                move_users(wrong, path, dry_run=True)
+            assert ended.value.exit_code == 2
         typed = iter(["slip", "pw", "pw", "", "pw", "pw"])  # app twice, machine twice, the others
         monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True))
         monkeypatch.setattr(typer, "prompt", lambda *_, **__: next(typed))
