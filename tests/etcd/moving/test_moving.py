@@ -309,6 +309,7 @@ def test_each_refusal_of_etcd_says_what_to_do(old, new, running, monkeypatch):
         (("--cacert", str(folder / "client.pem")), "is not trusted"),
         (("--cacert", str(folder / "absent")), "cannot be read"),
         (("--key", str(folder / "named.key")), "cannot be read"),
+        (("--credentials", str(new.here.cluster.credentials("listener"))), "Give an admin's"),
         (("--from-etcd", old.url.replace("https", "http")), "https"),
         (("--from-etcd", old.url.replace("//", "//root:secret@")), "one member"),
     ]:
