@@ -155,7 +155,7 @@ def cert_issue(
     if authority.keys.public != voters:
         with suppress(ConfigError):  # `trex keys rotate` will report which folder is damaged
             authority.spread_keys(base)
-    call.show([_certificate_row(folder, holder, frozenset())])
+    call.show([_certificate_row(call, folder, holder, frozenset())])
     if before is not None and before != grant:
         say(
             f"The rights in {folder} have changed. The old certificate keeps its own until it "
@@ -192,7 +192,7 @@ def cert_renew(
         end(USAGE, "name the certificates to renew, or give --all")
     cluster, base = call.read_cluster()
     renewed = read_authority(base, cluster).renew(base, names or (), days)
-    rows = [_certificate_row(folder, holder, frozenset()) for folder, holder in renewed]
+    rows = [_certificate_row(call, folder, holder, frozenset()) for folder, holder in renewed]
     call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
         say("Now copy each folder to the machine of its holder.")
@@ -215,7 +215,7 @@ def cert_show(
     held = read_holders(base, cluster.cluster_id_bytes)
     revoked = _revoked(cluster, base, call.credentials_folder(base)) if held else frozenset()
     rows = [
-        _certificate_row(path.parent, holder, revoked)
+        _certificate_row(call, path.parent, holder, revoked)
         for path, holder in held
         if name in (None, path.parent.name, holder.grant.name)
     ]
@@ -254,15 +254,20 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
         return frozenset()  # the authority is on another machine
 
 
-def _certificate_row(folder: Path, holder: Holder, revoked: frozenset[str]) -> dict[str, object]:
+def _certificate_row(
+    call: Call, folder: Path, holder: Holder, revoked: frozenset[str]
+) -> dict[str, object]:
     from trex_paxos.runtime.credentials import date
 
+    # A table shows None as "-", which people take for "nothing".
+    unlimited = None if call.as_json else "all"
+    may_write = holder.grant.role in ("writer", "admin", "voter")
     return {
         "name": holder.grant.name,
         "role": holder.grant.role,
         "state": _state(holder, revoked),
-        "prefixes": ", ".join(holder.grant.prefixes) or None,
-        "read prefixes": ", ".join(holder.grant.read_prefixes) or None,
+        "prefixes": ", ".join(holder.grant.prefixes) or (unlimited if may_write else None),
+        "read prefixes": ", ".join(holder.grant.read_prefixes) or unlimited,
         "follows": holder.grant.has_stream,
         "good until": date(holder.not_after_s),
         "serial": holder.serial,

@@ -41,6 +41,9 @@ def test_issuing_shows_the_rights_and_says_when_they_change(tmp_path):
         assert both.returncode == 1 and "--follow cannot be combined" in both.stderr
         wider = trex(cluster, *issue, "--read-prefix", "s")
         assert wider.returncode == 0 and "--read-prefix shared/ --read-prefix x" in wider.stderr
+        unlimited = (*issue[:-1], "reads-all")
+        assert " all " in trex(cluster, *unlimited).stdout
+        assert json.loads(trex(cluster, *unlimited, "--json").stdout)[0]["read prefixes"] is None
 
 
 async def test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_why_not(tmp_path):
