@@ -16,7 +16,7 @@ from trex_paxos.core.access.grants import PREFIX_CHARS_MAX, PREFIXES_MAX
 from trex_paxos.core.access.roles import GUARDED_PREFIXES
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.listeners.writes.rights import shared_prefixes
-from trex_paxos.runtime.http.users import User
+from trex_paxos.runtime.http.users import User, UserRole
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.keyfiles.etcd.source import EtcdSource
@@ -95,8 +95,8 @@ def map_user(theirs: EtcdUser) -> MappedUser:
     ]
     if not reads:
         return MappedUser(None, [*lost, "the whole user: it would have no right"])
-    limits = [() if each == (EVERY_KEY,) else each for each in (writes, reads)]
-    return MappedUser(User("writer" if writes else "reader", *limits), lost)
+    role: UserRole = "writer" if writes else "reader"
+    return MappedUser(User(role, _as_limit(writes), _as_limit(reads)), lost)
 
 
 def differences_of(users: Collection[User]) -> list[str]:
@@ -108,6 +108,10 @@ def differences_of(users: Collection[User]) -> list[str]:
     if any(not user.prefixes for user in writers):
         found.append("a writer of all keys may compact")
     return found
+
+
+def _as_limit(prefixes: tuple[str, ...]) -> tuple[str, ...]:
+    return () if prefixes == (EVERY_KEY,) else prefixes
 
 
 def _prefix_of(permission: EtcdPermission) -> str | None:

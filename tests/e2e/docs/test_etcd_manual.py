@@ -20,7 +20,7 @@ from trex_paxos.dashboard.local import Child, LocalCluster
 
 MANUAL = README.parent / "docs" / "etcd.md"
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-PATIENT = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s"}
+PATIENT = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s", "TREX_DEADLINE": "60"}
 START, USE, START_TLS, USE_TLS, ACCESS, CHECK, COPY, ENDPOINT, LAST, SEED, PASSWORDS = blocks(
     "sh", MANUAL
 )

@@ -314,7 +314,14 @@ def test_a_cluster_moves_from_etcd():
                 key = base64.b64decode(each["key"]).decode()
                 if "lease" not in each:  # the others may have expired by now
                     assert trex.get(key).raw == base64.b64decode(each["value"]), key
-            assert trex.get("/registry/events/default/brief").lease
+        get = (
+            "etcdctl --endpoints https://127.0.0.1:2379 -w json get /registry/events/default/brief"
+        )
+        shown = "--cacert {0}/ca.pem --cert {0}/node.pem --key {0}/node.key"
+        (event,) = json.loads(site.typed(f"{get} {shown.format('credentials/kube')}"))["kvs"]
+        assert [each["lease"] for each in keys["kvs"] if each["key"] == event["key"]] == [
+            event["lease"]
+        ]
 
         site.start_api_server(API_SERVER)
         after = site.get(f"{DEFAULT}/secrets/kept")

@@ -47,7 +47,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("cert-auth-plain-port", "--client-cert-auth leaves no port without TLS", PORTS_SETUP, "if port.address and not port.has_tls:", "if False:", PORTS + "certificates_are_demanded_at_every_port_or_not_at_all"),
     ("unset-admits", "nobody is a user whose password is not set yet", LOGINS, " if not user.is_locked}", "}", UNSET),
     ("unset-is-lost", "new rights do not unlock a user", "dashboard/cli/commands/user.py", "is_locked=is_locked", "is_locked=False", UNSET),
-    ("etcd-reads-all", "a right of etcd on a prefix limits reading too", ROLES, "else each for each in (writes, reads)]", "else each for each in (writes, ())]", NO_WIDER),
+    ("etcd-reads-all", "a right of etcd on a prefix limits reading too", ROLES, "_as_limit(reads))", "())", NO_WIDER),
     ("etcd-write-only", "a right to write gives no right to read", ROLES, "_shortest(shared_prefixes(reads, writes))", "writes", NO_WIDER),
     ("etcd-read-only", "a right to read gives no right to write", ROLES, ' if kind != "READ"]', "]", NO_WIDER),
     ("etcd-no-right", "a user without a right does not read everything", ROLES, "    if not reads:\n", "    if False:\n", NO_WIDER),
