@@ -130,6 +130,7 @@ class EtcdMove:
             keys = len(steps.deleted) + len(steps.changed) + len(steps.created)
             with suppress(OvertakenError), progress_bar(keys, "writing") as told:
                 await writing.write(copy, target, steps, renewed, told)
+            del target, steps  # or the next comparison needs memory for two
         raise ConfigError(
             "The cluster keeps changing during the copy. Stop other imports and the programs that "
             "write these keys in the cluster, and run the same command again"
