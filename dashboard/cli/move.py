@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from typing import IO, Final, NoReturn
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
@@ -25,7 +26,6 @@ from trex_paxos.dashboard.cli.common import (
 )
 from trex_paxos.dashboard.cli.edits import COMPLETES, DIFFERENT, progress_bar, refusals
 from trex_paxos.dashboard.fmt import plural
-from trex_paxos.dashboard.keyfiles.bulk import ETCD_LEVEL
 from trex_paxos.dashboard.keyfiles.etcd import reading, writing
 from trex_paxos.dashboard.keyfiles.etcd.difference import (
     EtcdDifference,
