@@ -31,6 +31,7 @@ from trex_paxos.dashboard.keyfiles.etcd.difference import (
     EtcdDifference,
     Permits,
     difference,
+    in_use,
     kept_leases,
     obstacles,
     over_quotas,
@@ -87,6 +88,8 @@ class EtcdMove:
             target = await self._make_equal(client, copy, renewed)
             changes = await reading.changes_since(source, copy)
             alive = await client.renew(tuple(renewed))
+        if not self._dry_run:
+            await target.note_end(is_equal=not changes and len(alive) == len(renewed))
         self._show_counts(copy)
         if changes:
             end(
@@ -153,13 +156,15 @@ class EtcdMove:
             return steps, found
 
         steps, found = await asyncio.to_thread(compare)  # the leases are renewed meanwhile
+        if not self._permits.overwrite:
+            found += in_use(await target.renewed_by_others(steps.revoked, self._call.deadline_s))
         if is_first:
-            _warn_of_revisions(copy, target)
+            _warn_of_revisions(copy, target, stays_empty=self._dry_run and not target.keys)
         if found:
-            self._refuse(found)
+            self._refuse(found, target)
         return target, steps
 
-    def _refuse(self, found: list[MoveObstacle]) -> NoReturn:
+    def _refuse(self, found: list[MoveObstacle], target: EtcdTarget) -> NoReturn:
         with reader_may_leave():
             if self._call.as_json:
                 self._call.show([dict(each._asdict()) for each in found])
@@ -167,6 +172,11 @@ class EtcdMove:
                 for each in found:
                     print(each.what, each.why)
         advice = ". ".join(dict.fromkeys(each.advice for each in found))
+        if target.finished_ms:
+            advice = (
+                "An earlier import has finished. If the programs have moved here since, do not "
+                f"import again: it would undo their work. If they have not: {advice}"
+            )
         things = plural(len(found), "thing is", "things are")
         end(self.refused, f"{things} in the way. {advice}. {self.so_far()}")
 
@@ -204,13 +214,14 @@ async def _check_cluster(client: Client) -> None:
         )
 
 
-def _warn_of_revisions(copy: EtcdCopy, target: EtcdTarget) -> None:
+def _warn_of_revisions(copy: EtcdCopy, target: EtcdTarget, *, stays_empty: bool) -> None:
+    empty = "this cluster, which is still empty" if stays_empty else "another, empty cluster"
     held = (target.keys[each.key].created for each in copy.keys if each.key in target.keys)
     if (lowest := min(held, default=target.slot)) < copy.revision:
         say(
             f"Warning: revisions go down, from {copy.revision} in etcd to about {lowest} here. "
             "That breaks Kubernetes, fencing tokens, and clients that keep a revision. For those, "
-            "import into a cluster that begins higher. Make it from an empty one: `trex snapshot "
-            "save empty.backup`, then `trex init new --voters 3 --seed empty.backup --after-slot "
-            f"{copy.revision} --format`"
+            f"import into a cluster that begins higher. Make it from a backup of {empty}: "
+            "`trex snapshot save empty.backup`, then `trex init new --voters 3 --seed empty.backup "
+            f"--after-slot {copy.revision} --format`"
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata import commands as limits
@@ -134,6 +134,14 @@ def obstacles(
             )
         elif not permits.keep_others:
             yield MoveObstacle(shown(key), f"is only in the cluster, and {_NOT_OWN}", _OTHERS)
+
+
+def in_use(leases: Iterable[int]) -> Iterator[MoveObstacle]:
+    """For leases that the import would end, although their holders seem to have moved."""
+    for lease in leases:
+        why = "has ended in etcd, but was renewed in the cluster since the last import"
+        advice = "A new leader renews leases too. If nobody holds them, --overwrite ends them"
+        yield MoveObstacle(f"lease {lease:x}", why, advice)
 
 
 def over_quotas(

@@ -12,7 +12,9 @@ none. From time to time, and at the end, they go into the record and the mark is
 from __future__ import annotations
 
 import hashlib
+import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import accumulate, pairwise
 from typing import Final, TypeVar
 
@@ -41,11 +43,14 @@ from trex_paxos.dashboard.keyfiles.etcd.reading import digest_of
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.api import done
+from trex_paxos.voters.driver.driver import lease_left_ms
 
 T = TypeVar("T")
 
 RECORD_PREFIX: Final = f"{RESERVED_PREFIX}etcd-import/"
 MARK_SLOTS_MAX: Final = 256
+SLACK_MS_MIN: Final = 1000
+"""A lease can seem to last a little longer than it should: clocks differ, and a leader pauses."""
 
 
 class OvertakenError(Exception):
@@ -68,6 +73,9 @@ class _ImportRecord(msgspec.Struct):
     steps: list[int] = []
     """From 0 to the first slot, and from each to the next. That is shorter than the slots."""
     leases: list[int] = []
+    finished_ms: int = 0
+    """When the last run found both sides equal, in ms since 1970; 0 if it did not. From then on,
+    the programs may have moved."""
 
 
 # Voters send the lease, the creation and the alias of each row. The client's own types drop them.
@@ -93,7 +101,7 @@ class EtcdTarget:
         """By their etcd ids."""
         self.own_slots: set[int] = set()
         self.own_leases: set[int] = set()
-        self.revision = 0
+        self.revision = self.finished_ms = 0
         """As in the record."""
         self.slot = 0
         self.record_slot = 0
@@ -108,7 +116,7 @@ class EtcdTarget:
             recorded, self.record_slot = _parsed(record, _ImportRecord), record.slot
         if mark is not None:
             self._marked, self.mark_slot = [*_parsed(mark, list[int]), mark.slot], mark.slot
-        self.revision = recorded.revision
+        self.revision, self.finished_ms = recorded.revision, recorded.finished_ms
         await self._read_leases()
         await self._read_keys()
         in_use = {each.slot for each in self.keys.values()}
@@ -143,6 +151,27 @@ class EtcdTarget:
         self.slot = answer.slot
         return msgspec.msgpack.decode(answer.body, type=kind)
 
+    async def renewed_by_others(self, leases: Iterable[int], deadline_s: float) -> list[int]:
+        """Those of ``leases`` that have more time left than the finished import gave them."""
+        if not self.finished_ms:
+            return []
+        renewed = []
+        for lease in (self.leases[each] for each in leases):
+            unrenewed_ms = lease.ttl_ms - (_now_ms() - self.finished_ms)
+            slack_ms = max(SLACK_MS_MIN, lease.ttl_ms // 10)
+            left_ms = await lease_left_ms(self.client.driver, lease.id, deadline_s)
+            if left_ms is not None and left_ms > unrenewed_ms + slack_ms:
+                renewed.append(lease.alias)
+        return renewed
+
+    async def note_end(self, *, is_equal: bool) -> None:
+        """Record how a run has ended, after its last renewal of the leases."""
+        if is_equal == bool(self.finished_ms) and not (is_equal and self.own_leases):
+            return
+        self.finished_ms = _now_ms() if is_equal else 0
+        with suppress(OvertakenError):  # by another run, which records its own end
+            await self.save()
+
     async def write(self, writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:
         """Make the writes in one slot, if each key still has the slot that is given with it (0: it
         is absent). Raises :class:`OvertakenError`."""
@@ -164,7 +193,8 @@ class EtcdTarget:
     async def save(self) -> None:
         """Write the record, and delete the mark. Raises :class:`OvertakenError` if another run has
         written either."""
-        record = _ImportRecord(self.revision, _steps(self.own_slots), sorted(self.own_leases))
+        steps, leases = _steps(self.own_slots), sorted(self.own_leases)
+        record = _ImportRecord(self.revision, steps, leases, self.finished_ms)
         writes = [do.put(self.record_key, msgspec.json.encode(record))]
         result = await self.client.txn(
             compare=[
@@ -176,6 +206,10 @@ class EtcdTarget:
         if not result.held:
             raise OvertakenError
         self.record_slot, self.mark_slot, self._marked = result.slot, 0, []
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 def _steps(slots: Iterable[int]) -> list[int]:

@@ -95,6 +95,7 @@ async def _write_leases(
     revokes = [KvRevoke(lease, (target.record_key,)) for lease in steps.revoked]
     await _submit_all(target.client, revokes, set())
     target.own_leases, target.revision = set(copy.leases), copy.revision
+    target.finished_ms = 0  # this run renews the leases
     await target.save()  # before the grants, so that a kill leaves no lease unknown
     grants = [KvGrant(copy.leases[lease], lease) for lease in steps.granted]
     await _submit_all(target.client, grants, renewed)

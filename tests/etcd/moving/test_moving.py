@@ -119,8 +119,10 @@ def test_it_copies_all_keys_and_leases_and_then_only_the_difference(old, new):
     assert new.revision() == before[1] and not new.leases()
     assert moved(old, new) == {"created": 12, "granted": 3}
     assert new.order() == old.order() and old.revision() == before[0]
-    written = new.revision()
-    assert moved(old, new) == moved(old, new, "--dry-run") == {} and new.revision() == written
+    written = new.rows()
+    assert moved(old, new) == {} and new.rows() == written
+    revision = new.revision()
+    assert moved(old, new, "--dry-run") == {} and new.revision() == revision
 
     old.put(b"z", b"changed")
     old.delete(b"gone")
@@ -416,6 +418,29 @@ def test_no_key_of_another_ends_with_a_lease(old, new, monkeypatch):
     ran = imported(old, "--keep-others")
     assert ran.code == 1 and "on a lease that has ended" in ran.out and b"theirs" in new.held()
     moved(old, new, "--prune")
+
+
+def test_after_the_move_it_ends_no_lease_that_is_renewed_here(old, new, monkeypatch):
+    queue(old, 0x900)
+    moved(old, new)
+    old.call("lease/revoke", ID=0x900)
+    later_ms = target._now_ms() + 200_000
+    monkeypatch.setattr(target, "_now_ms", lambda: later_ms)
+    new.call("lease/keepalive", ID=0x900)
+    ran = imported(old)
+    assert ran.code == 1 and ran.out.startswith("lease 900 has ended in etcd, but was renewed")
+    assert "do not import again" in ran.err and b"job/900" in new.held()
+    assert moved(old, new, "--overwrite") == {"deleted": 1, "revoked": 1}
+
+
+def test_its_own_renewals_do_not_look_like_a_move(old, new, monkeypatch):
+    queue(old, 0x900)
+    moved(old, new)
+    later_ms = target._now_ms() + 200_000
+    monkeypatch.setattr(target, "_now_ms", lambda: later_ms)
+    moved(old, new)
+    old.call("lease/revoke", ID=0x900)
+    assert moved(old, new) == {"deleted": 1, "revoked": 1}
 
 
 def test_a_lease_of_another_with_the_same_id_stays(old, new):

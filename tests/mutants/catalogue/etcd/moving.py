@@ -107,6 +107,14 @@ MUTANTS = (
         f"{TEST}no_key_of_another_ends_with_a_lease",
     ),
     one(
+        "move-ends-a-moved-lease",
+        "a lease that its holder renews in the cluster is ended only with --overwrite",
+        TARGET,
+        "left_ms > unrenewed_ms + slack_ms",
+        "False",
+        f"{TEST}after_the_move_it_ends_no_lease_that_is_renewed_here",
+    ),
+    one(
         "move-forgets-the-last-slot",
         "after a kill, the slot of the mark is the import's own",
         TARGET,
