@@ -443,7 +443,8 @@ async def test_the_recorded_cluster_never_holds_up_the_screen(recorded, monkeypa
     monkeypatch.setattr(Ring, "with_changes", stepping)
     stage = Stage(MembersPane(), state=recorded)
     async with stage.run_test(size=(160, 50)) as pilot:
-        with Work() as work:
+        # Without the batch, the count would grow with each frame that is painted while it waits.
+        with Work() as work, stage.batch_update():
             stage.draw()
             assert "working out the ring" in words(stage, "summary")
             await stage.workers.wait_for_complete()
