@@ -13,6 +13,7 @@ import anyio
 
 from tests.dashboard.record import START_S, Stage
 from trex_paxos import connect, read_cluster
+from trex_paxos.dashboard.health.advice import verdict
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.feed import open_feed
@@ -87,6 +88,8 @@ async def live() -> None:
                     await anyio.sleep(LIVE_S / 6)
                     await client.join(f"node-{number}", zone=zone, address=f"10.0.0.{number}:9000")
                 await settle(app, pilot)
+                found = verdict(app.view)
+                assert found.state == "healthy", f"use an idle machine: {found.words}"
                 save(app, "overview")
                 await pilot.press("3")
                 await settle(app, pilot)
