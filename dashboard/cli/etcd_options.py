@@ -24,8 +24,8 @@ Overwrite = Annotated[
     typer.Option(
         "--overwrite",
         envvar="TREX_CONFIG_IMPORT_OVERWRITE",
-        help="Replace keys that the import has not written with those of etcd. End leases that "
-        "have ended there, even if somebody renews them here.",
+        help="Replace keys that others have written or deleted with those of etcd. End leases "
+        "that have ended there, even if somebody may renew them here.",
     ),
 ]
 Prune = Annotated[

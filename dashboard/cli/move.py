@@ -31,7 +31,7 @@ from trex_paxos.dashboard.keyfiles.etcd.difference import (
     EtcdDifference,
     Permits,
     difference,
-    in_use,
+    held_leases,
     kept_leases,
     obstacles,
     over_quotas,
@@ -88,8 +88,8 @@ class EtcdMove:
             target = await self._make_equal(client, copy, renewed)
             changes = await reading.changes_since(source, copy)
             alive = await client.renew(tuple(renewed))
-        if not self._dry_run:
-            await target.note_end(is_equal=not changes and len(alive) == len(renewed))
+        if not (self._dry_run or changes or len(alive) < len(renewed)):
+            await target.note_equal(copy)
         self._show_counts(copy)
         if changes:
             end(
@@ -157,7 +157,7 @@ class EtcdMove:
 
         steps, found = await asyncio.to_thread(compare)  # the leases are renewed meanwhile
         if not self._permits.overwrite:
-            found += in_use(await target.renewed_by_others(steps.revoked, self._call.deadline_s))
+            found += held_leases(await target.may_be_held(steps.revoked, self._call.deadline_s))
         if is_first:
             _warn_of_revisions(copy, target, stays_empty=self._dry_run and not target.keys)
         if found:
@@ -172,10 +172,11 @@ class EtcdMove:
                 for each in found:
                     print(each.what, each.why)
         advice = ". ".join(dict.fromkeys(each.advice for each in found))
-        if target.finished_ms:
+        if target.has_finished:
             advice = (
                 "An earlier import has finished. If the programs have moved here since, do not "
-                f"import again: it would undo their work. If they have not: {advice}"
+                f"import again: it would undo their work. The rest is only for programs that still "
+                f"use etcd. {advice}"
             )
         things = plural(len(found), "thing is", "things are")
         end(self.refused, f"{things} in the way. {advice}. {self.so_far()}")
@@ -219,7 +220,7 @@ def _warn_of_revisions(copy: EtcdCopy, target: EtcdTarget, *, stays_empty: bool)
     held = (target.keys[each.key].created for each in copy.keys if each.key in target.keys)
     if (lowest := min(held, default=target.slot)) < copy.revision:
         say(
-            f"Warning: revisions go down, from {copy.revision} in etcd to about {lowest} here. "
+            f"Warning: revisions go down, from {copy.revision} in etcd to as low as {lowest} here. "
             "That breaks Kubernetes, fencing tokens, and clients that keep a revision. For those, "
             f"import into a cluster that begins higher. Make it from a backup of {empty}: "
             "`trex snapshot save empty.backup`, then `trex init new --voters 3 --seed empty.backup "

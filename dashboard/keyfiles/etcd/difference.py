@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata import commands as limits
@@ -20,7 +20,7 @@ from trex_paxos.dashboard.keyfiles.etcd.reading import (
 from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, TargetKey
 
 RECORD_BYTES: Final = 16 << 10
-RECORD_LEASE_BYTES: Final = 32
+RECORD_LEASE_BYTES: Final = 40
 """The import's own two keys take about RECORD_BYTES of the quota, and this much for each lease."""
 _NOT_OWN: Final = "was not written by this import"
 _OVERWRITE: Final = "--overwrite replaces keys of the cluster with those of etcd"
@@ -125,6 +125,10 @@ def obstacles(
         found = target.keys.get(each.key)
         if found and found.slot not in target.own_slots and not permits.overwrite:
             yield MoveObstacle(shown(each.key), f"is in the cluster, and {_NOT_OWN}", _OVERWRITE)
+    if not permits.overwrite:
+        for each in _deleted_by_others(copy, target, steps):
+            why = "was deleted in the cluster since the last import"
+            yield MoveObstacle(shown(each.key), why, _OVERWRITE)
     ending = {target.leases[each].id for each in steps.revoked}
     for key in sorted({*_only_in_target(copy, target)} - {*steps.deleted}):
         if target.keys[key].lease in ending:
@@ -136,11 +140,26 @@ def obstacles(
             yield MoveObstacle(shown(key), f"is only in the cluster, and {_NOT_OWN}", _OTHERS)
 
 
-def in_use(leases: Iterable[int]) -> Iterator[MoveObstacle]:
-    """For leases that the import would end, although their holders seem to have moved."""
-    for lease in leases:
-        why = "has ended in etcd, but was renewed in the cluster since the last import"
-        advice = "A new leader renews leases too. If nobody holds them, --overwrite ends them"
+def _deleted_by_others(
+    copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference
+) -> Iterator[SourceKey]:
+    """The keys that a finished import has copied, and that the cluster lacks although their lease
+    has not ended."""
+    kept = kept_leases(copy, target)
+    for each in steps.created:
+        was_copied = each.modified <= target.equal_revision
+        if was_copied and each.key not in target.keys and (not each.lease or each.lease in kept):
+            yield each
+
+
+def held_leases(left_ms: Mapping[int, int]) -> Iterator[MoveObstacle]:
+    """For leases that the import would end, although their holders may have moved."""
+    advice = (
+        "Run it again when these leases have ended, as they do if nobody renews them. "
+        "--overwrite ends them at once"
+    )
+    for lease, ms in left_ms.items():
+        why = f"has ended in etcd, but its holder may renew it here. It has {ms // 1000} s left"
         yield MoveObstacle(f"lease {lease:x}", why, advice)
 
 

@@ -7,6 +7,7 @@ So the values wait in a file, and only the names stay in memory.
 from __future__ import annotations
 
 import hashlib
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing, suppress
@@ -50,6 +51,7 @@ class SourceKey(msgspec.Struct, frozen=True, gc=False):
 
     key: bytes
     created: int
+    modified: int
     lease: int
     digest: bytes
     size: int
@@ -78,9 +80,10 @@ class _EtcdRange(msgspec.Struct):
     count: int = 0
 
 
-class _EtcdLease(msgspec.Struct, rename={"id": "ID", "ttl_s": "grantedTTL"}):
+class _EtcdLease(msgspec.Struct, rename={"id": "ID", "ttl_s": "grantedTTL", "left_s": "TTL"}):
     id: int = 0
     ttl_s: int = 0
+    left_s: int = 0
 
 
 class _EtcdLeases(msgspec.Struct):
@@ -103,6 +106,11 @@ class _EtcdEvents(msgspec.Struct):
 
 class _EtcdWatched(msgspec.Struct):
     result: _EtcdEvents
+
+
+def now_s() -> int:
+    """Seconds since 1970. Another machine may make the next run, so no other clock will do."""
+    return int(time.time())
 
 
 def digest_of(value: bytes) -> bytes:
@@ -135,6 +143,8 @@ class EtcdCopy:
         """In the order of their creation."""
         self.leases: dict[int, int] = {}
         """The time to live of each lease, in seconds, by its id."""
+        self.run_out_s: dict[int, int] = {}
+        """The earliest time at which each of them can run out in etcd, in seconds since 1970."""
         self.orphans: list[bytes] = []
         """The keys whose lease etcd did not have any more. They are not in ``keys``."""
         self.misfits: list[MoveObstacle] = []
@@ -165,9 +175,11 @@ class EtcdCopy:
                 why = f"has {count} keys, and the limit is {limits.LEASE_KEYS_MAX}"
                 self.misfits.append(MoveObstacle(f"lease {lease:x}", why, CHANGE_THERE))
         for lease in await _lease_ids(source):
+            asked_s = now_s()
             found = await source.call("lease/timetolive", {"ID": str(lease)}, _EtcdLease)
             if found.ttl_s:  # or it has just ended
                 self.leases[lease] = max(found.ttl_s, TTL_S_MIN)
+                self.run_out_s[lease] = asked_s + found.left_s
         ended = on_lease.keys() - self.leases.keys()
         self.orphans = [each.key for each in self.keys if each.lease in ended]
         self.keys = [each for each in self.keys if each.lease not in ended]
@@ -182,9 +194,8 @@ class EtcdCopy:
         elif self.is_whole:
             digest, offset = digest_of(sent.value), self._file.tell()
             self._file.write(sent.value)
-            self.keys.append(
-                SourceKey(sent.key, sent.create_revision, sent.lease, digest, size, offset)
-            )
+            revisions = sent.create_revision, sent.mod_revision
+            self.keys.append(SourceKey(sent.key, *revisions, sent.lease, digest, size, offset))
 
 
 def _why_unfit(key: bytes, size: int) -> str:

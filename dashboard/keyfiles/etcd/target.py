@@ -11,8 +11,8 @@ none. From time to time, and at the end, they go into the record and the mark is
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
-import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import accumulate, pairwise
@@ -39,7 +39,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
-from trex_paxos.dashboard.keyfiles.etcd.reading import digest_of
+from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, digest_of, now_s
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.api import done
@@ -49,8 +49,10 @@ T = TypeVar("T")
 
 RECORD_PREFIX: Final = f"{RESERVED_PREFIX}etcd-import/"
 MARK_SLOTS_MAX: Final = 256
-SLACK_MS_MIN: Final = 1000
-"""A lease can seem to last a little longer than it should: clocks differ, and a leader pauses."""
+LEASE_WAIT_MS_MAX: Final = 15_000
+"""A run waits this long to see whether anybody renews a lease."""
+LEASE_LATE_MS: Final = 2000
+"""The leader ends a lease a little after its time."""
 
 
 class OvertakenError(Exception):
@@ -73,9 +75,12 @@ class _ImportRecord(msgspec.Struct):
     steps: list[int] = []
     """From 0 to the first slot, and from each to the next. That is shorter than the slots."""
     leases: list[int] = []
-    finished_ms: int = 0
-    """When the last run found both sides equal, in ms since 1970; 0 if it did not. From then on,
-    the programs may have moved."""
+    run_out_s: list[int] = []
+    """For each of ``leases``: the earliest time at which it can run out in etcd."""
+    has_finished: bool = False
+    """Whether any run has ended with 0. From then on, the programs may have moved."""
+    equal_revision: int = 0
+    """The revision with which a run has ended with 0; 0 if a later run has begun to write."""
 
 
 # Voters send the lease, the creation and the alias of each row. The client's own types drop them.
@@ -101,8 +106,11 @@ class EtcdTarget:
         """By their etcd ids."""
         self.own_slots: set[int] = set()
         self.own_leases: set[int] = set()
-        self.revision = self.finished_ms = 0
-        """As in the record."""
+        self.revision = 0
+        self.run_out_s: dict[int, int] = {}
+        self.has_finished = False
+        self.equal_revision = 0
+        """These four are as in the record."""
         self.slot = 0
         self.record_slot = 0
         self.mark_slot = 0
@@ -116,7 +124,9 @@ class EtcdTarget:
             recorded, self.record_slot = _parsed(record, _ImportRecord), record.slot
         if mark is not None:
             self._marked, self.mark_slot = [*_parsed(mark, list[int]), mark.slot], mark.slot
-        self.revision, self.finished_ms = recorded.revision, recorded.finished_ms
+        self.revision, self.has_finished = recorded.revision, recorded.has_finished
+        self.run_out_s = dict(zip(recorded.leases, recorded.run_out_s, strict=False))
+        self.equal_revision = recorded.equal_revision if mark is None else 0
         await self._read_leases()
         await self._read_keys()
         in_use = {each.slot for each in self.keys.values()}
@@ -151,24 +161,38 @@ class EtcdTarget:
         self.slot = answer.slot
         return msgspec.msgpack.decode(answer.body, type=kind)
 
-    async def renewed_by_others(self, leases: Iterable[int], deadline_s: float) -> list[int]:
-        """Those of ``leases`` that have more time left than the finished import gave them."""
-        if not self.finished_ms:
-            return []
-        renewed = []
-        for lease in (self.leases[each] for each in leases):
-            unrenewed_ms = lease.ttl_ms - (_now_ms() - self.finished_ms)
-            slack_ms = max(SLACK_MS_MIN, lease.ttl_ms // 10)
-            left_ms = await lease_left_ms(self.client.driver, lease.id, deadline_s)
-            if left_ms is not None and left_ms > unrenewed_ms + slack_ms:
-                renewed.append(lease.alias)
-        return renewed
+    async def may_be_held(self, ended: Iterable[int], deadline_s: float) -> dict[int, int]:
+        """Of the leases that have ``ended`` in etcd, those that a program may hold here, each with
+        the milliseconds that it has left.
 
-    async def note_end(self, *, is_equal: bool) -> None:
-        """Record how a run has ended, after its last renewal of the leases."""
-        if is_equal == bool(self.finished_ms) and not (is_equal and self.own_leases):
+        A lease that ended before it could run out was revoked, so its holder was still at etcd.
+        The holder of any other has died or moved, and only waiting shows which.
+        """
+        if not self.has_finished:
+            return {}
+        run_out = [each for each in ended if now_s() >= self.run_out_s.get(each, 0)]
+        left_ms = await self._left_ms(run_out, deadline_s)
+        if left_ms and (longest_ms := max(left_ms.values())) <= LEASE_WAIT_MS_MAX:
+            await asyncio.sleep((longest_ms + LEASE_LATE_MS) / 1000)
+            return await self._left_ms(left_ms, deadline_s)
+        return left_ms
+
+    async def _left_ms(self, leases: Iterable[int], deadline_s: float) -> dict[int, int]:
+        alive = {}
+        for lease in leases:
+            left_ms = await lease_left_ms(self.client.driver, self.leases[lease].id, deadline_s)
+            if left_ms is not None:
+                alive[lease] = left_ms
+        return alive
+
+    async def note_equal(self, copy: EtcdCopy) -> None:
+        """Record that this run ends with 0."""
+        before = self.equal_revision, self.run_out_s
+        if self.has_finished and before == (copy.revision, copy.run_out_s):
             return
-        self.finished_ms = _now_ms() if is_equal else 0
+        self.has_finished = True
+        self.revision = self.equal_revision = copy.revision
+        self.run_out_s = copy.run_out_s
         with suppress(OvertakenError):  # by another run, which records its own end
             await self.save()
 
@@ -193,8 +217,15 @@ class EtcdTarget:
     async def save(self) -> None:
         """Write the record, and delete the mark. Raises :class:`OvertakenError` if another run has
         written either."""
-        steps, leases = _steps(self.own_slots), sorted(self.own_leases)
-        record = _ImportRecord(self.revision, steps, leases, self.finished_ms)
+        leases = sorted(self.own_leases)
+        record = _ImportRecord(
+            self.revision,
+            _steps(self.own_slots),
+            leases,
+            [self.run_out_s.get(each, 0) for each in leases],
+            self.has_finished,
+            self.equal_revision,
+        )
         writes = [do.put(self.record_key, msgspec.json.encode(record))]
         result = await self.client.txn(
             compare=[
@@ -206,10 +237,6 @@ class EtcdTarget:
         if not result.held:
             raise OvertakenError
         self.record_slot, self.mark_slot, self._marked = result.slot, 0, []
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def _steps(slots: Iterable[int]) -> list[int]:

@@ -71,6 +71,7 @@ async def write(
     def growth(each: SourceKey) -> int:
         return row_bytes_of(each.key, each.size) - target.keys[each.key].row_bytes
 
+    target.equal_revision = 0  # if this run is killed, keys are missing that nobody else deleted
     try:
         for keys in _parts(steps.deleted, lambda key: 2 * len(key)):
             await write_part([(KvDelete(key), target.keys[key].slot) for key in keys])
@@ -95,7 +96,7 @@ async def _write_leases(
     revokes = [KvRevoke(lease, (target.record_key,)) for lease in steps.revoked]
     await _submit_all(target.client, revokes, set())
     target.own_leases, target.revision = set(copy.leases), copy.revision
-    target.finished_ms = 0  # this run renews the leases
+    target.run_out_s = copy.run_out_s
     await target.save()  # before the grants, so that a kill leaves no lease unknown
     grants = [KvGrant(copy.leases[lease], lease) for lease in steps.granted]
     await _submit_all(target.client, grants, renewed)

@@ -420,27 +420,54 @@ def test_no_key_of_another_ends_with_a_lease(old, new, monkeypatch):
     moved(old, new, "--prune")
 
 
-def test_after_the_move_it_ends_no_lease_that_is_renewed_here(old, new, monkeypatch):
+def runs_out(old, monkeypatch, lease):
+    """End the lease in etcd, and let the import believe that its time has passed."""
+    old.call("lease/revoke", ID=lease)
+    monkeypatch.setattr(target, "now_s", lambda: reading.now_s() + 1000)
+
+
+def test_after_the_move_it_ends_no_lease_that_may_be_held_here(old, new, monkeypatch):
     queue(old, 0x900)
     moved(old, new)
-    old.call("lease/revoke", ID=0x900)
-    later_ms = target._now_ms() + 200_000
-    monkeypatch.setattr(target, "_now_ms", lambda: later_ms)
-    new.call("lease/keepalive", ID=0x900)
-    ran = imported(old)
-    assert ran.code == 1 and ran.out.startswith("lease 900 has ended in etcd, but was renewed")
-    assert "do not import again" in ran.err and b"job/900" in new.held()
+    moved(old, new)
+    runs_out(old, monkeypatch, 0x900)
+    for _ in range(2):
+        ran = imported(old)
+        assert ran.code == 1 and ran.out.startswith("lease 900 has ended in etcd, but its holder")
+        assert "do not import again" in ran.err and b"job/900" in new.held()
     assert moved(old, new, "--overwrite") == {"deleted": 1, "revoked": 1}
 
 
-def test_its_own_renewals_do_not_look_like_a_move(old, new, monkeypatch):
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_it_waits_to_see_whether_a_short_lease_is_renewed(old, new, monkeypatch, is_renewed):
     queue(old, 0x900)
     moved(old, new)
-    later_ms = target._now_ms() + 200_000
-    monkeypatch.setattr(target, "_now_ms", lambda: later_ms)
+    runs_out(old, monkeypatch, 0x900)
+    left_ms, asked = target.lease_left_ms, itertools.count()
+
+    async def nearly_over(*arguments):
+        if next(asked) == 0:
+            return 1
+        if not is_renewed:
+            await asyncio.to_thread(new.call, "lease/revoke", ID=0x900)
+        return await left_ms(*arguments)
+
+    monkeypatch.setattr(target, "lease_left_ms", nearly_over)
+    monkeypatch.setattr(target, "LEASE_LATE_MS", 0)
+    assert (imported(old).code, b"job/900" in new.held()) == (int(is_renewed), is_renewed)
+
+
+def test_after_the_move_it_brings_back_no_deleted_key(old, new):
+    queue(old, 0x900)
+    old.put(b"task")
     moved(old, new)
-    old.call("lease/revoke", ID=0x900)
-    assert moved(old, new) == {"deleted": 1, "revoked": 1}
+    new.delete(b"job/900")
+    new.delete(b"task")
+    old.put(b"never copied")
+    ran = imported(old)
+    listed = [line.partition(" was deleted")[0] for line in ran.out.splitlines()]
+    assert ran.code == 1 and listed == ["'job/900'", "'task'"] and not new.held()
+    moved(old, new, "--overwrite")
 
 
 def test_a_lease_of_another_with_the_same_id_stays(old, new):

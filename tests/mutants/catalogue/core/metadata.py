@@ -235,8 +235,8 @@ MUTANTS = (
         "ring-is-not-kept-up",
         "the ring is that of the newest state",
         MACHINE,
-        "        self.kept_rings.note(self._state, self.changes)\n",
-        "",
+        "self.kept_rings.note(self._state, self.changes)",
+        "pass",
         "core/metadata/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
     ),
     one(

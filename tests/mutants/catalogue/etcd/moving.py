@@ -108,11 +108,19 @@ MUTANTS = (
     ),
     one(
         "move-ends-a-moved-lease",
-        "a lease that its holder renews in the cluster is ended only with --overwrite",
+        "a lease that its holder may renew in the cluster is ended only with --overwrite",
         TARGET,
-        "left_ms > unrenewed_ms + slack_ms",
+        "now_s() >= self.run_out_s.get(each, 0)",
         "False",
-        f"{TEST}after_the_move_it_ends_no_lease_that_is_renewed_here",
+        f"{TEST}after_the_move_it_ends_no_lease_that_may_be_held_here",
+    ),
+    one(
+        "move-undoes-a-deletion",
+        "a key that was deleted in the cluster comes back only with --overwrite",
+        DIFFERENCE,
+        "each.modified <= target.equal_revision",
+        "False",
+        f"{TEST}after_the_move_it_brings_back_no_deleted_key",
     ),
     one(
         "move-forgets-the-last-slot",
