@@ -107,6 +107,17 @@ def signals_stay_unblocked() -> Iterator[None]:
     assert signal.pthread_sigmask(signal.SIG_SETMASK, before) == before
 
 
+@pytest.fixture(scope="module", autouse=True)
+def environment_stays_in_its_module() -> Iterator[None]:
+    """Two patches of one variable can be undone in the wrong order, which leaves it set. A later
+    module's commands would then use, for example, the TREX_CONFIG of a cluster that is gone."""
+    before = dict(os.environ)
+    yield
+    for name in [each for each in os.environ if each.startswith("TREX_")]:
+        del os.environ[name]
+    os.environ.update({name: value for name, value in before.items() if name.startswith("TREX_")})
+
+
 @pytest.fixture(scope="session")
 def anyio_backend(request: pytest.FixtureRequest) -> tuple[str, dict[str, bool]]:
     """Coroutines run on asyncio, with or without uvloop."""

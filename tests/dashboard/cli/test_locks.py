@@ -293,9 +293,9 @@ def test_trex_stops_and_continues_with_the_command(start, whom):
 
 
 @pytest.mark.slow
-def test_the_command_inherits_the_global_options(trex_cluster, monkeypatch):
+def test_the_command_inherits_the_global_options(trex_cluster):
     config, credentials = str(trex_cluster.config_path), str(trex_cluster.credentials())
-    monkeypatch.delenv("TREX_CONFIG")
+    del os.environ["TREX_CONFIG"]  # trex_cluster restores it; monkeypatch would do that too late
     shell = ("sh", "-c", 'echo "$TREX_CONFIG $TREX_CREDENTIALS"')
     ran = run(*TREX, "--config", config, "lock", "l", "--credentials", credentials, "--", *shell)
     assert ran.stdout.split() == [config, credentials], ran.stderr

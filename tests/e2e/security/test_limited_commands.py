@@ -42,7 +42,7 @@ def test_issuing_shows_the_rights_and_says_when_they_change(tmp_path):
         wider = trex(cluster, *issue, "--read-prefix", "s")
         assert wider.returncode == 0 and "--read-prefix shared/ --read-prefix x" in wider.stderr
         unlimited = (*issue[:-1], "reads-all")
-        assert " all " in trex(cluster, *unlimited).stdout
+        assert "all" in trex(cluster, *unlimited).stdout.split()  # in a table, or in a list
         assert json.loads(trex(cluster, *unlimited, "--json").stdout)[0]["read prefixes"] is None
 
 
