@@ -88,7 +88,8 @@ class EtcdMove:
             target = await self._make_equal(client, copy, renewed)
             changes = await reading.changes_since(source, copy)
             alive = await client.renew(tuple(renewed))
-        if not (self._dry_run or changes or len(alive) < len(renewed)):
+        has_lost_lease = len(alive) < len(renewed)
+        if not (self._dry_run or changes or has_lost_lease):
             await target.note_equal(copy)
         self._show_counts(copy)
         if changes:
@@ -98,7 +99,7 @@ class EtcdMove:
                 "programs that use etcd, and run the same command again. It copies only the "
                 "difference",
             )
-        if len(alive) < len(renewed):
+        if has_lost_lease:
             end(DIFFERENT, f"A lease has run out in the cluster meanwhile. {COMPLETES}")
         self._say_equal(copy, target)
 
