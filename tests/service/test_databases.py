@@ -38,6 +38,15 @@ def bank_at(level):
     return local
 
 
+def test_a_snapshot_has_nothing_of_a_deleted_row():
+    local = bank_at(SERVICES_LEVEL)
+    local("run", ["pragma secure_delete = 0", "insert into t values ('forgotten'), (2)"])
+    assert b"forgotten" in local.snapshot()
+    local("run", ["delete from t where n = 'forgotten'"])
+    assert b"forgotten" in local.machine.instance.db.serialize()
+    assert b"forgotten" not in local.snapshot()
+
+
 @pytest.mark.parametrize(("level", "kept"), [(5, [1, 2, 3, 4]), (SERVICES_LEVEL, [1, 3])])
 def test_a_command_that_raises_loses_only_what_it_has_not_committed(level, kept):
     local = bank_at(level)

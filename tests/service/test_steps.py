@@ -191,9 +191,10 @@ def test_as_many_values_as_the_limits_name_are_read():
     ],
     ids=range(4),
 )
+@pytest.mark.parametrize("level", [6, 7])
 @pytest.mark.slow
-def test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log(name, value):
-    desk, call = Local(Desk, 6), packed(name, value)
+def test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log(name, value, level):
+    desk, call = Local(Desk, level), packed(name, value)
     assert "250,000 steps" in desk.machine.why_no_call(call)
     assert calls.decode_call_result(desk.apply(call)) == calls.Returned(encode_unsorted(None))
 

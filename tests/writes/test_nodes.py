@@ -205,7 +205,8 @@ async def test_a_copy_that_is_not_reported_is_asked_of_another_source(store):
     node = await returning(store)
     failed, other = (await node.turns_until(has_copies))["copies"]
     node.copied = [other["id"]]
-    assert (await node.turns_until(has_copies))["copies"] == [other | {"ranges": failed["ranges"]}]
+    work = await node.turns_until(lambda answer: answer["copies"] or answer["status"] == "current")
+    assert work["copies"] == [other | {"ranges": failed["ranges"]}]
     node.copied = []
     assert await node.status_after_turns() == "returning"
 

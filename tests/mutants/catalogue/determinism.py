@@ -60,9 +60,9 @@ MUTANTS = (
     one(
         "determinism-sees-old-data-in-sqlite",
         "the unused bytes of a database are not in its snapshot",
-        "src/trex_paxos/service/state.py",
-        "filter(None, scrubbing(data))",
-        "[data]",
-        f"{TESTS}::test_right_classes_pass",
+        "src/trex_paxos/service/forms/pieces.py",
+        "in scrubbing(image):",
+        "in [image]:",
+        "service/test_databases.py::test_a_snapshot_has_nothing_of_a_deleted_row",
     ),
 )
