@@ -34,6 +34,7 @@ MUTANTS = (
         "            await self._apply_rest(until_s)\n",
         "            pass\n",
         LIVE + "a_clean_stop_leaves_nothing_to_replay",
+        dies_of="VoterFailedError",
     ),
     one(
         "replay-with-other-results-starts",
