@@ -47,7 +47,8 @@ def test_it_moves_and_keeps_its_primary(recipe, tmp_path):
         for patroni in (db1, db2):
             patroni.terminate(SOON_S)
         recipe.write("db1", 2)
-        recipe.trex(command)
+        # As the guide says. Patroni has left a lease behind, which may have to run out first.
+        recipe.trex(f"for _ in 1 2 3 4 5 6 7 8; do {command} && exit; sleep 5; done; exit 1")
 
     with connect_blocking(recipe.cluster.config_path, deadline_s=SOON_S) as native:
         assert native.get(LOCK).value == "db1"
