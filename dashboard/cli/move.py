@@ -90,7 +90,10 @@ class EtcdMove:
             alive = await client.renew(tuple(renewed))
         has_lost_lease = len(alive) < len(renewed)
         if not (self._dry_run or changes or has_lost_lease):
-            await target.note_equal(copy)
+            try:
+                await target.note_equal(copy)
+            except OvertakenError:
+                end(DIFFERENT, f"Another import has written since the comparison. {COMPLETES}")
         self._show_counts(copy)
         if changes:
             end(

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from itertools import accumulate, pairwise
 from typing import Final, TypeVar
 
@@ -186,15 +185,14 @@ class EtcdTarget:
         return alive
 
     async def note_equal(self, copy: EtcdCopy) -> None:
-        """Record that this run ends with 0."""
+        """Record that this run ends with 0. Raises :class:`OvertakenError`."""
         before = self.equal_revision, self.run_out_s
         if self.has_finished and before == (copy.revision, copy.run_out_s):
             return
         self.has_finished = True
         self.revision = self.equal_revision = copy.revision
         self.run_out_s = copy.run_out_s
-        with suppress(OvertakenError):  # by another run, which records its own end
-            await self.save()
+        await self.save()
 
     async def write(self, writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:
         """Make the writes in one slot, if each key still has the slot that is given with it (0: it

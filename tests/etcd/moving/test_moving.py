@@ -269,6 +269,19 @@ def test_a_lease_that_ends_after_the_comparison_is_noticed(old, new, monkeypatch
     assert ran.code == 1 and "A lease has run out" in ran.err
 
 
+def test_another_import_that_writes_after_the_comparison_is_noticed(old, new, monkeypatch):
+    def another_run():
+        old.put(b"b")
+        command = sys.executable, "-m", "trex_paxos.dashboard.cli", "config", "import"
+        subprocess.run([*command, "--from-etcd", old.url], check=True, timeout=4 * SOON_S)
+
+    old.put(b"a")
+    once_before(monkeypatch, target.EtcdTarget, "note_equal", another_run)
+    ran = imported(old)
+    assert ran.code == 1 and "Another import has written" in ran.err, ran.err
+    moved(old, new)
+
+
 def test_a_key_on_an_unknown_lease_is_not_left_out_silently(old, new, monkeypatch):
     async def none(_):
         return set()
