@@ -71,7 +71,8 @@ async def write(
     def growth(each: SourceKey) -> int:
         return row_bytes_of(each.key, each.size) - target.keys[each.key].row_bytes
 
-    target.equal_revision = 0  # if this run is killed, keys are missing that nobody else deleted
+    # A crash can leave keys missing. The next run must not think that a user has deleted them.
+    target.equal_revision = 0
     try:
         for keys in _parts(steps.deleted, lambda key: 2 * len(key)):
             await write_part([(KvDelete(key), target.keys[key].slot) for key in keys])
