@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import ssl
-from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -72,9 +70,7 @@ class Carrier(Backbone):
     async def _archive(
         self, voter: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._open[writer] = task
+        self._open.add(writer)
         cluster_id = self.cluster.cluster_id_bytes
         try:
             while voter not in self.down:
@@ -92,10 +88,6 @@ class Carrier(Backbone):
                 identity = Identity(cluster_id, voter)
                 writer.write(frame(identity, Channel.CATCHUP, encode_body(answer)))
                 await writer.drain()
-        except (OSError, ssl.SSLError, asyncio.IncompleteReadError, asyncio.CancelledError):
-            pass
         finally:
             writer.transport.abort()
-            with suppress(OSError):
-                await writer.wait_closed()
-            del self._open[writer]
+            self._open.remove(writer)

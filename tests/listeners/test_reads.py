@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import socket
 from pathlib import Path
 
 import anyio
@@ -12,6 +12,7 @@ import pytest
 
 from tests.command import Ran
 from tests.e2e.harness import config_of
+from tests.stream_server import StreamServer
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import (
     BlockingListener,
@@ -134,8 +135,8 @@ async def test_an_older_listener_answers_local_reads_and_no_others(tmp_path: Pat
         writer.write(len(rows).to_bytes(4) + rows)
         writer.close()
 
-    server = await asyncio.start_unix_server(answer, tmp_path / "sql.sock")
-    async with server:
+    sock = socket.create_server(str(tmp_path / "sql.sock"), family=socket.AF_UNIX)
+    async with StreamServer(answer, sock=sock):
         found = await query_socket_async(tmp_path / "sql.sock", "SELECT 1")
         assert (found.rows, found.slot) == ((("SELECT 1",),), 7)
         with pytest.raises(SqlUnavailableError, match="has no linearizable reads"):

@@ -11,6 +11,7 @@ import pytest
 
 from tests.credentials import papers
 from tests.listeners.backbone import make_cluster
+from tests.stream_server import StreamServer
 from trex_paxos.core.access import why_not_voter
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import CARRIED_MAX, Carried, CatchupRequest, Follow
@@ -70,16 +71,11 @@ class Node:
 @asynccontextmanager
 async def node(**options):
     self = Node(**options)
-    server = await asyncio.get_running_loop().create_server(
-        lambda: asyncio.StreamReaderProtocol(request_reader(), self.serve),
-        "127.0.0.1",
-        0,
-        ssl=papers(CLUSTER, "voter-1").server,
-    )
-    self.port = server.sockets[0].getsockname()[1]
-    async with asyncio.timeout(60):
+    context = papers(CLUSTER, "voter-1").server
+    server = StreamServer(self.serve, ssl=context, new_reader=request_reader)
+    self.port = server.port
+    async with server, asyncio.timeout(60):
         yield self
-    server.close()
 
 
 async def received(feed, count):

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import msgspec
 import pytest
 
 from tests.credentials import folder, papers
+from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, FakeCluster
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -55,12 +54,9 @@ async def test_a_voter_that_runs_without_a_vote_can_give_the_backup():
         writer.close()
 
     async with FakeCluster() as fake:
-        server = await asyncio.start_server(
-            archive, "127.0.0.1", 0, ssl=papers(fake.config, "voter-2").server
-        )
-        port = server.sockets[0].getsockname()[1]
+        server = StreamServer(archive, ssl=papers(fake.config, "voter-2").server)
         fake.vote(1, 3)
-        fake.seats[2] = msgspec.structs.replace(fake.seat(2), archive_port=port)
+        fake.seats[2] = msgspec.structs.replace(fake.seat(2), archive_port=server.port)
         fake.slot = SLOT
         credentials = Credentials(folder(fake.config), CLUSTER_ID)
         async with server, open_driver(fake.config, folder(fake.config)) as driver:

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from tests.e2e.harness import Child, LocalCluster, config_of, put
+from tests.stream_server import StreamServer
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record
 from trex_paxos.core.wire.crypto import PeerOpener
 from trex_paxos.core.wire.frames import (
@@ -110,7 +111,7 @@ async def told_by(voter: int, cluster: LocalCluster, listening: int) -> PeerOpen
         writer.close()
 
     entry = config.voter(listening)
-    server = await asyncio.start_server(serve, entry.host, entry.peer_port, ssl=held.server)
+    server = StreamServer(serve, entry.peer_port, ssl=held.server)
     async with server, asyncio.timeout(90):
         return await heard
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import random
 import re
@@ -11,7 +10,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 
 from anyio.from_thread import start_blocking_portal
@@ -19,6 +18,7 @@ from anyio.from_thread import start_blocking_portal
 from tests.conftest import ROOT
 from tests.e2e.harness import Child, LocalCluster, config_of
 from tests.e2e.ring_store.ledger import SOON_S, Balancer, StoreLedger, use
+from tests.stream_server import StreamServer
 from tests.voters.client.watch.ports import Relay
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.nodes import health
@@ -49,14 +49,8 @@ file would not do, since a client learns the voters' addresses from the log."""
 @asynccontextmanager
 async def served(relay):
     """Serve ``relay`` on a port of its own, and yield that."""
-
-    async def handle(reader, writer):
-        with closing(writer), suppress(OSError, asyncio.CancelledError):
-            await relay.handle(reader, writer)
-
-    async with await asyncio.start_server(handle, "127.0.0.1", 0) as server:
-        yield server.sockets[0].getsockname()[1]
-        relay.cut()
+    async with StreamServer(relay.handle) as server:
+        yield server.port
 
 
 class Network:

@@ -12,6 +12,7 @@ import anyio
 import pytest
 
 from tests.credentials import folder
+from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, Do, FakeCluster
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S, Here, some_cluster
@@ -875,24 +876,19 @@ async def test_calls_under_way_end_when_a_blocking_client_is_closed():
 
 async def test_garbage_from_a_voter_is_survived():
     async with FakeCluster() as fake:
-        garbage = await anyio.create_tcp_listener(local_host="127.0.0.1")
-        port = garbage.extra(anyio.abc.SocketAttribute.local_port)
 
-        async def rubbish(stream) -> None:
-            async with stream:
-                await stream.send(b"HTTP/1.1 400 Bad Request\r\n\r\n" * 10)
+        async def rubbish(_reader, writer) -> None:
+            writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n" * 10)
 
-        async with garbage, anyio.create_task_group() as group:
-            group.start_soon(garbage.serve, rubbish)
+        async with StreamServer(rubbish) as garbage:
             await fake.stop(1)
-            fake._ports[1] = port
+            fake._ports[1] = garbage.port
             fake.leader = 2
             async with open_driver(fake.config, folder(fake.config)) as driver:
                 for _ in range(5):
                     await driver.submit(put("a"))
                 with pytest.raises(Unavailable, match="does not speak"):
                     await driver.status(1)
-            group.cancel_scope.cancel()
 
 
 class Wire:

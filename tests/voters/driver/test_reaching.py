@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import gc
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 
 import anyio
 import msgspec
 import pytest
 
 from tests.credentials import folder
+from tests.stream_server import StreamServer
 from tests.voters.fake_gateway import CLUSTER_ID, Do, FakeCluster
 from trex_paxos.core.wire.messages import Status, StatusRequest
 from trex_paxos.voters import OutcomeUnknown, Unauthorized, Unavailable, connect
@@ -28,7 +30,7 @@ ONE_WAY_S = 0.3
 @asynccontextmanager
 async def from_afar(config, voters):
     """``config``, with a slow network in front of ``voters``."""
-    loop, tasks = asyncio.get_running_loop(), []
+    loop = asyncio.get_running_loop()
 
     async def carry(reader, writer):
         with suppress(ConnectionError):
@@ -43,25 +45,17 @@ async def from_afar(config, voters):
         try:
             await asyncio.gather(carry(reader, far_writer), carry(far_reader, writer))
         finally:
-            far_writer.close()
-            writer.close()
+            far_writer.transport.abort()
 
     async with AsyncExitStack() as stack:
         entries = []
         for entry in config.voters:
             port = entry.client_port
             if entry.id in voters:
-                server = await asyncio.start_server(
-                    lambda *ends, to=port: tasks.append(loop.create_task(serve(to, *ends))),
-                    "127.0.0.1",
-                )
-                stack.callback(server.close)
-                port = server.sockets[0].getsockname()[1]
+                server = await stack.enter_async_context(StreamServer(partial(serve, port)))
+                port = server.port
             entries.append(msgspec.structs.replace(entry, client_port=port))
         yield msgspec.structs.replace(config, voters=tuple(entries))
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @pytest.mark.slow

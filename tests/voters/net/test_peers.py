@@ -16,6 +16,7 @@ import pytest
 from tests.credentials import issue, on_stream, papers, stream_opener
 from tests.network import ip, make_interface, own_network
 from tests.slow import SlowTurns
+from tests.stream_server import StreamServer
 from tests.voters.here import SOON_S, some_cluster
 from tests.waiting import until_async
 from trex_paxos.core.access import Grant, voter_name
@@ -845,14 +846,15 @@ async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_ba
             two = msgspec.structs.replace(two, host="10.9.0.2", peer_port=port)
             cluster = msgspec.structs.replace(peers.cluster, voters=(one, two, three))
             accepted = asyncio.Queue()
-            listening = await asyncio.start_server(
-                lambda _reader, writer: accepted.put_nowait(writer),
-                sock=server,
-                ssl=papers(cluster, "voter-2").server,
-            )
+
+            async def hold(_reader, writer):
+                accepted.put_nowait(writer)
+                await asyncio.Event().wait()
+
+            listening = StreamServer(hold, sock=server, ssl=papers(cluster, "voter-2").server)
             peer = await peers(1, cluster=cluster)
             async with asyncio.timeout(SOON_S):
-                links = [await accepted.get()]
+                await accepted.get()
                 peer.transport._tls._poke(2)
                 assert not peer.counted["peer_tcp.forgotten"], "a link that works is kept"
                 machine.ip("link set v1 down")
@@ -862,11 +864,9 @@ async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_ba
                 peer.transport._tls._poke(2)  # as when voter 2 connects
                 assert peer.counted["peer_tcp.forgotten"] == 1
                 machine.ip("link set v1 up")
-                links.append(await accepted.get())
+                await accepted.get()
             await peer.transport.aclose()
-            for writer in links:
-                writer.transport.abort()
-            listening.close()
+            await listening.aclose()
 
 
 def seats(*disks, number=0):

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, suppress
 
 from tests.etcd.here import PATIENT_S, endpoint_of
+from tests.stream_server import StreamServer
 from trex_paxos import read_cluster
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
@@ -73,28 +74,8 @@ class Ports:
 
     async def server(self, handle):
         """The port of a server on which ``handle`` gets each connection."""
-        tasks = set()
-
-        async def handled(reader, writer):
-            tasks.add(asyncio.current_task())
-            try:
-                with suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
-                    await handle(reader, writer)
-            finally:
-                writer.transport.abort()
-
-        @asynccontextmanager
-        async def running():
-            async with await asyncio.start_server(handled, "127.0.0.1", 0) as server:
-                try:
-                    yield server.sockets[0].getsockname()[1]
-                finally:
-                    server.close()
-                    for task in tasks:
-                        task.cancel()
-                    await asyncio.gather(*tasks)
-
-        return await self.stack.enter_async_context(running())
+        server = await self.stack.enter_async_context(StreamServer(handle))
+        return server.port
 
     async def relay(self, target):
         relay = Relay(target)
