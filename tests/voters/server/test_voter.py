@@ -246,8 +246,10 @@ async def test_a_revoked_voter_votes_no_more_until_its_certificate_is_renewed(he
     serial = papers(here.cluster, voter_name(revoked)).holder.serial
     async with connect(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client:
         await client.put(REVOKED_KEY, revoked_text(frozenset({serial})))
-        await here.until(lambda: all(v._clients.revoked for v in here.running.values()))
-        heeded = [v._catchup.revoked for n, v in here.running.items() if n != revoked]
+        # The revoked voter may never learn of it: the others can shut it out first.
+        others = [here.running[leader], here.running[other]]
+        await here.until(lambda: all(v._clients.revoked for v in others))
+        heeded = [v._catchup.revoked for v in others]
         assert heeded == [{serial}] * 2, "nor is its archive believed"
         await client.put("a", "1")  # two are a majority
         await here.stop(other)
