@@ -240,7 +240,10 @@ async def refusal(client: Client, planned: Sequence[Edit]) -> str:
 
 async def _level(client: Client) -> int:
     """The feature level, according to the leader that answered when the difference was computed."""
-    return (await client.status(client.driver.leader)).level
+    leader = await client.status(client.driver.leader)
+    if leader.level_pending:
+        leader = await client.driver.find_leader()
+    return leader.level
 
 
 def _may_prune(key: str, prefix: str) -> bool:

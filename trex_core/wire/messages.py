@@ -1281,6 +1281,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     waits: Waits = Waits()
     late_leases: int = 0
     """How many leases have lasted much longer than their time in the last 5 minutes, as it led."""
+    level_pending: bool = False
+    """Whether it has yet to reach the feature level with which the cluster begins."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -178,7 +178,9 @@ class Admin:
                 leaders = [status for status in known if status.role == "leader"]
                 if leaders:
                     leader = max(leaders, key=lambda status: status.ballot)
-                    if leader.eras is not None or not leader.level_known:  # 0.1.0 reports neither
+                    # Version 0.1.0 reports neither eras nor levels.
+                    has_voters = leader.eras is not None or not leader.level_known
+                    if has_voters and not leader.level_pending:
                         return leader
                     contact.trouble = f"voter {leader.voter} leads, but has committed nothing yet"
                 await anyio.sleep(pause_s)

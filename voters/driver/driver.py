@@ -628,8 +628,8 @@ class Driver:
         return await self._admin.statuses(self._given_s(deadline_s), enough_s)
 
     async def find_leader(self, deadline_s: float | None = None) -> Status:
-        """The status of the leader. In a new cluster, waits until the first slot has recorded the
-        voters. Raises NoQuorum or Unavailable if no leader is found."""
+        """The status of the leader. In a new cluster, waits until the first slots have recorded the
+        voters and the feature level. Raises NoQuorum or Unavailable if no leader is found."""
         return await self._admin.find_leader(self._given_s(deadline_s))
 
     async def hand_over(self, to: int = 0, deadline_s: float | None = None) -> int:

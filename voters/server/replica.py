@@ -99,6 +99,13 @@ class Replica(MachineReplica[Machine]):
         return self._leveled.level if self._leveled is not None else 1
 
     @property
+    def is_level_pending(self) -> bool:
+        """Whether the metadata has yet to reach the level that the first slot names."""
+        if not isinstance(self.machine, MetadataMachine):
+            return False  # a user's machine may never get there, and no client should wait for it
+        return self.genesis is None or self.level < self.level_first
+
+    @property
     def level_known(self) -> int:
         """The highest feature level that this program knows."""
         return self._leveled.level_known if self._leveled is not None else 1

@@ -331,6 +331,7 @@ class StatusReporter:
             service_warnings=self._replica.service_warnings,
             waits=self.stalls.waits,
             late_leases=self._recent_late_leases(now_s),
+            level_pending=self._replica.is_level_pending,
         )
 
     def vitals(

@@ -303,7 +303,10 @@ async def open_node(
         connect(cluster, credentials) as client,
     ):
         await listener.wait_ready(deadline_s)
-        _check_level(listener.state.level)
+        if listener.state.level < NODES_LEVEL:  # a new cluster may be about to reach it
+            leader = await client.driver.find_leader(deadline_s)
+            _check_level(leader.level)
+            await listener.wait_applied(leader.applied, deadline_s)
         keeper, replica = _ViewKeeper(listener), replica_of(listener)
         position = keeper.position
         caught_up = partial(listener.wait_applied, deadline_s=math.inf)
