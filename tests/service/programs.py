@@ -268,7 +268,7 @@ class Program:
         text = self._edited(text, retyped=others[text]) if text in others else text
         return self._shape(text, sort, lambda: self.chance.choice(good), *odd)
 
-    def _enum(self, *_):
+    def _enum(self, _, is_key):
         name = self._name("E")
         base = self.chance.choice(("Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"))
         members = self._edited("A B", member_added="A B C", inserted="C A B", swapped="B A")
@@ -277,7 +277,10 @@ class Program:
         text = f"Literal[{name}.A, {name}.B]" if self._maybe(0.15) else name
         good += [f"{name}(0)", f"({name}.A | {name}.B)"] if "Flag" in base and text == name else []
         sort = "text" if base == "StrEnum" else "int"
-        return self._shape(text, sort, lambda: self.chance.choice(good), "@.value")
+        shape = self._shape(text, sort, lambda: self.chance.choice(good), "@.value")
+        if is_key and base in ("Enum", "Flag"):  # may be refused: see test_merging_keys.py
+            shape.sorts.update(("bool", "float"))
+        return shape
 
     def _items(self, depth, is_key):
         classes = ("tuple", "frozenset", "list", "list", "set", "deque")
@@ -342,8 +345,14 @@ class Program:
         return union._replace(text=self._edited(union.text, turned=turned))
 
     def _either(self, members):
-        text, sorts = " | ".join(it.text for it in members), [it.sorts for it in members]
-        return Shape(text, set().union(*sorts), lambda: self.chance.choice(members).value())
+        sorts = set().union(*(it.sorts for it in members))
+
+        def value():
+            code = self.chance.choice(members).value()
+            # Beside an enum or a literal of integers, the typed form has no int in a float.
+            return "7.0" if code == "7" and "int" in sorts else code
+
+        return Shape(" | ".join(it.text for it in members), sorts, value)
 
     def _object(self, depth, is_key, style=None):
         style = style or self.chance.choice([it for it in STYLES if not (is_key and it == "typed")])

@@ -249,6 +249,7 @@ def _value_of(reply: Outcome | Answer | list[Answer], method: Method, service: S
         return [_value_of(each, method, service) for each in reply]
     data = returned(reply, method.title, service)
     try:
+        method.result.check_no_key_lost(data)
         return method.result.decode(data)
     except Exception as error:  # also whatever a __post_init__ raises
         why = f"its result is not {method.result.name}, as it is annotated here: {error}"

@@ -22,6 +22,7 @@ from trex_paxos.service.values.models import ValidatedKind
 from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import (
     DEPTH_MAX,
+    check_keys_stay_apart,
     decode_as,
     decode_state_as,
     decode_untyped,
@@ -75,6 +76,7 @@ class Codec:
         sets = [kind.item for kind in kinds if isinstance(kind, ItemsKind) and kind.is_set]
         keys = [kind.key for kind in kinds if isinstance(kind, DictKind)]
         self._has_sets = bool(sets)
+        self._keys_may_merge = any(_mixes_enums(part) for key in keys for part in key.within())
         self._has_decimals = any(Decimal in kind.classes for kind in kinds)
         self._hashed = list(filter(_has_known_hash, sets)), list(filter(_has_known_hash, keys))
 
@@ -110,9 +112,17 @@ class Codec:
             return self.kind.unpack([wire])[0]
 
     def check(self, data: bytes) -> None:
-        """Raise ``ValueError`` if a voter would refuse ``data``, which :meth:`encode` gave."""
+        """Raise ``ValueError`` if a voter would refuse or misread ``data``, which :meth:`encode`
+        gave."""
         self.check_keys(data)
         decode_as(self._decoder, data)
+        self.check_no_key_lost(data)
+
+    def check_no_key_lost(self, data: bytes) -> None:
+        """Raise ``ValueError`` if :meth:`decode` would lose a key. It does not check that itself,
+        because a command in the log must keep its result."""
+        if self._keys_may_merge:
+            check_keys_stay_apart(data)
 
     def encode_below_6(self, value: object) -> bytes:
         """Encode the result of a command below feature level 6, without any check."""
@@ -196,6 +206,12 @@ def _fields_of(kind: ValueKind) -> tuple[str, ...]:
 
 def _values_of(cls: type[enum.Enum]) -> list[object]:
     return [each.value for each in cls]
+
+
+def _mixes_enums(kind: ValueKind) -> bool:
+    """Whether it is a union of an enum with bools or floats."""
+    has_enum = any(issubclass(cls, enum.Enum) for cls in kind.classes)
+    return has_enum and (bool in kind.classes or float in kind.classes)
 
 
 def _has_known_hash(kind: ValueKind) -> bool:

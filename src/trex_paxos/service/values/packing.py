@@ -163,6 +163,24 @@ def _extensions_in(data: bytes | memoryview) -> set[int]:
     return codes
 
 
+def check_keys_stay_apart(data: bytes) -> None:
+    """Raise ``ValueError`` if :func:`decode_as` would merge two keys of a dictionary. It reads data
+    with an extension without types first, and an enum's 1 is then equal to True and to 1.0."""
+    if not _extensions_in(data):
+        return
+    values = [data]
+    for value in values:  # the list grows meanwhile
+        if (found := split(value)) is None:
+            continue
+        values += found.items
+        keys = found.items[::2] if found.is_map else []
+        if len({_with_any_keys(_untyped, key) for key in keys}) < len(keys):
+            raise ValueError(
+                "two keys of a dictionary would become one, because the value of an enum's member "
+                "is equal to the other key. Give the enum texts as values"
+            )
+
+
 def decode_untyped(
     data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Any] = _untyped
 ) -> object:
