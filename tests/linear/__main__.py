@@ -50,6 +50,8 @@ async def _trial(folder: Path, name: str, voters: int, seed: int, until_s: float
         "clocks": nemesis.CLOCKS,
         "voters": changes.CHANGES,
     }
+    if name == "voters":
+        until_s = 0.0  # one round: a cluster has too few ports for the new voters of a second
     clocks = name == "clocks"
     with Machines(
         folder,
