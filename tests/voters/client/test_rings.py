@@ -49,6 +49,14 @@ async def owners(client, ring):
     return {(await client.owner(f"k{n}", ring=ring)).replicas for n in range(30)}
 
 
+def pretend_level(here, level):  # noqa: F811 - the fixture
+    """As if the cluster had begun at ``level``, and was never raised."""
+    (voter,) = here.running.values()
+    voter.replica.level_first = level
+    machine = voter.replica.machine
+    machine.state = replace(machine.state, level=level)
+
+
 async def reason(call):
     with pytest.raises(Rejected) as caught:
         await call
@@ -76,10 +84,8 @@ async def test_each_ring_has_its_own_owners(admin):
 async def test_a_lower_level_says_how_to_raise_it(here):  # noqa: F811 - the fixture
     async with client_of(here) as client:
         await client.put("ready", "")
-        (voter,) = here.running.values()
-        machine = voter.replica.machine
         for level in (4, 1):
-            machine.state = replace(machine.state, level=level)
+            pretend_level(here, level)
             with pytest.raises(Rejected, match=r"feature level 5.*`trex upgrade raise`") as caught:
                 await client.rings.create("cache", prefix="cache/")
             assert caught.value.reason == "level"
@@ -95,9 +101,7 @@ async def test_a_ring_is_created_with_the_settings_for_nodes_or_not_at_all(here)
             ("ring/store/prefix", "store/", done.slot),
             ("ring/store/remove_after_s", "600", done.slot),
         ]
-        (voter,) = here.running.values()
-        machine = voter.replica.machine
-        machine.state = replace(machine.state, level=6)
+        pretend_level(here, 6)
         for part, value in settings.items():
             with pytest.raises(Rejected, match="settings for nodes need feature level 7") as caught:
                 await client.rings.create("other", prefix="other/", **{part: value})
@@ -112,10 +116,8 @@ async def test_a_balanced_ring_needs_level_7(here):  # noqa: F811 - the fixture
         await client.txn(then=[do.join(name, zone=zone) for name, zone in zones.items()])
         assert all("store/4" in replicas for replicas in await owners(client, "store"))
         assert [each.spread for each in await client.rings.list()] == ["zone", "balanced"]
-        (voter,) = here.running.values()
-        machine = voter.replica.machine
         for level in (6, 4):
-            machine.state = replace(machine.state, level=level)
+            pretend_level(here, level)
             with pytest.raises(Rejected, match='"balanced" needs feature level 7') as caught:
                 await client.rings.create("cache", prefix="cache/", spread="balanced")
             assert caught.value.reason == "level"
@@ -124,9 +126,7 @@ async def test_a_balanced_ring_needs_level_7(here):  # noqa: F811 - the fixture
 async def test_below_level_4_a_writer_with_prefixes_may_revoke_no_lease(here):  # noqa: F811
     async with connect(here.cluster, issue(here.cluster, CACHE), deadline_s=SOON_S) as client:
         lease = (await client.grant(60_000)).slot
-        (voter,) = here.running.values()
-        machine = voter.replica.machine
-        machine.state = replace(machine.state, level=3)
+        pretend_level(here, 3)
         with pytest.raises(Unauthorized, match="Let it expire") as caught:
             await client.revoke(lease)
         assert caught.value.__cause__.reason == "refused"
