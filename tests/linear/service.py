@@ -65,14 +65,16 @@ async def run_service_trial(
     faults. ``barrier=False`` plants a defect: replicas are read without the barrier."""
     machines.start_voters()
     config, folder = config_of(machines), machines.credentials("listener")
-    cable = Cable(config, folder, "lossy", 0.03, alone=False)
+    cable = Cable(config, folder, "replica", 0.03, alone=False)
     load = Load(machines, config, None, random.Random(seed), None)
     history = History()  # that of the load has what the nemesis does to the metadata
     async with AsyncExitStack() as stack:
-        opened = partial(open_replica, Journals, config, folder)
-        replicas = {"plain": await stack.enter_async_context(opened(name="plain"))}
-        with patch("trex_paxos.listeners.listener.Sockets", return_value=cable):
-            replicas["lossy"] = await stack.enter_async_context(opened(name="lossy"))
+        # Replicas with different names would share one network, and the cable would stay unused.
+        opened = partial(open_replica, Journals, config, folder, name="replica")
+        replicas = {"plain": await stack.enter_async_context(opened())}
+        with patch("trex_paxos.listeners.listener.Sockets", return_value=cable) as plug_in:
+            replicas["lossy"] = await stack.enter_async_context(opened())
+        plug_in.assert_called_once()
         driver = await stack.enter_async_context(open_driver(config, load.folder, deadline_s=30))
         grounds = Field(machines, load, driver, cable)
         async with anyio.create_task_group() as group:

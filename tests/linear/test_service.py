@@ -17,9 +17,9 @@ async def test_calls_and_reads_while_the_leader_is_killed_and_cut_off(tmp_path):
     apart = not hosts.why_not()
     harms = [nemesis.kill_leader, nemesis.isolate_leader if apart else nemesis.stop_leader]
     with Machines(tmp_path, 3, listeners=(), apart=apart, service=SERVICE) as machines:
-        counts = await run_service_trial(machines, harms)
+        counts = await run_service_trial(machines, [deaf_replica, *harms])
     print(counts)
-    assert counts["kill -9 of the leader"] == 1
+    assert counts["kill -9 of the leader"] == counts["read replica cut off"] == 1
     assert counts["isolated leader" if apart else "SIGSTOP of the leader"] == 1
     assert counts["append done"] > 40 and counts["get done"] > 20
     assert counts["get at plain done"] and counts["get at lossy done"]
