@@ -2,10 +2,14 @@
 
 import datetime as dt
 import enum
+from dataclasses import dataclass
 
 import pytest
+from pydantic import SecretStr
 
 from tests.service.local import Local
+from tests.service.test_hiding import giving, results, shown
+from trex_paxos.core.metadata.calls import Lost, decode_call_result
 from trex_paxos.service import command, query
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import TrexError
@@ -23,6 +27,11 @@ class Tone(enum.Enum):
 
 Key = Colour | bool | float
 Table = dict[Key | tuple[Key, ...], int | dt.time]
+
+
+@dataclass(frozen=True)
+class Boxed:
+    key: Key
 
 
 class Tables:
@@ -56,6 +65,25 @@ def test_an_argument_that_would_lose_an_entry_is_refused(keys, extension):
     assert local("echo", [other]) == [other]
     with pytest.raises(TypeError, match="two keys of a dictionary would become one"):
         local("echo", [table, other])
+
+
+def test_keys_that_are_objects_stay_apart():
+    table = {Boxed(Colour.RED): HUGE, Boxed(True): 5}
+    assert giving(dict[Boxed, int], table)("get") == table
+
+
+@pytest.mark.parametrize("method", ["get", "make"])
+def test_a_caller_without_the_class_gets_both_entries_or_is_told(method):
+    table = {Colour.RED: HUGE, True: 5}
+    for result in results(giving(dict[Key, int], table), method):
+        assert shown(result) == {"1": HUGE, "true": 5}
+    masked = giving(tuple[dict[Key, int], SecretStr], (table, SecretStr("hush")))
+    for result in results(masked, method):
+        lost = decode_call_result(result)
+        assert isinstance(lost, Lost) and "would become one" in str(lost)
+    table[Colour.RED] = 4
+    for result in results(masked, method):
+        assert shown(result)[0] == {"1": 4, "true": 5}
 
 
 def test_the_advice_works():

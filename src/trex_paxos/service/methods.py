@@ -251,6 +251,10 @@ class Method:
         if not isinstance(result, Returned):
             return result
         try:
+            self.result.check_no_key_lost(result.value)
+        except ValueError as error:
+            return Lost(str(error))
+        try:
             shown = self.mask.encode(self.result.decode(result.value))
         except MemoryError:
             raise
