@@ -231,7 +231,8 @@ async def test_a_copy_that_fails_is_shown_and_tried_again(stores):
     (plan,) = await client.plans.list(ring=stores.name)
     assert plan.gainers == (name,)
     writers = stores.nodes["a"].listener.writers
-    assert any(len(writers(key, ring=stores.name)) == 4 for key in KEYS)
+    with pytest.warns(UserWarning, match="open_gateway"):
+        assert any(len(writers(key, ring=stores.name)) == 4 for key in KEYS)
     for step in (client.plans.fetched, client.plans.start, client.plans.finish, client.plans.join):
         with pytest.raises(Rejected, match="by themselves"):
             await step(name)
