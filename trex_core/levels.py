@@ -11,8 +11,9 @@ service (``@command(level=2)``) is another number.
 
 from typing import Final
 
-LEVEL: Final = 7
-"""The highest feature level this program knows. Version 0.1.0 knows 1, and 0.2.0 knows 6."""
+LEVEL: Final = 8
+"""The highest feature level this program knows. Version 0.1.0 knows 1, 0.2.0 knows 6, and 0.3.0
+knows 7."""
 
 TXN_LEVEL: Final = 2
 """Transactions, locks, elections, and keys on a lease."""
@@ -59,3 +60,6 @@ STABLE_SHAPE_LEVEL: Final = 7
 BEGINS_AGAIN_LEVEL: Final = 7
 """A service's SQLite connection gets a new transaction if SQL has ended the one that Python takes
 for granted. Below this level, such a command fails."""
+
+STAMPS_LEVEL: Final = 8
+"""Nodes of a store that carry stamps, and the ring setting ``report_after_ms``."""

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import key_of
+
+REPORT_AFTER_MS_DEFAULT: Final = 2000
 
 
 def min_current_of(config: Mapping[str, ConfigEntry], ring: str, settings: RingSettings) -> int:
@@ -22,3 +25,10 @@ def remove_after_s_of(config: Mapping[str, ConfigEntry], ring: str) -> int | Non
     """For how many seconds a node may be down before the ring removes it; None: for ever."""
     entry = config.get(key_of(ring, "remove_after_s"))
     return None if entry is None else int(entry.value)
+
+
+def report_after_ms_of(config: Mapping[str, ConfigEntry], ring: str) -> int:
+    """For how many milliseconds an owner may fail to answer a write, after ``min_current`` others
+    have answered. Then the writer reports it, and it is taken out of the writes."""
+    entry = config.get(key_of(ring, "report_after_ms"))
+    return REPORT_AFTER_MS_DEFAULT if entry is None else int(entry.value)
