@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
+from trex_paxos.core.metadata.owners import as_owner
 from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings import ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
@@ -125,11 +126,12 @@ def ring_needs(listener: Listener, about: OfRing) -> tuple[str, str]:
 
 
 def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content:
-    """Find the members that hold a key of your application."""
+    """Find the members that hold a key of your application, and which of them are current."""
     replicas = ring_asked(listener, about).replicas(about.key)
     owner = replicas[0] if replicas else None
     token = str(key_token(about.key))
-    return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
+    owners = tuple(as_owner(listener.state.members[name]) for name in replicas)
+    return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas, owners)
 
 
 def _targets(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
@@ -189,6 +191,24 @@ def _of_ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Touches:
     return touches
 
 
+def _of_owners(listener: Listener, about: OfRingKey, access: ReadAccess) -> Touches:
+    changes_ring = _of_ring(listener, about, access)
+
+    def touches(change: Change) -> bool:
+        if changes_ring(change):
+            return True
+        old, new = change.old, change.new
+        if not isinstance(old, Member) or not isinstance(new, Member):
+            return False
+        if as_owner(old) == as_owner(new):
+            return False
+        # The newest ring will do: if the key had other owners, that change matches above.
+        ring = listener.rings.get(about.name)
+        return ring is not None and new.id in ring.replicas(about.key)
+
+    return touches
+
+
 def _place(row: Row | None) -> object:
     """The fields of a member that the ring depends on."""
     if not isinstance(row, Member) or row.state not in _OWNING_STATES:
@@ -226,7 +246,7 @@ RESOURCES: Final = (
     Resource("/v1/members", ReadParameters, responses.MembersAnswer, _of_members, _members, None),
     Resource("/v1/rings", ReadParameters, responses.RingsAnswer, _of_rings, _rings, None),
     Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
-    Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_ring, _owner, ring_needs),
+    Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_owners, _owner, ring_needs),
     Resource(
         "/v1/prometheus/targets",
         ReadParameters,

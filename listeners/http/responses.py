@@ -24,6 +24,7 @@ from trex_paxos.core.metadata.commands import (
     Row,
 )
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
+from trex_paxos.core.metadata.owners import Owner
 from trex_paxos.core.metadata.ring import Range, RingSettings
 
 PIECE_BYTES: Final = 64 << 10
@@ -140,13 +141,17 @@ class RingsAnswer(msgspec.Struct, frozen=True):
 
 
 class OwnerAnswer(msgspec.Struct, frozen=True):
-    """The members that hold a key, the owner first. `owner` is null if the ring is empty."""
+    """The members that hold a key, the owner first. `owner` is null if the ring is empty.
+
+    `owner` and `replicas` also name members that are down. `owners` has the same members in the
+    same order, with their addresses, and says which are current."""
 
     as_of: AsOf
     key: str
     token: Token
     owner: str | None
     replicas: tuple[str, ...]
+    owners: tuple[Owner, ...]
 
 
 class NodeContact(msgspec.Struct, frozen=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.listeners.feed import Feed
+from tests.listeners.workload import engine
 from trex_paxos.core.metadata.commands import (
     ConfigPut,
     LeaseGrant,
@@ -17,6 +18,7 @@ from trex_paxos.core.metadata.nodes.view import KeptViews
 from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.wire.messages import decode_value
 
 NOW_MS = 1_700_000_000_000
 
@@ -71,3 +73,20 @@ class NodeFeed(Feed):
             self.report(name)
         self.step(ring)
         return names
+
+
+class BackboneFeed(NodeFeed):
+    """A feed that continues the log of a ``backbone``. The test appends its :meth:`news` there."""
+
+    def __init__(self, backbone):
+        self.backbone = backbone
+        super().__init__()
+
+    def start(self):
+        return [self.value(decode_value(data)) for data in self.backbone.log]
+
+    def command(self, command):
+        return self.value(engine(command))
+
+    def news(self):
+        return [slot.value for slot in self.slots[self.backbone.tip :]]

@@ -63,6 +63,8 @@ async def test_a_quiet_cluster_does_not_keep_a_restarted_node_waiting(backbone, 
         assert listener.applied == slot and not listener.ready
         with pytest.raises(NotReadyError, match="Call wait_ready"):
             listener.writers("key")
+        with pytest.raises(NotReadyError, match="which owners are current"):
+            listener.owners("key")
         with anyio.fail_after(DEADLINE_S):
             plan = await anext(listener.fetches())
         assert plan.slot == slot and listener.writers("key") == ("a", "b")

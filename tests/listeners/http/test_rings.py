@@ -8,6 +8,7 @@ import pytest
 
 from tests.listeners.http.test_http import backbone, here  # noqa: F401
 from tests.listeners.http.test_sight import FORBIDDEN, limited
+from tests.listeners.nodes import BackboneFeed
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
@@ -94,6 +95,46 @@ async def test_a_tag_holds_until_its_own_ring_changes(rings, values, changed):
     }
 
 
+async def test_a_tag_holds_until_an_owner_of_its_key_changes(rings):
+    await rings.add(put("ring/cache/replication_factor", "1"))
+    path = "/v1/ring/owner?ring=cache&key=k"
+    owner = (await rings.web.ask(path)).json["owner"]
+    (other,) = {"cache/1", "cache/2"} - {owner}
+    for update, status in (
+        (MemberUpdate(owner, state="down"), 200),
+        (MemberUpdate(owner, address="h:1"), 200),
+        (MemberUpdate(owner, attributes={"load": "1"}), 304),
+        (MemberUpdate(other, state="down", address="h:2"), 304),
+        (MemberUpdate("a", state="down"), 304),
+    ):
+        tag = f'"{rings.listener.applied}"'
+        await rings.add(engine(update))
+        assert (await rings.web.ask(path, if_none_match=tag)).status == status, update
+
+
+async def test_a_wait_for_owners_ends_when_a_node_goes_down_or_returns(here):  # noqa: F811
+    async def owners_after_changes():
+        path = f"/v1/ring/owner?ring=s&key=k&after={here.listener.applied}&wait=5m"
+        waiting = asyncio.create_task(here.web.ask(path))
+        await here.web.ask("/v1/rings")  # the waiting request has had its turns
+        await here.add(*feed.news())
+        answer = (await waiting).json
+        assert [each["id"] for each in answer["owners"]] == answer["replicas"]
+        return {each["id"]: each for each in answer["owners"]}
+
+    feed = BackboneFeed(here.backbone)
+    feed.form("abc")
+    await here.add(*feed.news())
+    feed.down("s/a0")
+    assert (await owners_after_changes())["s/a0"] == {
+        "id": "s/a0", "address": None, "zone": "a", "status": "down", "is_current": False,
+    }  # fmt: skip
+    feed.hold("s/a0", "a")
+    owners = await owners_after_changes()
+    assert (owners["s/a0"]["status"], owners["s/a0"]["is_current"]) == ("returning", False)
+    assert (owners["s/b1"]["status"], owners["s/b1"]["is_current"]) == ("current", True)
+
+
 async def test_a_ring_is_waited_for_from_its_creation_to_its_deletion(rings):
     async def after(*values):
         path = f"/v1/ring/owner?ring=new&key=k&after={rings.listener.applied}&wait=5m"
@@ -127,7 +168,8 @@ async def test_a_limit_on_reading_shows_only_rings_within_it(backbone, tmp_path)
     async with limited(backbone, tmp_path) as seeing:
         ask = seeing.web.ask
         assert [row["name"] for row in (await ask("/v1/rings")).json["rings"]] == ["own"]
-        assert (await ask("/v1/ring/owner?ring=own&key=k")).json["owner"] == "app/nodes/1"
+        found = (await ask("/v1/ring/owner?ring=own&key=k")).json
+        assert found["owner"] == found["owners"][0]["id"] == "app/nodes/1"
         assert (await ask("/v1/ring?ring=own")).status == 200
         for name in ("default", "wider", "missing"):
             for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring="):

@@ -34,8 +34,8 @@ MUTANTS = (
         "listener-rings-all-owners",
         "owners are named only if all members of the ring may be read",
         RESOURCES,
-        "_of_ring, _owner, ring_needs)",
-        "_of_ring, _owner, None)",
+        "_of_owners, _owner, ring_needs)",
+        "_of_owners, _owner, None)",
         LIMIT,
     ),
     one(
@@ -45,6 +45,14 @@ MUTANTS = (
         "if now and not name:",
         "if False:",
         "listeners/http/test_rings.py::test_a_tag_holds_until_its_own_ring_changes",
+    ),
+    one(
+        "listener-rings-stale-owners",
+        "the tag of a key's owners ends when one of them goes down",
+        RESOURCES,
+        "_of_owners, _owner, ring_needs)",
+        "_of_ring, _owner, ring_needs)",
+        "listeners/http/test_rings.py::test_a_tag_holds_until_an_owner_of_its_key_changes",
     ),
     one(
         "listener-rings-foreign-writer",
