@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL
+from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import (
@@ -49,12 +49,13 @@ class Rings:
         tokens_per_weight: int | None = None,
         min_current: int | None = None,
         remove_after_s: int | None = None,
+        report_after_ms: int | None = None,
         deadline_s: float | None = None,
     ) -> Done:
-        """Create a ring of the members whose ids begin with ``prefix``. ``min_current`` and
-        ``remove_after_s`` are settings for the nodes of a store. Rejected: level (below feature
-        level 5, or 7 for those two and the spread "balanced"), exists, invalid (also while there
-        are such members), quota."""
+        """Create a ring of the members whose ids begin with ``prefix``. ``min_current``,
+        ``remove_after_s`` and ``report_after_ms`` are settings for the nodes of a store. Rejected:
+        level (below feature level 5; 7 for the first two and the spread "balanced"; 8 for
+        ``report_after_ms``), exists, invalid (also while there are such members), quota."""
         _check_name(name)
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {prefix!r:.100}")
@@ -65,10 +66,11 @@ class Rings:
             "tokens_per_weight": tokens_per_weight,
             "min_current": min_current,
             "remove_after_s": remove_after_s,
+            "report_after_ms": report_after_ms,
         }
         values = {key_of(name, part): str(each) for part, each in given.items() if each is not None}
         for key, value in values.items():
-            if fault := key_fault(key, value, NODES_LEVEL):
+            if fault := key_fault(key, value, STAMPS_LEVEL):
                 raise Rejected(Reason.INVALID, f"{key}: {fault}")
         ends_s = self._ends_s(deadline_s)
         try:
@@ -80,7 +82,10 @@ class Rings:
         except Rejected as error:
             level, subject = RINGS_LEVEL, "Named rings need"
             why = "would name other owners"
-            if spread == "balanced":
+            if report_after_ms is not None:
+                level, subject = STAMPS_LEVEL, "The setting report_after_ms needs"
+                why = "do not know it"
+            elif spread == "balanced":
                 level, subject = NODES_LEVEL, 'The spread "balanced" needs'
             elif min_current is not None or remove_after_s is not None:
                 level, subject = NODES_LEVEL, "The settings for nodes need"

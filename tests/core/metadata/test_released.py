@@ -1,4 +1,4 @@
-"""A log of the levels 1 to 3 gives the same bytes as in the release that had no level 4."""
+"""A log of older levels gives the same bytes as in a release that had no higher one."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ import sys
 
 import pytest
 
-from tests.releases import SECOND, check_out, environment_of
+from tests.releases import FOURTH, SECOND, check_out, environment_of
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv import commands as kv
+from trex_paxos.core.metadata.rings.specs import ALL_SETTINGS, PREFIX, key_of
 
 REPLAY = """
 import importlib, pickle, sys
@@ -101,3 +102,28 @@ def test_older_levels_do_what_they_did(tmp_path):
         assert mine == expected
     reasons = {getattr(c.decode_result(each[1]), "reason", "") for each in ours}
     assert reasons >= {"", "malformed", "level", "invalid", "not_found", "lease_not_found"}
+
+
+def ring_log(level):
+    """Writes of each ring setting, with good and bad values, and of keys that are no setting."""
+    commands = [c.LevelRaise(level), c.ConfigPut("ring/a/prefix", "a/")]
+    for name in ("", "a", "missing"):
+        for part in (*ALL_SETTINGS, "unknown"):
+            key = key_of(name, part)
+            commands += (c.ConfigPut(key, value) for value in ("2", "500", "0", "balanced"))
+            commands += (kv.KvPut(key.encode(), b"500"), c.Txn((), (c.ConfigPut(key, "500"),)))
+            commands.append(c.ConfigDelete(key))
+    commands.append(c.ConfigDelete(key_of("a", PREFIX)))
+    return [c.encode_command(each) for each in commands]
+
+
+@pytest.mark.slow
+def test_ring_settings_below_level_8_do_what_they_did(tmp_path):
+    release = check_out(FOURTH, tmp_path / "release")
+    logs = [ring_log(level) for level in range(2, 8)]
+    level, theirs = replayed(logs, tmp_path, environment_of(release))
+    known, ours = replayed(logs, tmp_path, {"PYTHONPATH": os.pathsep.join(sys.path)})
+    assert (level, known) == (7, c.LEVEL)
+    for mine, expected in zip(ours, theirs, strict=True):
+        assert mine == expected
+    assert any(b"ring/remove_after_s" in each[1] for each in ours), "a rejection lists the settings"

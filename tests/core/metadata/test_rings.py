@@ -17,6 +17,7 @@ from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvDelete, KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
 from trex_paxos.core.metadata.queries import ring_key
 from trex_paxos.core.metadata.ring import EMPTY_RING, Ring, key_token
 from trex_paxos.core.metadata.rings import (
@@ -199,11 +200,38 @@ def test_below_level_7_its_settings_are_rejected_in_the_old_words():
         assert specs.key_fault(key, "balanced", 6) == 'must be "zone" or "none"'
 
 
-@pytest.mark.parametrize("part", specs.NODE_SETTINGS)
-def test_a_setting_of_nodes_never_outlives_its_ring(part):
-    setting = c.ConfigPut(f"ring/a/{part}", "2")
-    assert log_of(level=7).reason(setting) == Reason.INVALID
-    log = log_of(together(setting, create("a", "a/")), level=7)
+@pytest.mark.parametrize("stem", ["ring/", "ring/a/"])
+def test_report_after_ms_has_limits(stem):
+    key = stem + "report_after_ms"
+    for value in ("100", "600000"):
+        assert specs.key_fault(key, value, 8) == ""
+    for value in ("99", "600001", "0", "", "0100", "100.5", "-100", "9" * 5000):
+        assert specs.key_fault(key, value, 8) == "must be a whole number, 100 to 600000"
+
+
+@pytest.mark.parametrize("name", ["", "a"])
+def test_report_after_ms_begins_at_level_8(name):
+    key = specs.key_of(name, "report_after_ms")
+    log = log_of(create("a", "a/"), create("b", "b/"), level=7)
+    unknown = specs.key_fault(specs.key_of(name, "x"), "500", 7)
+    assert log.do(c.ConfigPut(key, "500")) == c.RejectedResult(Reason.INVALID, f"{key}: {unknown}")
+    log.do(c.LevelRaise(8))
+    assert isinstance(log.do(c.ConfigPut(key, "500")), c.Done)
+    config = state_from(b"".join(state_chunks(log.state))).config
+    found = {each: report_after_ms_of(config, each) for each in ("", "a", "b")}
+    assert found == {"": 2000, "a": 2000, "b": 2000} | {name: 500}
+
+
+def test_level_8_lists_all_settings():
+    for key, last in (("ring/x", "ring/report_after_ms"), ("ring/a/x", "report_after_ms")):
+        assert specs.key_fault(key, "1", 8) == f"{specs.key_fault(key, '1', 7)}, {last}"
+
+
+@pytest.mark.parametrize(("part", "level"), specs.NODE_SETTINGS.items())
+def test_a_setting_of_nodes_never_outlives_its_ring(part, level):
+    setting = c.ConfigPut(f"ring/a/{part}", "500" if part == "report_after_ms" else "2")
+    assert log_of(level=level).reason(setting) == Reason.INVALID
+    log = log_of(together(setting, create("a", "a/")), level=level)
     assert ring_specs(log.state)["a"] == RingSpec("a", "a/")
     assert log.reason(c.ConfigDelete("ring/a/prefix")) == Reason.INVALID
 

@@ -120,12 +120,16 @@ def test_a_ring_is_created_with_the_settings_for_nodes(client):  # noqa: F811 - 
     create = ("ring", "create", "s", "--prefix", "s/", "--spread", "balanced")
     wrong = Ran(*create, "--min-current", "0")
     assert wrong.code == 1 and "ring/s/min_current" in wrong.err and len(client.rings.list()) == 1
-    assert Ran(*create, "--min-current", "1", "--remove-after", "600").code == 0
+    wrong = Ran(*create, "--report-after-ms", "99")
+    assert wrong.code == 1 and "100 to 600000" in wrong.err and len(client.rings.list()) == 1
+    settings = ("--min-current", "1", "--remove-after", "600", "--report-after-ms", "500")
+    assert Ran(*create, *settings).code == 0
     assert {each.key: each.value for each in client.list("ring/s/")} == {
         "ring/s/prefix": "s/",
         "ring/s/spread": "balanced",
         "ring/s/min_current": "1",
         "ring/s/remove_after_s": "600",
+        "ring/s/report_after_ms": "500",
     }
 
 

@@ -109,6 +109,21 @@ async def test_a_ring_is_created_with_the_settings_for_nodes_or_not_at_all(here)
             assert not list(await client.list("ring/other/"))
 
 
+async def test_report_after_ms_needs_level_8(here):  # noqa: F811 - the fixture
+    async with client_of(here) as client:
+        await client.rings.create("store", prefix="store/", report_after_ms=500)
+        assert (await client.get("ring/store/report_after_ms")).value == "500"
+        await client.rings.delete("store")
+        assert not list(await client.list("ring/"))
+        settings = {"report_after_ms": 500, "min_current": 1, "spread": "balanced"}
+        for level in (7, 6):  # the message names the highest level that the settings need
+            pretend_level(here, level)
+            with pytest.raises(Rejected, match="report_after_ms needs feature level 8") as caught:
+                await client.rings.create("store", prefix="store/", **settings)
+            assert caught.value.reason == "level"
+            assert not list(await client.list("ring/"))
+
+
 async def test_a_balanced_ring_needs_level_7(here):  # noqa: F811 - the fixture
     async with client_of(here) as client:
         await client.rings.create("store", prefix="store/", spread="balanced")

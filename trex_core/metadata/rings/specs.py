@@ -1,8 +1,8 @@
 """Which named rings there are, and which members and changes belong to each ring.
 
 A named ring is a few configuration keys: ``ring/NAME/prefix`` makes it exist, and
-``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are its settings. From
-feature level 7, every ring also has the keys NODE_SETTINGS.
+``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are its settings. Every
+ring also has the keys NODE_SETTINGS, each from its feature level on.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL
+from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
@@ -46,11 +46,19 @@ NAMED_SETTINGS: Final = RingSettings(tokens_per_weight=384)
 much as another for 1 set of names in 100,000. With 256 tokens it would be 1 in 6,000."""
 SETTINGS: Final = RingSettings.__struct_fields__
 """The settings that place data."""
-NODE_SETTINGS: Final = ("min_current", "remove_after_s")
-"""The settings that level 7 adds. They place no data, so they are not in ``RingSettings``."""
+NODE_SETTINGS: Final = {
+    "min_current": NODES_LEVEL,
+    "remove_after_s": NODES_LEVEL,
+    "report_after_ms": STAMPS_LEVEL,
+}
+"""The settings for nodes, each with the feature level that adds it. They place no data, so they are
+not in ``RingSettings``."""
 ALL_SETTINGS: Final = (*SETTINGS, *NODE_SETTINGS)
 REMOVE_AFTER_S_MAX: Final = 365 * 24 * 3600
 """The largest ``remove_after_s``; a part of level 7."""
+REPORT_AFTER_MS_MIN: Final = 100
+REPORT_AFTER_MS_MAX: Final = 600_000
+"""The limits of ``report_after_ms``; a part of level 8."""
 PREFIX: Final = "prefix"
 """The last part of the key that makes a ring exist."""
 
@@ -131,28 +139,36 @@ def key_fault(key: str, value: str, level: int) -> str:
         return "" if 0 < text_bytes(value) <= most else f"must have 1 to {most} bytes"
     if part == "tokens_per_weight":
         return integer_fault(value, limits.NAMED_TOKENS_PER_WEIGHT_MAX)
-    known = ALL_SETTINGS if level >= NODES_LEVEL else SETTINGS
+    known = _settings_at(level)
     if part in known:
         return _default_fault(key_of("", part), value, level)
     return f"no such setting; a named ring has {PREFIX}, {', '.join(known)}"
+
+
+def _settings_at(level: int) -> tuple[str, ...]:
+    """The settings that a ring has at a feature level."""
+    for_nodes = (part for part, since in NODE_SETTINGS.items() if level >= since)
+    return (*SETTINGS, *for_nodes)
 
 
 def _default_fault(key: str, value: str, level: int) -> str:
     """As :func:`key_fault`, for a key of the default ring."""
     if level < NODES_LEVEL:
         return setting_fault(key, value)
+    known = [key_of("", part) for part in _settings_at(level)]
+    if key not in known:
+        return f"no such setting; there are {', '.join(known)}"
     match key.removeprefix(SETTING_PREFIX):
         case "min_current":
             return integer_fault(value, REPLICATION_FACTOR_MAX)
         case "remove_after_s":
             return integer_fault(value, REMOVE_AFTER_S_MAX)
+        case "report_after_ms":
+            return integer_fault(value, REPORT_AFTER_MS_MAX, REPORT_AFTER_MS_MIN)
         case "spread":
             return "" if value in SPREADS else SPREAD_FAULT
-        case "replication_factor" | "tokens_per_weight":
-            return setting_fault(key, value)
         case _:
-            known = ", ".join(key_of("", part) for part in ALL_SETTINGS)
-            return f"no such setting; there are {known}"
+            return setting_fault(key, value)
 
 
 def spec_in(config: Mapping[str, ConfigEntry], name: str) -> RingSpec | None:

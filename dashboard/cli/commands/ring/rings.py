@@ -219,10 +219,19 @@ async def ring_create(
             help="For nodes: remove one that has been down for this many seconds (default: never).",
         ),
     ] = None,
+    report_after_ms: Annotated[
+        int | None,
+        typer.Option(
+            "--report-after-ms",
+            envvar="TREX_RING_REPORT_AFTER_MS",
+            help="For nodes: take an owner out of the writes if it has not answered one for this "
+            "many milliseconds, after enough others have (default: 2000; from feature level 8).",
+        ),
+    ] = None,
 ) -> Rows:
     """Create the ring NAME. The members whose ids begin with --prefix form it, and are not in the
     default ring. There must be no such member yet. It needs feature level 5, and the settings for
-    nodes need level 7."""
+    nodes need at least level 7."""
     done = await client.rings.create(
         name,
         prefix=prefix,
@@ -230,6 +239,7 @@ async def ring_create(
         spread=spread,
         min_current=min_current,
         remove_after_s=remove_after_s,
+        report_after_ms=report_after_ms,
     )
     return [{"ring": name, "prefix": prefix, "slot": done.slot}]
 

@@ -1,4 +1,4 @@
-"""Mutants of the spread "balanced", the ranges of a member, and the ring settings of level 7."""
+"""Mutants of the spread "balanced", the ranges of a member, and the ring settings for nodes."""
 
 from tests.mutants.tree import one
 
@@ -137,9 +137,25 @@ MUTANTS = (
         "ring-settings-listed-below-level-7",
         "a rejection at an older level keeps its text",
         SPECS,
-        "ALL_SETTINGS if level >= NODES_LEVEL else SETTINGS",
-        "ALL_SETTINGS",
+        "known = _settings_at(level)",
+        "known = ALL_SETTINGS",
         SETTINGS_CASE + "below_level_7_its_settings_are_rejected_in_the_old_words",
+    ),
+    one(
+        "ring-settings-report-below-level-8",
+        "level 7 rejects report_after_ms, as its release does",
+        SPECS,
+        '"report_after_ms": STAMPS_LEVEL',
+        '"report_after_ms": STAMPS_LEVEL - 1',
+        SETTINGS_CASE + "report_after_ms_begins_at_level_8",
+    ),
+    one(
+        "ring-settings-report-above-level-8",
+        "level 8 has report_after_ms",
+        SPECS,
+        '"report_after_ms": STAMPS_LEVEL',
+        '"report_after_ms": STAMPS_LEVEL + 1',
+        SETTINGS_CASE + "report_after_ms_begins_at_level_8",
     ),
     one(
         "ring-settings-of-nodes-left",
