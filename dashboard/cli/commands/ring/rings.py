@@ -14,7 +14,6 @@ from trex_paxos.dashboard.cli.commands.members import (
 from trex_paxos.dashboard.cli.common import (
     REFUSED,
     Call,
-    Key,
     Local,
     Rows,
     end,
@@ -267,19 +266,3 @@ async def ring_list(client: Client, call: Call, local: Local = False) -> None:
 async def ring_delete(client: Client, name: NewName) -> Rows:
     """Delete the ring NAME with its settings. It must have no members."""
     return [{"ring": name, "slot": (await client.rings.delete(name)).slot}]
-
-
-@ring_app.command("owner")
-@on_cluster()
-async def ring_owner(client: Client, key: Key, name: RingName = None, local: Local = False) -> Rows:
-    """Show which member owns KEY, and which members hold its replicas."""
-    placed = await client.owner(key, ring=name or "", linearizable=not local)
-    if not placed.replicas:
-        end(REFUSED, await no_members(client, name))
-    row: dict[str, object] = {
-        "key": key,
-        "token": placed.token,
-        "owner": placed.replicas[0],
-        "replicas": list(placed.replicas),
-    }
-    return [row]

@@ -1,0 +1,79 @@
+"""``trex ring owner``: the members that hold a key, and which of them are current."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.commands.members import RingName, no_members
+from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    Call,
+    Key,
+    Local,
+    Rows,
+    end,
+    on_cluster,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.owners import Owner
+    from trex_paxos.voters.client import Client
+
+app = typer.Typer()
+
+ATTEMPTS: Final = 5
+"""How often the owners are read at most, if each time one leaves the ring meanwhile."""
+
+
+@app.command("owner")
+@on_cluster()
+async def ring_owner(
+    client: Client, call: Call, key: Key, name: RingName = None, local: Local = False
+) -> Rows:
+    """Show which member owns KEY, which members hold its replicas, and their addresses.
+
+    A member that is down or returning keeps its ranges, so it is listed too, and named under "not
+    current". Send no requests to it. In JSON, owners has each member's id, address, zone, status
+    and is_current.
+    """
+    import msgspec
+
+    token, owners = await _read_owners(client, key, name or "", linearizable=not local)
+    if not owners:
+        end(REFUSED, await no_members(client, name))
+    row: dict[str, object] = {
+        "key": key,
+        "token": token,
+        "owner": owners[0].id,
+        "replicas": [each.id for each in owners],
+    }
+    if call.as_json:
+        row["owners"] = msgspec.to_builtins(owners)
+    else:  # more columns and not more lines, because scripts may read the last line
+        row["addresses"] = [each.address or "-" for each in owners]
+        row["not_current"] = [
+            f"{each.id} ({each.status})" for each in owners if not each.is_current
+        ]
+    return [row]
+
+
+async def _read_owners(
+    client: Client, key: str, ring: str, *, linearizable: bool
+) -> tuple[int, list[Owner]]:
+    """The token of ``key``, and its owners. A voter's answer has only their ids, so each member
+    takes a further read."""
+    from trex_paxos.core.metadata.owners import as_owner
+    from trex_paxos.core.metadata.places import place_of
+
+    for _ in range(ATTEMPTS):
+        placed = await client.owner(key, ring=ring, linearizable=linearizable)
+        members = [await client.member(each, linearizable=linearizable) for each in placed.replicas]
+        owners = [as_owner(each) for each in members if each and place_of(each)]
+        if len(owners) == len(members):
+            break
+    else:
+        end(NO_QUORUM, f"The key's owners changed during each of {ATTEMPTS} reads. Try again")
+    return placed.token, owners
