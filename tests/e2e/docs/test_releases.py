@@ -12,7 +12,7 @@ import pytest
 
 import trex_paxos
 from tests.readme import blocks, run_block
-from tests.releases import FIRST, RELEASES, ROOT, SECOND, THIRD, check_out, environment_of
+from tests.releases import FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, check_out, environment_of
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -37,6 +37,11 @@ print(json.dumps(found))
 """Prints each public name and method, with the names of its parameters."""
 PACKAGES = {SECOND: ("voters", "listeners", "voters.client")}
 PACKAGES[THIRD] = (*PACKAGES[SECOND], "trex_paxos", "trex_paxos.service", "trex_paxos.testing")
+PACKAGES[FOURTH] = (*PACKAGES[THIRD], "trex_paxos.node")
+
+
+def long(commit):
+    return pytest.param(commit, marks=pytest.mark.long)
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +67,7 @@ def python(*arguments, cwd, **environment):
     return ran.stdout
 
 
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
 def test_public_names_and_their_parameters_are_still_there(releases, commit, tmp_path):
     program = "-c", PUBLIC, *PACKAGES[commit]
     then = json.loads(python(*program, cwd=tmp_path, **environment_of(releases[commit])))
@@ -72,7 +77,7 @@ def test_public_names_and_their_parameters_are_still_there(releases, commit, tmp
     assert {name for name, takes in then.items() if now[name][: len(takes)] != takes} == set()
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND, pytest.param(THIRD, marks=pytest.mark.long)])
+@pytest.mark.parametrize("commit", [FIRST, SECOND, long(THIRD)])
 def test_the_commands_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
@@ -80,6 +85,15 @@ def test_the_commands_of_its_readme(releases, commit, tmp_path):
     output = run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
     assert output.count("green") >= 3 and "leads" in output
     assert commit == FIRST or "node-1 is the owner as of slot" in output
+
+
+@pytest.mark.long
+def test_the_commands_and_the_program_of_the_fourth_readme(releases, tmp_path):
+    readme = releases[FOURTH] / "README.md"
+    (tmp_path / ".venv").symlink_to(VENV)
+    (tmp_path / "engine.py").write_text(blocks("python", readme)[0])
+    (shown,) = blocks("text", readme)
+    assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
 
 
 def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
@@ -92,7 +106,7 @@ def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
         engine.kill()
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", [FIRST, SECOND, THIRD, long(FOURTH)])
 def test_the_programs_of_its_api_page(releases, commit, cluster, tmp_path):
     programs = blocks("python", releases[commit] / "docs" / "api.md")
     assert programs
@@ -104,7 +118,7 @@ def test_the_programs_of_its_api_page(releases, commit, cluster, tmp_path):
         assert python("-W", "error", *notebook, script, cwd=tmp_path, **environment)
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", [FIRST, SECOND, THIRD, long(FOURTH)])
 def test_its_replicated_stack(releases, commit, tmp_path):
     output = python(releases[commit] / "examples" / "replicated_stack.py", cwd=tmp_path)
     assert "pop: bottom" in output

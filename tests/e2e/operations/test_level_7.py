@@ -63,7 +63,7 @@ async def test_version_0_2_0_works_beside_this_one_until_the_raise(tmp_path, tmp
             await stop(cluster, "voter-3")
             await start(cluster, "voter-3", None)
             with anyio.fail_after(DEADLINE_S):  # until the leader has heard of both upgrades
-                while trex(cluster, "upgrade", "raise", *PATIENT)[0]:
+                while trex(cluster, "upgrade", "raise", "7", *PATIENT)[0]:
                     await anyio.lowlevel.checkpoint()
             slot = (await client.driver.submit(hold)).slot
         nodes = await stored_rows(cluster, "SELECT id, status FROM ring_nodes", slot)

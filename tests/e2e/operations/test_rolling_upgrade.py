@@ -8,15 +8,16 @@ import anyio
 import pytest
 
 from tests.e2e.harness import Ledger, all_config, config_of, missing, write_for_ever
-from tests.releases import FIRST, SECOND, THIRD, check_out, environment_of
+from tests.releases import FIRST, FOURTH, SECOND, THIRD, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
 DEADLINE_S = 90
+LONG = [pytest.param(commit, marks=pytest.mark.long) for commit in (THIRD, FOURTH)]
 
 
-@pytest.fixture(params=[FIRST, SECOND, pytest.param(THIRD, marks=pytest.mark.long)])
+@pytest.fixture(params=[FIRST, SECOND, *LONG])
 def earlier(request, tmp_path_factory):
     """The environment that runs the programs of an earlier release."""
     return environment_of(check_out(request.param, tmp_path_factory.mktemp("release")))
