@@ -2,7 +2,7 @@
 
 One renewal covers all leases of a client. It is sent when a third of the shortest time to live has
 passed. The client counts a lease's time from the moment it *sent* the request that was answered,
-less the cluster's ``lease_drift_ms``, on a clock that keeps running while the machine sleeps. So
+less a margin for the drift of clocks, on a clock that keeps running while the machine sleeps. So
 the lease expires here before it can expire at the voters, which start counting later. Only an
 answer extends it.
 """
@@ -10,9 +10,10 @@ answer extends it.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import threading
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
@@ -31,6 +32,9 @@ RENEW_AT: Final = 1 / 3
 """The fraction of its time to live after which a lease is renewed."""
 RETRY_AT: Final = 1 / 12
 """The fraction of its time to live after which a failed renewal is retried."""
+DRIFT: Final = 1 / 6
+"""The margin is this fraction of the time to live, and at least the cluster's ``lease_drift_ms``.
+chrony may slew a clock by a twelfth, and may slow the holder's while it speeds up the leader's."""
 SLEPT_S: Final = 1.0
 """Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
 machine sleeps, so a longer timer would notice an expiry late."""
@@ -53,6 +57,10 @@ class HeldLease:
         """The number of this client's unanswered commands that may end it."""
         self.logs_loss = False
         """False where a lock or a registration reports the loss in its own words."""
+        self.on_revival: Callable[[], None] | None = None
+        """If this is set, the lease is lost only when the voters say so. While they are silent it
+        is not :attr:`held`, and this is called when a renewal shows that they still have it. That
+        suits only a holder that does nothing by the lease without asking :attr:`held` first."""
         self._lost: Final = anyio.Event()
         self._process = os.getpid()
         self._thread = threading.get_ident()
@@ -62,9 +70,14 @@ class HeldLease:
         """The event of its loss. Reading this asks the clock, because no timer runs while a call
         blocks the event loop."""
         on_loop = (os.getpid(), threading.get_ident()) == (self._process, self._thread)
-        if on_loop and self.is_kept and clock_s() >= self.sure_until_s:
+        if on_loop and self.is_kept and clock_s() >= self.lost_at_s:
             self._lost.set()
         return self._lost
+
+    @property
+    def lost_at_s(self) -> float:
+        """When it is lost, unless it is renewed."""
+        return self.sure_until_s if self.on_revival is None else math.inf
 
     @property
     def held(self) -> bool:
@@ -113,15 +126,21 @@ class LeaseKeeper:
 
     @asynccontextmanager
     async def keep(
-        self, lease: int, ttl_ms: int, sent_s: float, *, logs_loss: bool = False
+        self,
+        lease: int,
+        ttl_ms: int,
+        sent_s: float,
+        *,
+        logs_loss: bool = False,
+        on_revival: Callable[[], None] | None = None,
     ) -> AsyncIterator[HeldLease]:
         """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` from just before
         its grant or last renewal was requested. If that took long, because there was no leader, the
         lease is renewed first."""
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
-        held.logs_loss = logs_loss
         self._extend(held, sent_s)
+        held.logs_loss, held.on_revival = logs_loss, on_revival
         now_s = clock_s()
         if now_s >= held.renew_at_s:
             with suppress(TrexError):
@@ -158,7 +177,7 @@ class LeaseKeeper:
         """Mark each lease as lost that has expired by this client's clock. Returns the time."""
         now_s = clock_s()
         for lease in list(self._held):
-            if now_s >= lease.sure_until_s:
+            if now_s >= lease.lost_at_s:
                 self.lose(lease)
         return now_s
 
@@ -170,7 +189,7 @@ class LeaseKeeper:
                 await self._wake.wait()
                 self._wake = anyio.Event()
                 continue
-            due_s = min(min(each.renew_at_s, each.sure_until_s) for each in self._held)
+            due_s = min(min(each.renew_at_s, each.lost_at_s) for each in self._held)
             if due_s > now_s:
                 with anyio.move_on_after(min(due_s - now_s, SLEPT_S)):
                     await self._wake.wait()
@@ -181,7 +200,7 @@ class LeaseKeeper:
     async def _renew(self, now_s: float) -> None:
         asked = list(self._held)
         patience_s = min(
-            min(each.sure_until_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
+            min(each.lost_at_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
         )
         try:
             ids = tuple(sorted(each.id for each in asked))
@@ -190,7 +209,7 @@ class LeaseKeeper:
             for lease in asked:
                 lease.renew_at_s = clock_s() + lease.ttl_ms / 1000 * RETRY_AT
             return
-        self.drop_overdue()  # a lease that has stopped counting as held never does so again
+        self.drop_overdue()  # a lease that is lost never counts as held again
         for lease in asked:
             if lease.id not in alive:
                 self.lose(lease)
@@ -199,8 +218,11 @@ class LeaseKeeper:
 
     def _extend(self, lease: HeldLease, asked_s: float) -> None:
         """Record a successful grant or renewal of ``lease`` that was requested at ``asked_s``."""
-        lease.sure_until_s = asked_s + lease.ttl_ms / 1000 - self._margin_s
-        lease.renew_at_s = asked_s + lease.ttl_ms / 1000 * RENEW_AT
+        ttl_s, had_lapsed = lease.ttl_ms / 1000, clock_s() >= lease.sure_until_s
+        lease.sure_until_s = asked_s + ttl_s - max(self._margin_s, ttl_s * DRIFT)
+        lease.renew_at_s = asked_s + ttl_s * RENEW_AT
+        if had_lapsed and lease.on_revival is not None:
+            lease.on_revival()
 
     def lose(self, lease: HeldLease) -> None:
         """Record that ``lease`` is gone, or may be."""
