@@ -2,7 +2,6 @@
 
 import argparse
 import json
-import secrets
 import signal
 import sqlite3
 import sys
@@ -13,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from trex_paxos import open_node_blocking
-from trex_paxos.node import Member, NotAcknowledged, NotCurrent, TokenRanges
+from trex_paxos.node import NotAcknowledged, NotCurrent, Peer, TokenRanges
 
 parser = argparse.ArgumentParser(description="One node of a key-value store.")
 parser.add_argument("name")
@@ -22,6 +21,7 @@ parser.add_argument("--zone")
 parser.add_argument("--file", default=":memory:", help="keep the data in this SQLite file")
 parser.add_argument("--restored", action="store_true", help="the file was put back from a copy")
 parser.add_argument("--ttl-ms", type=int, default=10_000, help="it is down after this much silence")
+parser.add_argument("--confirm-reads", action="store_true", help="let no read rely on a clock")
 args = parser.parse_args()
 
 database = sqlite3.connect(args.file, check_same_thread=False)
@@ -36,27 +36,44 @@ def sql(statement: str, *values: object) -> list[Any]:
 
 def store(rows: list[Any]) -> None:
     """Keep the newer version of each key, in whatever order writes and copies arrive."""
-    with database_lock, database:
-        database.executemany(
-            """INSERT INTO data VALUES (?, ?, ?) ON CONFLICT (key) DO UPDATE
-            SET version = excluded.version, value = excluded.value
-            WHERE (excluded.version, excluded.value) > (version, value)""",
-            rows,
-        )
+    for first in range(0, len(rows), 1000):  # a large copy must not hold up writes for long
+        with database_lock, database:
+            database.executemany(
+                """INSERT INTO data VALUES (?, ?, ?) ON CONFLICT (key) DO UPDATE
+                SET version = excluded.version, value = excluded.value
+                WHERE excluded.version > version""",
+                rows[first : first + 1000],
+            )
 
 
-def call(member: Member, what: str, body: object) -> list[Any]:
+def call(peer: Peer, what: str, body: object) -> Any:  # noqa: ANN401 - any JSON
     """Send a request to another node, or to this one. Raises if it fails or is refused."""
-    meant = {"Node": member.id, "Lease": str(member.lease)}  # a node over HTTP checks the lease
-    with closing(HTTPConnection(member.address or "", timeout=5)) as connection:
-        connection.request("POST", f"/{what}", json.dumps(body).encode(), meant)
+    with closing(HTTPConnection(peer.address or "", timeout=5)) as connection:
+        connection.request("POST", f"/{what}", json.dumps(body).encode(), {"Stamp": peer.stamp})
         response = connection.getresponse()
         if response.status != 200:
-            raise ConnectionError(f"{member.id}: {response.read().decode()}")
+            raise ConnectionError(response.read().decode().strip())
+        peer.answered(response.headers["Stamp"])
         return json.load(response)
 
 
-def copy(source: Member, ranges: TokenRanges) -> None:
+def answer_node(stamp: str, what: str, body: Any) -> tuple[object, str]:  # noqa: ANN401 - any JSON
+    """Answer :func:`call`. Returns the result, and the stamp that goes with it."""
+    result: object = None
+    with node.answering(stamp) as request:
+        if what == "write":
+            key, value = body
+            store([(key, request.version, value)])
+        elif what == "copy":
+            ranges = TokenRanges(body)
+            result = [row for row in sql("SELECT * FROM data") if row[0] in ranges]
+        elif rows := sql("SELECT version, value FROM data WHERE key = ?", body):
+            ((version, value),) = rows
+            result = version if what == "version" else value
+    return result, request.answer_stamp
+
+
+def copy(source: Peer, ranges: TokenRanges) -> None:
     """TRex calls this when this node joins, returns, or gains ranges."""
     store(call(source, "copy", list(ranges)))
 
@@ -67,28 +84,19 @@ def delete(ranges: TokenRanges) -> None:
     sql("DELETE FROM data WHERE key IN (SELECT value FROM json_each(?))", json.dumps(gone))
 
 
-def get(key: str) -> tuple[int, str | None]:
-    """The version and the value of a key, from one of its current owners."""
-    rows = node.read(key, lambda owner: call(owner, "read", key))
-    return rows[0] if rows else (0, None)
+def get(key: str) -> object:
+    """The value of a key, from one of its current owners."""
+    return node.read(key, lambda owner: call(owner, "read", key))
 
 
 def put(key: str, value: str) -> list[str]:
-    """Write the next version of a key. Returns the nodes that have it."""
-    row = key, get(key)[0] + 1, value
-    return sorted(each.id for each in node.write(key, lambda owner: call(owner, "write", [row])))
-
-
-def answer_node(what: str, body: Any) -> object:  # noqa: ANN401 - any JSON
-    """Answer :func:`call`."""
-    if what == "write":
-        store(body)
-        return []
-    if what == "read":
-        with node.reading(body):  # raises if the value here could be out of date
-            return sql("SELECT version, value FROM data WHERE key = ?", body)
-    ranges = TokenRanges(body)
-    return [row for row in sql("SELECT * FROM data") if row[0] in ranges]
+    """Write a key. Returns the nodes that have it."""
+    owners = node.write(
+        key,
+        send=lambda owner: call(owner, "write", (key, value)),
+        version_of=lambda owner: call(owner, "version", key),
+    )
+    return sorted(each.id for each in owners)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -96,18 +104,18 @@ class Handler(BaseHTTPRequestHandler):
 
     def _handle(self) -> None:
         path, body = self.path[1:], self.rfile.read(int(self.headers["Content-Length"] or 0))
+        status, stamp = 200, ""
         try:
             if self.command == "GET":
-                status, result = 200, get(path)[1]
+                result = get(path)
             elif self.command == "PUT":
-                status, result = 200, put(path, body.decode())
-            elif self.headers["Node"] == args.name:
-                status, result = 200, answer_node(path, json.loads(body))
-            else:  # the node that was meant has had this address before
-                status, result = 421, f"This is {args.name}"
-        except (NotAcknowledged, NotCurrent) as error:
+                result = put(path, body.decode())
+            else:
+                result, stamp = answer_node(self.headers["Stamp"], path, json.loads(body))
+        except (NotAcknowledged, NotCurrent, sqlite3.Error) as error:
             status, result = 503, str(error)
         self.send_response_only(status)
+        self.send_header("Stamp", stamp)
         self.end_headers()
         self.wfile.write(json.dumps(result).encode() + b"\n")
 
@@ -115,11 +123,10 @@ class Handler(BaseHTTPRequestHandler):
 
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so the node goes down at once
-sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version INTEGER, value TEXT)")
-if args.restored:
-    sql("PRAGMA user_version = 0")
-((kept_id,),) = sql("PRAGMA user_version")
-disk_id = kept_id or 1 + secrets.randbits(30)
+sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version TEXT, value TEXT)")
+# A file of TRex 0.3.0 has the id of its disk in user_version. That counts as its label.
+sql("""CREATE TABLE IF NOT EXISTS label AS
+    SELECT CAST(nullif(user_version, 0) AS TEXT) AS text FROM pragma_user_version""")
 ThreadingHTTPServer.request_queue_size = 128
 server = ThreadingHTTPServer(("127.0.0.1", args.port), Handler)
 with open_node_blocking(
@@ -127,14 +134,15 @@ with open_node_blocking(
     address=f"127.0.0.1:{server.server_port}",
     zone=args.zone,
     ttl_ms=args.ttl_ms,
-    has_data=kept_id != 0,
-    disk=str(disk_id),
     copy=copy,
     delete=delete,
+    load_label=lambda: sql("SELECT text FROM label")[0][0],
+    save_label=lambda text: sql("UPDATE label SET text = ?", text),
+    restored=args.restored,
+    confirm_reads=args.confirm_reads,
 ) as node:
     threading.Thread(target=server.serve_forever, daemon=True).start()
     node.wait_current()
-    sql(f"PRAGMA user_version = {disk_id}")  # only from now on is this file the node's data
     keys = sorted(key for (key,) in sql("SELECT key FROM data LIMIT 20"))
     print(args.name, "serves on port", server.server_port, "with", keys, flush=True)
     node.wait_removed()

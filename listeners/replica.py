@@ -44,10 +44,9 @@ from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.nodes.status import changes_node
-from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing
-from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
+from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_nodes
+from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
+from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.replica import MachineReplica
@@ -139,7 +138,6 @@ EVIDENCE_FILE: Final = "contradiction.json"
 """The file that a listener writes to its directory when it stops because voters contradicted each
 other."""
 STORE_FILE: Final = "store.duckdb"
-_OF_RINGS: Final = (FETCHED_PREFIX, SETTING_PREFIX)
 
 _SERVICE_LOG: Final = LOG.getChild("service")
 _SERVICE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
@@ -150,11 +148,9 @@ def _log_service_warning(name: str, text: str) -> None:
     log_event(_SERVICE_LOG, logging.WARNING, "listener.service.warning", fields)
 
 
-def _of_nodes(change: Change, machine: MetadataMachine) -> bool:
-    """Whether the nodes of a store act on ``change``, which ``machine`` has just made."""
-    if change.kind == "member":
-        return changes_node(change)
-    return change.key.startswith(_OF_RINGS) and bool(machine.state.nodes)
+def _has_nodes(change: Change, machine: MetadataMachine) -> bool:
+    """Whether there are nodes of a store, or were until ``change``."""
+    return change.kind == "member" or bool(machine.state.nodes)
 
 
 class _Jump(msgspec.Struct, frozen=True):
@@ -257,7 +253,7 @@ class ListenerReplica:
         )
         self.differences: Final = Differences(name, replica, states=service is not None)
         self._plans = KeptPlans()
-        self._views = KeptViews()
+        self._views = KeptViews(self.state.slot)
         self._readiness = Readiness(handover.slot)
         self._arrived: deque[LearnerEvent | _Jump] = deque()
         """The results of the catch-up task, which only the main loop may apply."""
@@ -546,8 +542,10 @@ class ListenerReplica:
                 if changes:
                     self.kept.add(SlotChanges(slot, changes, *replica.who_wrote(data)), len(data))
                     for change in changes:
-                        if change.key.startswith(PLAN_PREFIX) or _of_nodes(change, machine):
-                            self._sharing.plans_changed = True
+                        if concerns_nodes(change):
+                            self._views.note(slot)
+                            if change.key.startswith(PLAN_PREFIX) or _has_nodes(change, machine):
+                                self._sharing.plans_changed = True
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
                 elif not self.revisions_from[0] and machine.level >= ETCD_LEVEL:
@@ -609,13 +607,14 @@ class ListenerReplica:
             self._replica = MachineReplica[MetadataMachine](machine, chain)
             self._replica.resume(slot, chain, snapshot.genesis, snapshot.sessions, snapshot.eras)
             self.differences.use(self._replica)
+            self._views.note(machine.state.slot)
             self.state = machine.state
             self.revisions_from = jump.state.revision, jump.state.deleted
             self._read_revoked(jump.state)
             self._use_eras()
             self.source.begin(slot, chain)
             self.kept.add(Reset(before, slot, changes), 0)
-            if self.state.nodes:
+            if self.state.nodes or jump.base.nodes:
                 self._sharing.plans_changed = True
             self.kept.applied = slot
             self.counters["resets"] += 1

@@ -154,7 +154,7 @@ class WorkRequest:
         step = await self._aside(steps.next_step, view, time.time_ns() // 1_000_000)
         if step is None:
             return False
-        if step.after_slot and not await self._have_applied(step.after_slot, view.own_members):
+        if step.after_slot and not await self._have_applied(step.after_slot, step.awaited):
             return False
         try:
             await self._send(step.txn)
@@ -193,7 +193,9 @@ class WorkRequest:
 
     async def _copy(self, view: NodeRing, task: CopyTask, progress: CopyProgress) -> bool:
         have = await self._aside(TokenRanges, progress.have)
-        copies, obstacle = await self._aside(copying.copies_of, view, task, have, progress.failed)
+        copies, obstacle = await self._aside(
+            copying.copies_of, view, task, have, dict.fromkeys(progress.failed, 1)
+        )
         progress.offered = tuple(
             SourceCopy(name, view.members[name].lease, tuple(ranges))
             for name, ranges in copies.items()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import threading
+import zlib
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
@@ -27,7 +28,6 @@ KEY = KEYS[0]
 REFUSED_S = 0.02
 """The deadline of a write that can never be acknowledged."""
 
-_rings = itertools.count()
 both_forms = pytest.mark.parametrize("form", ["async", "blocking"])
 
 
@@ -84,9 +84,9 @@ class AsyncNode:
 class Ring:
     """One ring of nodes. They keep no data."""
 
-    def __init__(self, cluster, client, stack):
+    def __init__(self, cluster, client, stack, name):
         self.cluster, self.client, self._stack = cluster, client, stack
-        self.name = f"ring{next(_rings)}"
+        self.name = name
         self.nodes = []
         self.listeners = {}
         self.holds = {}
@@ -193,9 +193,11 @@ def client(cluster):
 
 
 @pytest.fixture
-def ring(cluster, client, monkeypatch):
+def ring(cluster, client, monkeypatch, request):
+    # The name decides the tokens, so it must not depend on the tests that ran before.
+    name = f"ring{zlib.crc32(request.node.name.encode())}"
     with ExitStack() as stack:
-        made = Ring(cluster, client, stack)
+        made = Ring(cluster, client, stack, name)
         made.watch_listeners(monkeypatch)
         yield made
         made.holds.clear()
@@ -293,7 +295,7 @@ def test_a_read_fails_if_the_deletion_of_its_key_has_begun_meanwhile(ring, form)
 @both_forms
 def test_a_node_answers_no_read_of_a_key_that_a_finished_plan_has_taken(ring, form):
     _, b, _, d = ring.serve("abcd", form)
-    own = [key for key in KEYS if b.name in ids(b.readers(key))]
+    own = [key for key in map(str, range(1000)) if b.name in ids(b.readers(key))]
     ring.stop(d)  # so nobody copies, which would wait for b
     ring.hold_at_the_plan(b)
     ring.client.plans.move(d.name, weight=8)

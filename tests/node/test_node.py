@@ -12,7 +12,7 @@ from tests.node.stores import KEYS, SOON_S, open_stores
 from trex_paxos import open_node, open_node_blocking
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.node import NotAcknowledged, NotCurrent
-from trex_paxos.node.registrar import NodeRegistrar
+from trex_paxos.node.lease import NodeLease
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected
 from trex_paxos.voters.client import node_plans
@@ -89,14 +89,14 @@ async def test_a_paused_process_is_no_source_after_another_has_been_the_node(
     await stores.serve("c", ttl_ms=6000)
     name, resumed = stores.id("c"), anyio.Event()
     await stores.put_all("a", "old")
-    look = NodeRegistrar._own_or_none
+    grant = NodeLease.grant
 
-    async def paused(registrar):
-        if registrar.has_joined.is_set():
+    async def paused(lease):
+        if lease._holding.has_joined:
             await resumed.wait()
-        return await look(registrar)
+        return await grant(lease)
 
-    monkeypatch.setattr(NodeRegistrar, "_own_or_none", paused)
+    monkeypatch.setattr(NodeLease, "grant", paused)
     await cluster.end_lease((await stores.client.member(name)).lease)
     first = stores.nodes.pop("c"), stores.blocks.pop("c"), stores.disks[name]
     await stores.serve("c", has_data=False)

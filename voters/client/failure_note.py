@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.voters.driver.errors import TrexError
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
-TEXT_CHARS_MAX: Final = 300
+
+def error_text(error: Exception) -> str:
+    """``error`` as an operator is shown it."""
+    return f"{type(error).__name__}: {error}"
 
 
 class FailureNote:
@@ -24,10 +28,9 @@ class FailureNote:
         self._lease = lease
         self._text = ""
 
-    async def write(self, error: Exception) -> None:
-        """Show ``error``."""
-        text = f"{type(error).__name__}: {error}"[:TEXT_CHARS_MAX]
-        text = text.encode(errors="replace").decode()
+    async def write(self, why: str) -> None:
+        """Show ``why`` it fails."""
+        text = shortened(why)
         if text != self._text:
             self._text = text
             with suppress(TrexError):

@@ -6,6 +6,7 @@ them, and may take their steps too, so that a plan can finish while no node runs
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -18,9 +19,12 @@ from trex_paxos.core.metadata.nodes import health, steps
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, probe_key
+from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
+from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.core.node.runner import Runner
 from trex_paxos.voters import do
 from trex_paxos.voters.client.plan_steps import RingView, look, now_ms, refused
-from trex_paxos.voters.client.wait_applied import wait_applied
+from trex_paxos.voters.client.wait_applied import ask_applied, wait_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 if TYPE_CHECKING:
@@ -35,6 +39,14 @@ RUNNING_S: Final = 5.0
 async def has_held(client: Client, txn: Txn, deadline_s: float | None = None) -> bool:
     """Send ``txn``, and return whether its comparisons held."""
     return (await client.txn(compare=txn.compare, then=txn.then, deadline_s=deadline_s)).held
+
+
+async def carry_out(client: Client, action: Send | AskApplied) -> Outcome:
+    """Carry out an action of a node's machine that needs only a client."""
+    if isinstance(action, AskApplied):
+        return await ask_applied(client, action.slot, action.members)
+    done = await client.txn(compare=action.txn.compare, then=action.txn.then)
+    return Sent(done.slot, done.held)
 
 
 def by_themselves(member: str) -> Rejected:
@@ -137,6 +149,7 @@ async def run(
     """Wait until the plan of ``member`` has finished, or else until it is current, and take the
     steps that are due meanwhile. Raises Behind at the time ``ends``."""
     view, plan = first, _plan_for(first.nodes, member)
+    runner, me = Runner(is_operator=True), NodeProcess("", b"", secrets.token_hex(8))
     while True:
         nodes = view.nodes
         wait = _wait_for(nodes, plan)
@@ -146,15 +159,15 @@ async def run(
         if left_s <= 0:
             raise Behind(f"{member} is not done. {wait.why}", wait.members)
         report(wait.why)
-        step = steps.next_step(nodes, now_ms())
-        with suppress(NoQuorum, OutcomeUnknown, Behind):  # what was done is not done twice
-            if step is None:
-                await anyio.sleep(min(LOOK_S, left_s))
-            else:
-                within_s = min(RUNNING_S, left_s)
-                if step.after_slot:
-                    await wait_applied(client, step.after_slot, deadline_s=within_s, ring=view.name)
-                await has_held(client, step.txn)
+        action = runner.next(me, nodes, now_ms())
+        if isinstance(action, Send | AskApplied):
+            try:
+                outcome = await carry_out(client, action)
+            except (NoQuorum, OutcomeUnknown) as error:  # what was done is not done twice
+                outcome = Failed(str(error))
+            runner.done(me, action, outcome, now_ms())
+        else:
+            await anyio.sleep(min(LOOK_S, left_s))
         with suppress(NoQuorum):
             view = await look(client, member, before=view)
 
@@ -206,7 +219,7 @@ async def why_not_stop(client: Client, names: Collection[str], deadline_s: float
         return why
     # A node that has just died still counts as current, until its lease ends.
     silent: tuple[str, ...] = ()
-    others = health.relied_on(view.nodes, names)
+    others = view.nodes.relied_on(names)
     if view.has_nodes:
         slot = (await client.put(probe_key(first), "", deadline_s=deadline_s)).slot
         await client.txn(then=[do.delete_all(probe_key(first))], deadline_s=deadline_s)
@@ -215,5 +228,5 @@ async def why_not_stop(client: Client, names: Collection[str], deadline_s: float
         except Behind as error:
             silent = error.members
     nodes = (await look(client, first, deadline_s, view)).nodes
-    unasked = health.relied_on(nodes, names) - others
+    unasked = nodes.relied_on(names) - others
     return health.why_not_stop(nodes, names, {*silent, *unasked})

@@ -11,17 +11,18 @@ import inspect
 import logging
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
 from msgspec.structs import replace
 
-from trex_paxos.core.metadata.commands import Member, MemberJoin, Operation, Reason
+from trex_paxos.core.metadata.commands import Member, MemberJoin, Reason
+from trex_paxos.core.metadata.nodes.status import why_taken
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client.failure_note import FailureNote
+from trex_paxos.voters.client.failure_note import FailureNote, error_text
 from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import RELEASE_S
 from trex_paxos.voters.driver.connection_state import clock_s
@@ -173,8 +174,6 @@ class Registrar:
         while True:
             try:
                 loss, is_final = await self._be_member()
-            except RemovedError as error:
-                loss, is_final = str(error), True
             except TrexError as error:
                 is_race = isinstance(error, _Overtaken)
                 if not self.has_joined.is_set() and (not is_race or pause_s == PAUSE_S_MAX):
@@ -229,15 +228,11 @@ class Registrar:
         note, pause_s = FailureNote(self._client, self._id, held.id), PAUSE_S_MAX
         failure = self.registration.failure = await self._call(self._on_joined)
         while failure is not None and self._is_joining:
-            await note.write(failure)
+            await note.write(error_text(failure))
             await anyio.sleep(pause_s)
             pause_s = min(2 * pause_s, AGAIN_S_MAX)
             failure = self.registration.failure = await self._call(self._on_joined)
         await note.clear()
-
-    def _may_take(self, found: Member) -> bool:
-        """Whether this registration may put the member ``found`` on a new lease."""
-        return found.lease in self._leases
 
     async def _own_or_none(self) -> Member | None:
         """Wait until the id is free, or its member is on an own lease. Raises Rejected if the first
@@ -246,7 +241,7 @@ class Registrar:
         awaited, until_s = None, math.inf
         while True:
             found = await client.member(self._id, deadline_s=self._left_s())
-            if found is None or self._may_take(found):
+            if found is None or found.lease in self._leases:
                 return found
             taken, now_s = _taken(found), anyio.current_time()
             if self.has_joined.is_set():
@@ -275,8 +270,8 @@ class Registrar:
             compare = when.member(self._id, lease=own.lease)
             self._remember(own)
         try:
-            then = self._writes(lease, own)
-            done = await self._client.txn(compare=[compare], then=then, deadline_s=self._left_s())
+            put = do.update(self._id, lease=lease) if own else replace(self._join, lease=lease)
+            done = await self._client.txn(compare=[compare], then=[put], deadline_s=self._left_s())
         except TrexError as error:
             if not isinstance(error, OutcomeUnknown):
                 self._leases.remove(lease)  # nothing is on it, and it expires
@@ -289,10 +284,6 @@ class Registrar:
             self._leases.remove(lease)
             raise _Overtaken(Reason.EXISTS, f"other clients keep changing member {self._id!r}")
         return done.slot
-
-    def _writes(self, lease: int, own: Member | None) -> list[Operation]:
-        """The operations of :meth:`_put_on`."""
-        return [do.update(self._id, lease=lease) if own else replace(self._join, lease=lease)]
 
     def _remember(self, seen: Member) -> None:
         """Keep changes for the next join, so that a member that was drained comes back drained. One
@@ -319,7 +310,7 @@ class Registrar:
                 elif found is not None:
                     return f"another client has taken member {self._id!r} off its lease", False
                 else:
-                    return str(RemovedError(self._id)), True
+                    return f"member {self._id!r} was removed, so it does not join again", True
             except TrexError:
                 await anyio.sleep(PAUSE_S_MAX)
         return None
@@ -360,23 +351,8 @@ class _Overtaken(Rejected):
     """The member or the lease changed between two steps of a join. It is tried again."""
 
 
-class RemovedError(Fenced):
-    """Another client has removed ``member``."""
-
-    def __init__(self, member: str) -> None:
-        super().__init__(f"member {member!r} was removed, so it does not join again")
-
-
 def _taken(found: Member) -> Rejected:
-    name = f"member {found.id!r}" + (f" at {found.address}" if found.address else "")
-    if found.lease:
-        why = (
-            f"{name} is on lease {found.lease} of another process. The id is free when that "
-            "process has stopped and its lease has ended. Give each process an id of its own"
-        )
-    else:
-        why = f"{name} exists without a lease. Remove it (`trex members leave`), or use another id"
-    return Rejected(Reason.EXISTS, why, found.updated_slot)
+    return Rejected(Reason.EXISTS, why_taken(found), found.updated_slot)
 
 
 @in_own_task
@@ -391,13 +367,6 @@ async def registered(
 ) -> AsyncIterator[Registration]:
     """See :meth:`Client.registered`."""
     registrar = Registrar(client, keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
-    async with keeping(client, registrar) as registration:
-        yield registration
-
-
-@asynccontextmanager
-async def keeping(client: Client, registrar: Registrar) -> AsyncIterator[Registration]:
-    """A block during which ``registrar`` runs. It begins after the first join."""
     ended = f"the block that kept member {registrar.registration.member!r} has ended"
     has_left = False
     try:

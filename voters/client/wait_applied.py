@@ -100,6 +100,13 @@ async def wait_applied(
             await anyio.sleep(max(0.0, since + PAUSE_S - now))
 
 
+async def ask_applied(client: Client, slot: int, members: Iterable[Member]) -> tuple[str, ...]:
+    """Those of ``members`` that some voter does not know to have applied ``slot`` after a short
+    wait. It lists no members, so its cost does not grow with their ring."""
+    turn = _random.randrange(VOTERS_MAX)
+    return await _behind(client, slot, awaited(members), REREAD_S, math.inf, turn)
+
+
 def why_behind(behind: Sequence[str], slot: int) -> str:
     """The message for the members ``behind``, which have not applied ``slot`` in time."""
     have, it = ("have", "their names") if behind[1:] else ("has", "its name")

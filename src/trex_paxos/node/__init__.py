@@ -1,22 +1,36 @@
-"""The node of a store on a ring: :func:`open_node`, and :func:`open_node_blocking` for threads.
+"""The node of a store on a ring, and a gateway to it: :func:`open_node` and :func:`open_gateway`,
+and their ``_blocking`` forms for threads.
 
-A node needs both a client and a listener, so it is a part of its own. The rules that it follows are
-in ``trex_paxos.core.metadata.nodes``.
+A node needs both a client and a listener, so it is a part of its own. All decisions are those of
+the machine in ``trex_paxos.core.node``. This package only carries out its actions.
 """
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.node.blocking import BlockingNode, open_node_blocking
+from trex_paxos.node.blocking import (
+    BlockingGateway,
+    BlockingNode,
+    open_gateway_blocking,
+    open_node_blocking,
+)
+from trex_paxos.node.gateway import Gateway, open_gateway
 from trex_paxos.node.node import Node, open_node
+from trex_paxos.node.peers import Peer, PeerRequest
 from trex_paxos.node.position import NotAcknowledged, NotCurrent
 
 __all__ = [
+    "BlockingGateway",
     "BlockingNode",
+    "Gateway",
     "Member",
     "Node",
     "NotAcknowledged",
     "NotCurrent",
+    "Peer",
+    "PeerRequest",
     "TokenRanges",
+    "open_gateway",
+    "open_gateway_blocking",
     "open_node",
     "open_node_blocking",
 ]

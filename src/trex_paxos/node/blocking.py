@@ -1,4 +1,4 @@
-"""A node for programs with threads. Its event loop runs in a thread of its own.
+"""A node and a gateway for programs with threads. Their event loop runs in a thread of its own.
 
 The program's functions never run on that loop, so they may block. Look-ups and checks read an
 immutable view, and do not wait for the loop.
@@ -6,31 +6,21 @@ immutable view, and do not wait for the loop.
 
 from __future__ import annotations
 
-import functools
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from inspect import iscoroutine, iscoroutinefunction
+from functools import partial
+from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import Final, Literal, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
-import anyio
-import anyio.to_thread
-
-from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus
-from trex_paxos.node.node import (
-    AGAIN_S,
-    CALL_S,
-    START_S,
-    Node,
-    not_acknowledged,
-    not_answered,
-    open_node,
-    own_first,
-)
+from trex_paxos.node.gateway import START_S, Gateway, open_gateway
+from trex_paxos.node.node import Node, open_node
+from trex_paxos.node.peers import Peer, PeerRequest, finish, not_async, plain, text_of
+from trex_paxos.node.position import BARRIER_S, NodePosition
+from trex_paxos.node.requests import CALL_S, Request, read_request, with_threads, write_request
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import Closable, LoopThread
@@ -40,94 +30,92 @@ from trex_paxos.voters.client.locks import TTL_MS
 T = TypeVar("T")
 
 
-class BlockingNode(Closable):
+class BlockingGateway(Closable):
+    """As :class:`Gateway`, for threads. :func:`open_gateway_blocking` creates it, and each
+    :class:`BlockingNode` is one. Any thread may use it, but no forked process."""
+
+    def __init__(self, thread: LoopThread[Any]) -> None:
+        gateway: Gateway = thread.value
+        self.name: Final = gateway.name
+        self._thread = thread
+        self._position = gateway._position  # noqa: SLF001 - the same gateway
+
+    def close(self) -> None:
+        """End it. A node goes down, and keeps its ranges. A second call does nothing. It is called
+        when the program ends."""
+        self._thread.close()
+
+    def writers(self, key: str | bytes) -> tuple[Member, ...]:
+        """As :meth:`Gateway.writers`."""
+        return self._position.view.writers(key)
+
+    def readers(self, key: str | bytes) -> tuple[Member, ...]:
+        """As :meth:`Gateway.readers`."""
+        return self._position.view.readers(key)
+
+    def write(
+        self,
+        key: str | bytes,
+        send: Callable[[Peer], object],
+        *,
+        version_of: Callable[[Peer], str | bytes | int | None] | None = None,
+        deadline_s: float = CALL_S,
+    ) -> tuple[Member, ...]:
+        """As :meth:`Gateway.write`. ``version_of`` and ``send`` run in other threads, for all
+        owners at once. Nothing interrupts them, so give them a timeout. At a node without labels,
+        ``send`` runs in this thread, for one owner after the other."""
+        request = write_request(self._position, key, send, version_of, deadline_s, plain)
+        members: tuple[Member, ...] = self._carry_out(request)
+        return members
+
+    def read(self, key: str | bytes, ask: Callable[[Peer], T], *, deadline_s: float = CALL_S) -> T:
+        """As :meth:`Gateway.read`. ``ask`` runs where ``send`` does, so give it a timeout."""
+        result: T = self._carry_out(read_request(self._position, key, ask, deadline_s, plain))
+        return result
+
+    def _carry_out(self, request: Request) -> Any:  # noqa: ANN401 - what `ask` returns
+        if self._position.carries_stamps:
+            self._thread.check()  # in a forked process, the view would never change again
+        barrier = partial(self._position.listener.barrier, BARRIER_S)
+        return with_threads(request, partial(self._thread.run, barrier))
+
+
+class BlockingNode(BlockingGateway):
     """As :class:`Node`, for threads. :func:`open_node_blocking` creates it. Any thread may use it,
     but no forked process: there it does not hold its lease."""
 
-    def __init__(self, thread: LoopThread[Node]) -> None:
-        self._thread = thread
-        self._node = thread.value
-        self._position = thread.value._position  # noqa: SLF001 - the same node
-        self.name: Final = thread.value.name
+    _position: NodePosition
 
-    def close(self) -> None:
-        """Go down, and keep the ranges. A second call does nothing. It is called when the program
-        ends."""
-        self._thread.close()
+    def __init__(self, thread: LoopThread[Node], load_label: Callable[[], object] | None) -> None:
+        super().__init__(thread)
+        self._node = thread.value
+        self._load_label = load_label
+
+    def _label(self) -> str:
+        return "" if self._load_label is None else text_of(self._load_label(), "A label")
 
     @property
     def status(self) -> NodeStatus | Literal["removed"]:
         """As :attr:`Node.status`."""
         return self._node.status
 
-    def writers(self, key: str | bytes) -> tuple[Member, ...]:
-        """As :meth:`Node.writers`."""
-        return self._position.view.writers(key)
-
-    def readers(self, key: str | bytes) -> tuple[Member, ...]:
-        """As :meth:`Node.readers`."""
-        return self._position.view.readers(key)
-
-    def may_acknowledge(self, key: str | bytes, written: Iterable[Member]) -> bool:
-        """As :meth:`Node.may_acknowledge`."""
-        view = self._position.view
-        if view.is_leaving(self.name):
-            return self._thread.run(lambda: self._node.may_acknowledge(key, written))
-        return not self._position.why_no_acknowledgment(view, key, written)
-
-    def write(
-        self, key: str | bytes, send: Callable[[Member], object], *, deadline_s: float = CALL_S
-    ) -> tuple[Member, ...]:
-        """As :meth:`Node.write`. ``send`` runs in this thread, for one node after the other.
-        Nothing interrupts it, so give it a timeout."""
-        position, ends_s = self._position, time.monotonic() + deadline_s
-        written: dict[str, Member] = {}
-        failures: list[Exception] = []
-        while True:
-            view = position.view
-            if not position.why_no_write(view, key):
-                for member in view.missing(key, written.values()):
-                    try:
-                        _check_plain("send", send(member))
-                    except _AsyncGivenError:
-                        raise
-                    except Exception as error:  # noqa: BLE001 - whatever its transport raises
-                        failures.append(error)
-                    else:
-                        written[member.id] = member
-            if self.may_acknowledge(key, written.values()):
-                return tuple(written.values())
-            if time.monotonic() >= ends_s:
-                why = position.why_no_acknowledgment(position.view, key, written.values())
-                raise not_acknowledged(why, deadline_s, failures)
-            time.sleep(AGAIN_S)
-
-    def read(
-        self, key: str | bytes, ask: Callable[[Member], T], *, deadline_s: float = CALL_S
-    ) -> T:
-        """As :meth:`Node.read`. ``ask`` runs in this thread, so give it a timeout."""
-        ends_s = time.monotonic() + deadline_s
-        failures: list[Exception] = []
-        while True:
-            for member in own_first(self.readers(key), self.name):
-                try:
-                    return ask(member)
-                except Exception as error:  # noqa: BLE001 - as in write
-                    failures.append(error)
-            if time.monotonic() >= ends_s:
-                raise not_answered(deadline_s, failures)
-            time.sleep(AGAIN_S)
-
     @contextmanager
-    def reading(self, key: str | bytes) -> Iterator[None]:
-        """As :meth:`Node.reading`."""
-        position = self._position
-        deletions, view = position.deletions, position.view
-        position.check_readable(view, key)
-        if view.is_losing(self.name, key):
-            self._thread.run(lambda: self._node._check_still_owner(key))  # noqa: SLF001 - as above
-        yield
-        position.check_undeleted(deletions)
+    def answering(self, stamp: str | bytes | None) -> Iterator[PeerRequest]:
+        """As :meth:`Node.answering`. ``load_label`` runs in this thread."""
+        self._thread.check()  # a forked process would not know the stamps that its parent hears
+        begun = self._position.begin(text_of(stamp, "A stamp"))
+        request = PeerRequest(begun.request.version)
+        yield request
+        finish(request, self._position.end(begun, self._label()))
+
+    def step_down(self, why: str) -> None:
+        """As :meth:`Node.step_down`."""
+        self._thread.check()
+        self._node.step_down(why)
+
+    def lose_data(self) -> None:
+        """As :meth:`Node.lose_data`."""
+        self._thread.run(self._node.lose_data)
 
     def wait_current(self, *, deadline_s: float | None = None) -> None:
         """As :meth:`Node.wait_current`."""
@@ -137,64 +125,97 @@ class BlockingNode(Closable):
         """As :meth:`Node.wait_removed`."""
         self._thread.run(self._node.wait_removed)
 
+    def may_acknowledge(self, key: str | bytes, written: Iterable[Member]) -> bool:
+        """As :meth:`Node.may_acknowledge`."""
+        view = self._position.view
+        if self._position.me.must_ask_voters(view):
+            return self._thread.run(lambda: self._node.may_acknowledge(key, written))
+        return not self._position.why_no_acknowledgment(view, key, written)
 
-class _AsyncGivenError(TypeError, BaseTrexError):
-    """A function of the program has only made a coroutine, and done nothing."""
+    @contextmanager
+    def reading(self, key: str | bytes) -> Iterator[None]:
+        """As :meth:`Node.reading`."""
+        begun = self._position.begin_reading(key)
+        if begun.asks_voters:
+            begun = self._thread.run(lambda: self._node._begin_after_voters(key))  # noqa: SLF001 - the same node
+        yield
+        self._position.end_reading(begun, self._label())
 
 
-def _check_plain(name: str, result: object) -> None:
-    if iscoroutine(result):
-        result.close()
-        raise _AsyncGivenError(f"{name} must not be `async def` here. With asyncio, use open_node")
+def _in_thread(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
+    """``function``, with a new thread for each call."""
+    if iscoroutinefunction(function):
+        raise TypeError(not_async(name))
+    if not callable(function):
+        raise TypeError(f"{name} must be a function, not {function!r:.100}")
+    return lambda *arguments: call_aside(partial(plain(name, function), *arguments))
 
 
 def open_node_blocking(
     name: str,
     *,
-    copy: Callable[[Member, TokenRanges], object],
-    has_data: bool,
-    disk: str = "",
+    copy: Callable[[Peer, TokenRanges], object],
+    load_label: Callable[[], str | bytes | None] | None = None,
+    save_label: Callable[[str], object] | None = None,
     delete: Callable[[TokenRanges], object] | None = None,
+    restored: bool = False,
+    confirm_reads: bool = False,
     address: str | None = None,
     zone: str | None = None,
     weight: int = 1,
     attributes: Mapping[str, str] | None = None,
     ttl_ms: int = TTL_MS,
+    has_data: bool | None = None,
+    disk: str = "",
     cluster: ClusterSource = None,
     credentials: Path | str | None = None,
     deadline_s: float = START_S,
 ) -> BlockingNode:
     """As :func:`open_node`, for programs with threads. Use it in a ``with`` statement, or call
-    ``close()``. ``copy`` and ``delete`` run in other threads. A ``copy`` whose source has gone down
-    is not waited for, and may still run beside the next."""
+    ``close()``. The program's functions run in other threads."""
     check_threads()
-    for what, function in (("copy", copy), ("delete", delete)):
-        if iscoroutinefunction(function):
-            raise TypeError(f"{what} must not be `async def` here. With asyncio, use open_node")
-
-    async def copy_in_thread(member: Member, ranges: TokenRanges) -> None:
-        result = await call_aside(functools.partial(copy, member, ranges))
-        _check_plain("copy", result)
-
-    async def delete_in_thread(ranges: TokenRanges) -> None:
-        # It is waited for even if the lease is lost: a return must not begin beside it.
-        assert delete is not None
-        _check_plain("delete", await anyio.to_thread.run_sync(delete, ranges))
-
-    opener = functools.partial(
+    opener = partial(
         open_node,
         name,
-        copy=copy_in_thread,
-        has_data=has_data,
-        disk=disk,
-        delete=delete and delete_in_thread,
+        copy=_in_thread("copy", copy),
+        load_label=load_label and _in_thread("load_label", load_label),
+        save_label=save_label and _in_thread("save_label", save_label),
+        delete=delete and _in_thread("delete", delete),
+        restored=restored,
+        confirm_reads=confirm_reads,
         address=address,
         zone=zone,
         weight=weight,
         attributes=attributes,
         ttl_ms=ttl_ms,
+        has_data=has_data,
+        disk=disk,
         cluster=cluster,
         credentials=credentials,
         deadline_s=deadline_s,
     )
-    return BlockingNode(LoopThread("node", opener))
+    return BlockingNode(LoopThread("node", opener), load_label)
+
+
+def open_gateway_blocking(
+    ring: str = "",
+    *,
+    name: str = "gateway",
+    confirm_reads: bool = False,
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    deadline_s: float = START_S,
+) -> BlockingGateway:
+    """As :func:`open_gateway`, for programs with threads. Use it in a ``with`` statement, or call
+    ``close()``."""
+    check_threads()
+    opener = partial(
+        open_gateway,
+        ring,
+        name=name,
+        confirm_reads=confirm_reads,
+        cluster=cluster,
+        credentials=credentials,
+        deadline_s=deadline_s,
+    )
+    return BlockingGateway(LoopThread("gateway", opener))

@@ -1,25 +1,33 @@
-"""What a node knows of itself: its view of the ring, its lease, and what follows from both."""
+"""Where a process stands in its ring: its view, and for a node its lease and its machine."""
 
 from __future__ import annotations
 
 # ruff: noqa: N818 - named as the other errors of a client
-from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, TypeVar
+import asyncio
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
 
 import anyio
 
-from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
+from trex_paxos.core.node.writing import Lags
+from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.driver.errors import TrexError
 
-T = TypeVar("T")
-NO_LEASE: Final = "this node does not surely hold its lease. It may be cut off from the voters"
+BARRIER_S: Final = 5.0
+"""Deadline of one question to the voters, in seconds."""
 
 
 class NotCurrent(TrexError):
-    """This node may not answer a read of the key now, or no owner has. Ask another, or later."""
+    """This node may not answer the request now, or no owner has answered a read. Ask another, or
+    later."""
 
     retry_safe = True
 
@@ -28,87 +36,157 @@ class NotAcknowledged(TrexError, TimeoutError):
     """A write must not be acknowledged. Some owners may have it, so it may still be read."""
 
 
-class MemberGoneError(ConnectionError, BaseTrexError):
-    """A member has gone down during a call to it."""
+class RingPosition:
+    """The view of ``listener`` of the ring ``ring``; with None, of the ring that its name is in.
+    Only its event loop changes the view, but any thread may use this. Implements
+    ``ReplicaCallbacks``, and gets each view before the listener reports it to the voters."""
 
-
-class NodePosition:
-    """The node ``name`` in its ring. Only its event loop changes this, but any thread may read.
-
-    Each check takes the view first, and looks at the lease last. While the lease is held, nobody
-    copies without waiting for this node, so no copy had begun that the view does not show.
-    """
-
-    def __init__(self, name: str, view: NodeRing) -> None:
-        self.name: Final = name
-        self.view = view
+    def __init__(self, listener: Listener, ring: str | None, *, confirms_reads: bool) -> None:
+        self.listener: Final = listener
+        self.name: Final = listener.name
+        self.confirms_reads: Final = confirms_reads
+        self._replica = replica_of(listener)
+        self._ring = ring
+        self.cluster: Final = self._replica.cluster_id
+        self.view = self._newest_view()
+        self.lags: Final[Lags] = {}
+        self.me: NodeProcess | None = None
+        """None for a gateway."""
         self.lease: HeldLease | None = None
-        self.deletions = 0
-        """How often the program has begun to delete ranges."""
-        self.changed = anyio.Event()
-        """Set, and replaced, at the next change of the lease, a node's status or a plan."""
+        self._watchers: dict[Callable[[], object], bool] = {}
+        """Each with whether it waits for a slot."""
+
+    def _newest_view(self) -> NodeRing:
+        ring = self._ring
+        if ring is None:
+            ring = ring_name_of(self._replica.state.rings, self.name)
+        return self._replica.node_ring(ring)
+
+    @contextmanager
+    def following(self) -> Iterator[None]:
+        """A block during which the view follows the listener."""
+        self.view = self._newest_view()
+        self._replica.join(self, counts=False)
+        try:
+            yield
+        finally:
+            self._replica.leave(self)
+
+    def moved(self, *, plans_changed: bool) -> None:
+        """Publish the new view."""
+        before = self.view
+        with suppress(KeyError):  # a gateway's ring was deleted. Its nodes no longer answer
+            self.view = self._newest_view()
+        if self.view is not before:
+            for wake, waits_for_slot in tuple(self._watchers.items()):
+                if plans_changed or waits_for_slot:
+                    wake()
+
+    def ended(self, failure: Exception | None) -> None:
+        """Nothing is left to do: the end of the listener cancels its block."""
+
+    @property
+    def sure_lease(self) -> int:
+        """The lease that this process surely holds now, or 0. Take the view first."""
+        lease = self.lease
+        return lease.id if lease is not None and lease.held else 0
+
+    @property
+    def carries_stamps(self) -> bool:
+        """Whether its program does. A gateway's always does."""
+        return self.me is None or self.me.carries_stamps
+
+    @contextmanager
+    def watching(self, wake: Callable[[], object]) -> Iterator[None]:
+        """A block during which each change of the nodes, the plans or this process calls ``wake``,
+        on the event loop."""
+        self._watchers[wake] = False
+        try:
+            yield
+        finally:
+            del self._watchers[wake]
+
+    def wake_at(self, wake: Callable[[], object], slot: int) -> None:
+        """Have the watcher ``wake`` also called when the view reaches ``slot`` (0: none)."""
+        self._watchers[wake] = slot > 0
+        if 0 < slot <= self.view.slot:
+            wake()
 
     def wake(self) -> None:
-        """Set :attr:`changed`."""
-        self.changed.set()
-        self.changed = anyio.Event()
+        """Tell the watchers that this process has changed. Call it on the event loop."""
+        for wake in tuple(self._watchers):
+            wake()
 
-    def row_in(self, view: NodeRing) -> Member | None:
-        """This node's row in ``view``, if that is on a lease which it surely holds now."""
-        row, lease = view.members.get(self.name), self.lease
-        if row is None or lease is None or row.lease != lease.id or not lease.held:
-            return None
-        return row
+    async def sleep(self, woken: asyncio.Event, ms: int | None, slot: int = 0) -> None:
+        """Wait for ``woken``, whose ``set`` is a watcher, for ``slot``, or for ``ms``."""
+        self.wake_at(woken.set, slot)
+        with anyio.move_on_after(None if ms is None else ms / 1000):
+            await woken.wait()
+        woken.clear()
 
-    def why_no_write(self, view: NodeRing, key: str | bytes) -> str:
-        """Why no write of ``key`` could be acknowledged now, whoever has it; "" if one could."""
-        why = view.why_too_few(key)
-        return NO_LEASE if self.row_in(view) is None else why
+    async def until(self, is_so: Callable[[], object]) -> None:
+        """Wait for something that follows from a change which watchers learn of."""
+        woken = asyncio.Event()
+        with self.watching(woken.set):
+            while not is_so():
+                await self.sleep(woken, None)
+
+
+class NodePosition(RingPosition):
+    """The position of the node ``me``, which is changed only under :attr:`lock`."""
+
+    me: NodeProcess
+
+    def __init__(self, listener: Listener, me: NodeProcess) -> None:
+        super().__init__(listener, None, confirms_reads=me.confirms_reads)
+        self.me = me
+        self.lock: Final = threading.Lock()
+        self._loop = asyncio.get_running_loop()
+
+    def wake_soon(self) -> None:
+        """As :meth:`wake`, from any thread."""
+        with suppress(RuntimeError):  # the loop has ended
+            self._loop.call_soon_threadsafe(self.wake)
+
+    @contextmanager
+    def changing(self) -> Iterator[NodeProcess]:
+        """A block in which any thread may give the process an event."""
+        me = self.me
+        try:
+            with self.lock:
+                yield me
+        except RefusalError as error:
+            raise NotCurrent(str(error)) from None
+        finally:
+            if me.fault or me.complaints:
+                self.wake_soon()
+
+    def begin(self, stamp: str) -> Begun:
+        """Begin to answer the request with ``stamp``. Raises :class:`NotCurrent`."""
+        if not self.me.carries_stamps:
+            raise TypeError("Only a node with load_label and save_label answers stamped requests")
+        with self.changing() as me:
+            view = self.view
+            return me.begin(view, stamp, self.sure_lease)
+
+    def end(self, begun: Begun, label: str) -> str:
+        """The stamp of the answer to a request. Raises :class:`NotCurrent`."""
+        with self.changing() as me:
+            return me.end(self.view, begun, label)
 
     def why_no_acknowledgment(
-        self, view: NodeRing, key: str | bytes, sent: Iterable[Member]
+        self, view: NodeRing, key: str | bytes, written: Iterable[Member]
     ) -> str:
-        """Why a write that the members ``sent`` have is not safe yet (rule 2); "" if it is."""
-        missing = [each.id for each in view.missing(key, sent)]
-        why = self.why_no_write(view, key)
-        return why or (f"it is not at {named(missing)}" if missing else "")
+        """As :meth:`NodeProcess.why_no_acknowledgment`."""
+        return self.me.why_no_acknowledgment(view, key, written, self.sure_lease)
 
-    def check_readable(self, view: NodeRing, key: str | bytes) -> None:
-        """Raise :class:`NotCurrent` unless this node has every write of ``key`` (rule 3)."""
-        is_reader = any(each.id == self.name for each in view.readers(key))
-        if self.row_in(view) is None:
-            raise NotCurrent(f"{self.name} does not answer: {NO_LEASE}")
-        if not is_reader:
-            raise NotCurrent(f"{self.name} is not a current owner of this key. Ask one that is")
+    def begin_reading(self, key: str | bytes) -> BegunRead:
+        """Begin a read without a stamp. Raises :class:`NotCurrent`."""
+        with self.changing() as me:
+            view = self.view
+            return me.begin_reading(view, key_token(key), self.sure_lease)
 
-    def check_undeleted(self, deletions: int) -> None:
-        """Raise :class:`NotCurrent` if a deletion has begun since there were so many."""
-        if self.deletions != deletions:
-            raise NotCurrent(f"{self.name} has begun to delete ranges during this read. Ask again")
-
-    def is_live(self, member: Member) -> bool:
-        """Whether ``member`` is still on the lease of that row."""
-        now = self.view.members.get(member.id)
-        return now is not None and now.lease == member.lease
-
-    async def while_live(self, member: Member, call: Callable[[], Awaitable[T]]) -> T:
-        """The result of ``call``, which talks to ``member``. If that goes down first, the call is
-        cancelled, and this raises :class:`MemberGoneError`."""
-        results: list[T] = []
-        failures: list[Exception] = []
-        async with anyio.create_task_group() as tasks:
-
-            async def watch() -> None:
-                while self.is_live(member):
-                    await self.changed.wait()
-                tasks.cancel_scope.cancel()
-
-            tasks.start_soon(watch)
-            try:
-                results.append(await call())
-            except Exception as error:  # noqa: BLE001 - raised below, not in a group
-                failures.append(error)
-            tasks.cancel_scope.cancel()
-        if results:
-            return results[0]
-        raise failures[0] if failures else MemberGoneError(f"{member.id} has gone down")
+    def end_reading(self, begun: BegunRead, label: str) -> None:
+        """Raise :class:`NotCurrent` unless a read without a stamp may be answered."""
+        with self.changing() as me:
+            me.end_reading(begun, label)

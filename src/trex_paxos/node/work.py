@@ -1,242 +1,240 @@
-"""What a node does in the background while it holds a lease: it copies, deletes, and runs plans."""
+"""Carrying out a node's background work on an event loop: a task for each part of its machine."""
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import anyio
+from anyio.abc import TaskGroup
 from anyio.lowlevel import RunVar
 
-from trex_paxos.core.metadata.commands import Member, Txn
-from trex_paxos.core.metadata.nodes import copying, steps
-from trex_paxos.core.metadata.nodes.copying import CopyTask
-from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.plans import probe_key
-from trex_paxos.node.position import MemberGoneError, NodePosition
+from trex_paxos.core.node import actions
+from trex_paxos.core.node.actions import Action, Outcome
+from trex_paxos.core.node.machine import NodeMachine
+from trex_paxos.core.node.part import Part
+from trex_paxos.listeners.listener import DeadlineError, replica_of
+from trex_paxos.node.lease import NodeLease, log
+from trex_paxos.node.peers import Peer, answer_of, peer_of, text_of
+from trex_paxos.node.position import BARRIER_S, NodePosition
 from trex_paxos.runtime.aio.daemon_threads import call_aside
-from trex_paxos.runtime.logs import log_event, spell_out
-from trex_paxos.voters import do
+from trex_paxos.voters.client import node_plans
 from trex_paxos.voters.client.api import Client
-from trex_paxos.voters.client.failure_note import FailureNote
-from trex_paxos.voters.client.plan_steps import now_ms
-from trex_paxos.voters.client.wait_applied import wait_applied
+from trex_paxos.voters.client.failure_note import error_text
+from trex_paxos.voters.client.plan_steps import look_at_ring, now_ms
+from trex_paxos.voters.driver.errors import Rejected
 
-LOG: Final = logging.getLogger("trex.node")
-LOG.addFilter(spell_out)
-
-PAUSE_S_MIN: Final = 0.1
-"""Seconds before the second attempt after a failure. Each further pause is twice as long."""
-PAUSE_S_MAX: Final = 5.0
-REMOVAL_S: Final = 1.0
-"""While a ring removes dead nodes by itself, its runner looks at their times at this interval."""
+STREAM_S: Final = 1.0
+"""The interval at which a node looks whether its listener follows the log."""
+SILENCE_S: Final = 2.0
+"""A listener follows if it has heard of a leader within this time, and is no further behind."""
 
 _COMPUTING: Final = RunVar[anyio.Lock]("computing")
 """The nodes of one event loop compute one at a time. More threads would starve that loop."""
-
-Copy: TypeAlias = Callable[[Member, TokenRanges], Awaitable[object]]
-Delete: TypeAlias = Callable[[TokenRanges], Awaitable[object]]
 
 
 class StoreCalls(NamedTuple):
     """The functions that the program has given."""
 
-    copy: Copy
-    delete: Delete | None
+    copy: Callable[[Peer, TokenRanges], Awaitable[object]]
+    delete: Callable[[TokenRanges], Awaitable[object]] | None
+    load_label: Callable[[], Awaitable[object]] | None
+    save_label: Callable[[str], Awaitable[object]] | None
+
+    async def label(self) -> str:
+        """The label that is with the data now; "" if there is none."""
+        return "" if self.load_label is None else text_of(await self.load_label(), "A label")
 
 
 class NodeWork:
-    """The work of the node at ``position`` on one ``lease``. ``caught_up`` waits until the node's
-    view has a slot."""
+    """Runs ``machine`` for the node at ``position``, in ``tasks``."""
 
     def __init__(
         self,
         client: Client,
         position: NodePosition,
-        lease: int,
+        machine: NodeMachine,
+        lease: NodeLease,
         calls: StoreCalls,
-        caught_up: Callable[[int], Awaitable[None]],
+        tasks: TaskGroup,
     ) -> None:
         self._client = client
         self._position = position
-        self._name = position.name
+        self._machine = machine
         self._lease = lease
         self._calls = calls
-        self._caught_up = caught_up
-        self._note = FailureNote(client, position.name, lease)
-        self._ticket = (0, 0)
-        """That of the task for which all live nodes have seen this node's epoch."""
-        self._have = TokenRanges()
-        """What it has copied for that task."""
-        self._failed: set[str] = set()
-        """The sources from which the last copy has failed."""
-        self._layout: tuple[RingLayout, int] | None = None
-        """The ring's layout, and the slot at which this node first saw it."""
-        self._deleted: TokenRanges | None = None
-        """What it has deleted, unless it may have got writes for that since."""
-        self._tidied: RingLayout | None = None
-        self._waits = ""
-        self._computed: tuple[RingLayout, int, str] | None = None
-        """The layout, the started plan's slot and the node's state for which it has its ranges."""
+        self._tasks = tasks
+        self._prepared: object = None
 
-    async def run(self) -> None:
-        """Work until cancelled."""
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._repeat, self._run_plans, None)
-            await self._repeat(self._tend_ranges, self._note)
+    def start(self) -> None:
+        """Work until the tasks are cancelled. That waits for a deletion."""
+        for part in self._machine.parts:
+            self._tasks.start_soon(self._run, part)
+        self._tasks.start_soon(self._watch_stream)
 
-    async def _repeat(
-        self, turn: Callable[[NodeRing], Awaitable[bool]], note: FailureNote | None
-    ) -> None:
-        """Take turns. After one that had nothing to do (False), wait for a change."""
-        position, pause_s = self._position, PAUSE_S_MIN
-        while True:
-            view, changed = position.view, position.changed
+    async def _run(self, part: Part) -> None:
+        position, woken, waits_for = self._position, asyncio.Event(), ""
+        with position.watching(woken.set):
+            while True:
+                action: Action = actions.Wait()
+                try:
+                    action = await self._next(part)
+                    if isinstance(action, actions.Wait):
+                        waits_for = self._log_wait(part, action, waits_for)
+                        await position.sleep(woken, action.ms, action.slot)
+                        continue
+                    outcome = await self._carry_out(action)
+                except Exception as error:  # noqa: BLE001 - whatever the program's code raises
+                    if part is self._machine.holding:
+                        self._lease.note_failure(action, error)
+                    outcome = actions.Failed(error_text(error))
+                with position.lock:
+                    part.done(position.me, action, outcome, now_ms())
+                self._log_outcome(part, action, outcome)
+                position.wake()
+
+    async def _next(self, part: Part) -> Action:
+        position, machine = self._position, self._machine
+        me, view = position.me, position.view
+        if part is machine.runner or part is machine.reporting:
+            decide = partial(part.next, me, view, now_ms())
+            has_work = view.runner == me.name if part is machine.runner else bool(me.complaints)
+            # The moves of a large plan take seconds, in which the lease must still be renewed.
+            return await call_aside(decide) if has_work else actions.Wait()
+        view = await self._prepared_view()
+        with position.lock:
+            action = part.next(me, view, now_ms())
+        if part is machine.holding:
+            await self._lease.follow(view, action)
+        elif part is machine.transfers and not isinstance(action, actions.Delete):
+            await self._lease.show_failure(machine.transfers.error)
+        return action
+
+    async def _prepared_view(self) -> NodeRing:
+        """The newest view, with the ranges that the machine will need."""
+        position, machine = self._position, self._machine
+        while machine.preparation(position.view) != self._prepared:
+            lock = _COMPUTING.get(None) or anyio.Lock()
+            _COMPUTING.set(lock)
+            async with lock:
+                view = position.view
+                if (wanted := machine.preparation(view)) != self._prepared:
+                    await call_aside(partial(machine.prepare, view))
+                    self._prepared = wanted
+        return position.view
+
+    async def _carry_out(self, action: Action) -> Outcome:
+        calls, position = self._calls, self._position
+        match action:
+            case actions.Send() | actions.AskApplied():
+                return await node_plans.carry_out(self._client, action)
+            case actions.Grant():
+                return await self._lease.grant()
+            case actions.AskVoters():
+                await position.listener.barrier(BARRIER_S)
+            case actions.ReadRing():
+                return (await look_at_ring(self._client, position.view.name)).nodes
+            case actions.Copy():
+                return await self._copy(action)
+            case actions.Delete(ranges=ranges) if calls.delete is not None:
+                # Cancelling it would not stop a thread in which it may be working.
+                with anyio.CancelScope(shield=True):
+                    await calls.delete(ranges)
+            case actions.LoadLabel():
+                return await calls.label()
+            case actions.SaveLabel(text=text) if calls.save_label is not None:
+                await calls.save_label(text)
+                if await calls.label() != text:
+                    raise ValueError("load_label does not return what save_label was just given")
+            case actions.Refuse(reason=reason, why=why):
+                raise Rejected(reason, why)
+            case _:
+                raise AssertionError(f"the program has no function for {action}")
+        return None
+
+    async def _copy(self, action: actions.Copy) -> actions.Copied:
+        """Have the program copy, from one source after the other. A copy that is given up is not
+        cancelled: only its own end shows that no thread of it is left to disturb a deletion."""
+        position, outcome = self._position, actions.Copied({}, {})
+        me = position.me
+
+        async def copy(peer: Peer, ranges: TokenRanges) -> None:
             try:
-                has_worked = position.row_in(view) is not None and await turn(view)
+                await self._calls.copy(peer, ranges)
+                outcome.answers[peer.id] = answer_of(peer, "copy")
             except Exception as error:  # noqa: BLE001 - whatever the program's code raises
-                self._log(logging.WARNING, "node.step.failed", why=repr(error), again_s=pause_s)
-                if note is not None:
-                    await note.write(error)
-                await anyio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
-                continue
-            pause_s = PAUSE_S_MIN
-            if not has_worked:
-                if note is not None:
-                    await note.clear()
-                await changed.wait()
+                outcome.errors[peer.id] = error_text(error)
+            finally:
+                me.copies -= 1
+                position.wake()
 
-    def _log(self, level: int, event: str, **fields: object) -> None:
-        log_event(LOG, level, event, {"node": self._name, **fields})
+        def is_over(each: actions.SourceCopy) -> bool:
+            has_ended = each.source in outcome.answers or each.source in outcome.errors
+            return has_ended or not self._machine.transfers.wants(me, position.view, each)
 
-    async def _send(self, txn: Txn) -> bool:
-        """Send ``txn``, and wait until the view shows its result. Returns whether it held."""
-        done = await self._client.txn(compare=txn.compare, then=txn.then)
-        await self._caught_up(done.slot)
-        return done.held
+        for each in action.copies:
+            if not is_over(each):
+                source = position.view.members[each.source]
+                peer = peer_of(source, each.stamp, carries_stamps=me.carries_stamps)
+                me.copies += 1
+                self._tasks.start_soon(copy, peer, TokenRanges(each.ranges))
+                await position.until(partial(is_over, each))
+        return outcome
 
-    # --- plans ------------------------------------------------------------------------------
+    async def _watch_stream(self) -> None:
+        position = self._position
+        while True:
+            await anyio.sleep(STREAM_S)
+            began_s = time.monotonic()
+            is_following = not position.sure_lease or await self._is_following()
+            # A pause of the whole process must not count.
+            passed_s = STREAM_S + min(time.monotonic() - began_s, STREAM_S)
+            with position.lock:
+                position.me.note_stream(
+                    int(1000 * passed_s), is_following=is_following, sure_lease=position.sure_lease
+                )
+            if position.me.stuck_ms:
+                position.wake()
 
-    async def _run_plans(self, view: NodeRing) -> bool:
-        if view.runner != self._name:
-            return False
-        changed = self._position.changed
-        # The moves of a large plan take seconds, in which the lease must still be renewed.
-        step = await call_aside(partial(steps.next_step, view, now_ms()))
-        if step is not None:
-            if step.after_slot:
-                await wait_applied(self._client, step.after_slot, ring=view.name)
-            await self._send(step.txn)
+    async def _is_following(self) -> bool:
+        listener = self._position.listener
+        replica = replica_of(listener)
+        behind_s = replica.lateness.ms(replica.now_ms()) / 1000
+        if max(time.monotonic() - replica.led_s, behind_s) < SILENCE_S:
             return True
-        if remove_after_s_of(view.config, view.name) is None:
-            return False
-        with anyio.move_on_after(REMOVAL_S):
-            await changed.wait()
-        return True
-
-    # --- copying ----------------------------------------------------------------------------
-
-    async def _tend_ranges(self, view: NodeRing) -> bool:
-        plan_slot = 0 if view.started is None else view.started.slot
-        wanted = view.layout, plan_slot, view.members[self._name].state
-        if wanted == self._computed:
-            return await self._copy_or_delete(view)
-        lock = _COMPUTING.get(None) or anyio.Lock()
-        _COMPUTING.set(lock)
-        async with lock:
-            if view.layout is self._position.view.layout:  # else the result is of no use any more
-                await call_aside(partial(self._compute_ranges, view))
-                self._computed = wanted
-        return True
-
-    def _compute_ranges(self, view: NodeRing) -> None:
-        """Let the layout compute and keep what :meth:`_copy_or_delete` needs. That takes up to a
-        second, in which the event loop must renew the lease."""
-        copying.task_of(view, self._name)
-        if self._calls.delete is not None:
-            view.layout.ranges_of(self._name)
-
-    async def _copy_or_delete(self, view: NodeRing) -> bool:
-        """Both are in one task, so that a copy never begins before a deletion has ended."""
-        if view.started is not None:
-            self._deleted = self._tidied = None  # a plan that is cancelled leaves writes behind
-        task = copying.task_of(view, self._name)
-        if task is None:
-            return await self._delete(view)
-        if task.needs_epoch:
-            await self._send(copying.new_epoch(task.member))
-        elif task.ticket != self._ticket:
-            await wait_applied(self._client, task.ticket[0], ring=view.name)
-            self._ticket, self._have = task.ticket, TokenRanges()
-        else:
-            return await self._copy(view, task)
-        return True
-
-    async def _copy(self, view: NodeRing, task: CopyTask) -> bool:
-        copies, obstacle = copying.copies_of(view, task, self._have, self._failed)
-        if copies:
-            await self._copy_from([(view.members[name], each) for name, each in copies.items()])
+        with suppress(DeadlineError):
+            await listener.barrier(STREAM_S)
             return True
-        if obstacle is not None:
-            if obstacle.why != self._waits:
-                self._log(logging.WARNING, "node.source.awaited", why=obstacle.why)
-            self._waits = obstacle.why
-            return False
-        await self._note.clear()
-        if await self._send(copying.report_of(task)):
-            self._log(logging.INFO, "node.ranges.copied", ranges=len(task.ranges))
-        return True
+        return False
 
-    async def _copy_from(self, copies: list[tuple[Member, TokenRanges]]) -> None:
-        """Have the program copy. Raises the first error, after it has tried all sources."""
-        position, done = self._position, []
-        failures: list[Exception] = []
-        for source, ranges in copies:
-            try:
-                await position.while_live(source, partial(self._calls.copy, source, ranges))
-            except MemberGoneError:
-                continue
-            except Exception as error:  # noqa: BLE001 - raised below
-                self._failed.add(source.id)
-                failures.append(error)
+    # --- the log ----------------------------------------------------------------------------
+
+    def _log_wait(self, part: Part, wait: actions.Wait, logged: str) -> str:
+        """Log why a part waits, unless that was ``logged`` last. Returns what was."""
+        if wait.why and wait.why != logged:
+            is_holding = part is self._machine.holding
+            event = "client.member.waiting" if is_holding else "node.source.awaited"
+            log(logging.WARNING, event, self._position.name, why=wait.why)
+        return wait.why or logged
+
+    def _log_outcome(self, part: Part, action: Action, outcome: Outcome) -> None:
+        name, why = self._position.name, ""
+        if isinstance(outcome, actions.Failed):
+            why = outcome.why
+        elif isinstance(outcome, actions.Copied):
+            why = self._machine.transfers.error
+        if why and self._machine.holding.has_started:
+            log(logging.WARNING, "node.step.failed", name, why=why, again_s=part.pause_ms / 1000)
+        has_held = isinstance(outcome, actions.Sent) and outcome.held
+        if has_held and isinstance(action, actions.Send) and action.event:
+            if action.why:
+                log(logging.WARNING, action.event, name, why=action.why)
             else:
-                self._failed.discard(source.id)
-                done.append((source, ranges))
-        if done:
-            await self._confirm([source.id for source, _ in done])
-            proven = [pair for source, each in done if position.is_live(source) for pair in each]
-            self._have = TokenRanges([*self._have, *proven])
-        if failures:
-            raise failures[0]
-
-    async def _confirm(self, sources: list[str]) -> None:
-        """Wait until each of ``sources`` has shown that it outlived the copy, or is down in this
-        node's view. Else a process that was just started with an empty disk could have answered
-        at its address, while the old one still counts as current."""
-        put = do.put(probe_key(self._name), "", lease=self._lease)
-        slot = (await self._client.execute(put)).slot
-        await wait_applied(self._client, slot, ring=self._position.view.name, only=sources)
-        await self._send(Txn((), (do.delete_all(put.key),)))
-
-    # --- deleting ---------------------------------------------------------------------------
-
-    async def _delete(self, view: NodeRing) -> bool:
-        delete = self._calls.delete
-        if delete is None or self._tidied is view.layout:
-            return False
-        if self._layout is None or self._layout[0] is not view.layout:
-            self._layout = view.layout, view.slot
-        ranges = copying.deletable(view, self._name, self._layout[1])
-        if ranges is None:
-            return False
-        if ranges and ranges != self._deleted:
-            self._position.deletions += 1
-            await delete(ranges)
-        self._deleted, self._tidied = ranges, view.layout
-        return True
+                log(logging.INFO, action.event, name)

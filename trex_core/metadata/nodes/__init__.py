@@ -7,12 +7,24 @@ owners that a write needs. The modules here cite these rules, which docs/protoco
 2. A write goes to every live owner, and to those that a plan adds. It is acknowledged only if all
    have it in their present epoch, *m* owners are current, and the writer's lease is surely held.
 3. A read is answered by an owner that is current in its own view, and surely holds its lease.
-4. A node copies in a new epoch, after all live nodes have seen that epoch begin.
+4. A node copies in a new epoch, after the live nodes without stamps have seen that epoch begin.
 5. The source of a range is one of the *m* owners that were current last, if it has its data.
 6. Without a source nothing goes on, unless an operator accepts the loss.
 7. A dead node is removed by a plan. A ring may be set to begin that plan by itself.
 8. A plan finishes only if each range that it moves has *m* current owners afterwards.
-9. A node that a plan takes ranges from asks the voters before it answers for them.
+9. A node that a plan takes ranges from does not answer for them by its lease alone.
+
+Feature level 8 adds these, for programs that carry stamps:
+
+10. Each request tells its stamp. An answer has the newest that its node knows after it has stored
+    or read.
+11. In place of the lease of rules 2 and 3: all live owners have answered, and none with a stamp
+    that the sender's view lacks.
+12. A copy tells its source the stamp of its epoch, before the source reads.
+13. A write first asks all live owners for their versions, by rule 11, and takes a greater one.
+14. An owner that fails a write which *m* others answer is reported, and taken out of the writes.
+15. Data that the ring does not know is never served, copied or deleted.
 
 ``transitions`` is the state machine's part. Every other module decides from a ``view``.
+``core.node`` is the machine that a node's process runs on these.
 """

@@ -1,13 +1,15 @@
 """A node's own work: what it must copy, from whom, what it reports, and what it may delete.
 
-A return and a fetch for a plan take the same steps (rule 4): begin an epoch, wait until all live
-nodes have seen it, copy, report. So each write either reaches the node in that epoch, or was
-acknowledged before the copy began.
+A return and a fetch for a plan take the same steps (rules 4 and 12): begin an epoch, make it
+known, copy, report. So each write either reaches the node in that epoch, or was stored at its
+source before the copy began. ``core.node.transfers`` takes these steps.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final
 
 import msgspec
 
@@ -26,6 +28,8 @@ from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.ring import Range
+
+NO_FAILURES: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 class Obstacle(msgspec.Struct, frozen=True):
@@ -49,13 +53,6 @@ class CopyTask(msgspec.Struct, frozen=True):
     def ticket(self) -> tuple[int, int]:
         """The node's epoch, and the plan's slot or 0. A copy counts only while both stay."""
         return state_of_node(self.member).epoch, 0 if self.plan is None else self.plan.slot
-
-    @property
-    def needs_epoch(self) -> bool:
-        """Whether the node must begin an epoch first. It may have deleted these very ranges, with
-        writes that are still on their way to the other owners."""
-        epoch, plan_slot = self.ticket
-        return epoch < plan_slot
 
 
 def task_of(view: NodeRing, name: str) -> CopyTask | None:
@@ -85,10 +82,11 @@ def accepts_loss(view: NodeRing, plan: Plan) -> bool:
 
 
 def copies_of(
-    view: NodeRing, task: CopyTask, have: TokenRanges, failed: Collection[str] = ()
+    view: NodeRing, task: CopyTask, have: TokenRanges, failures: Mapping[str, int] = NO_FAILURES
 ) -> tuple[dict[str, TokenRanges], Obstacle | None]:
     """The ranges of ``task`` that the node does not ``have`` yet, by the member to copy them from,
-    and what keeps it from copying the others. Sources that have ``failed`` are chosen last."""
+    and what keeps it from copying the others. It chooses the source with the fewest ``failures``,
+    so each gets its turn again."""
     name = task.member.id
     may_lose = state_of_node(task.member).accepts_loss
     if task.plan is not None:
@@ -102,7 +100,7 @@ def copies_of(
         if name in sources:
             continue
         if sources:
-            givers = [min(sources, key=lambda source: source in failed)]
+            givers = [min(sources, key=lambda source: failures.get(source, 0))]
         elif may_lose:  # save what is left
             givers = [other for other in each.replicas if view.members[other].lease]
         else:

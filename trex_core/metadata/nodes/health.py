@@ -128,18 +128,10 @@ def _zones(view: NodeRing) -> dict[str, list[str]]:
     return zones
 
 
-def relied_on(view: NodeRing, names: Collection[str]) -> set[str]:
-    """The other current owners of the ranges of ``names``."""
-    owners = {
-        each for name in names for row in view.layout.ranges_of(name) for each in row.replicas
-    }
-    return {each for each in owners if each not in names and view.is_current(each)}
-
-
 def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str] = ()) -> str:
     """Why the members ``names`` must not be stopped together now; "" if every key that they own can
     still be written then. The ``silent`` members do not count, although they are not down yet."""
-    others = relied_on(view, names).difference(silent)
+    others = view.relied_on(names).difference(silent)
     awaited: set[str] = set()
     is_short = False
     for name in names:

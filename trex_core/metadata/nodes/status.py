@@ -51,3 +51,14 @@ def gone_down(member: Member, slot: int) -> Member | None:
     if member.state == "up":  # a return that is cut short does not count (rule 5)
         node = replace(node, current_until=slot)
     return in_status(member, slot, "down", 0, node)
+
+
+def why_taken(found: Member) -> str:
+    """Why no other process can be the member ``found`` now."""
+    name = f"member {found.id!r}" + (f" at {found.address}" if found.address else "")
+    if found.lease:
+        return (
+            f"{name} is on lease {found.lease} of another process. The id is free when that "
+            "process has stopped and its lease has ended. Give each process an id of its own"
+        )
+    return f"{name} exists without a lease. Remove it (`trex members leave`), or use another id"

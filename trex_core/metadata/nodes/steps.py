@@ -35,10 +35,11 @@ from trex_paxos.core.metadata.commands import (
     range_of,
 )
 from trex_paxos.core.metadata.nodes.copying import Obstacle, accepts_loss, has_fetched, no_source
+from trex_paxos.core.metadata.nodes.faults import fault_key
 from trex_paxos.core.metadata.nodes.layout import Owners
 from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key, named
 from trex_paxos.core.metadata.places import RingPlace, places_unchanged
 from trex_paxos.core.metadata.plans import (
     PLAN_PREFIX,
@@ -55,11 +56,12 @@ JOINS_MAX: Final = 64
 
 
 class PlanStep(msgspec.Struct, frozen=True):
-    """The next step of a ring's plans. Before ``txn`` is sent, all live nodes of the ring must have
-    applied ``after_slot``, unless that is 0."""
+    """The next step of a ring's plans. Before ``txn`` is sent, the nodes ``awaited`` must have
+    applied ``after_slot``."""
 
     txn: Txn
     after_slot: int = 0
+    awaited: tuple[Member, ...] = ()
 
 
 def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
@@ -73,7 +75,7 @@ def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
     obstacle = None if plan is None else obstacle_of(view, plan)
     if plan is not None and obstacle is None and not fetching(view, plan):
         # A node that has not seen the plan would not know that it loses ranges (rule 9).
-        return PlanStep(_finish(view, plan), plan.slot)
+        return PlanStep(_finish(view, plan), plan.slot, _awaited(view, plan))
     if plan is None or (obstacle is not None and obstacle.needs_operator):
         for other in waiting(view):
             if obstacle_of(view, other) is None:
@@ -85,6 +87,15 @@ def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
     return None
 
 
+def _awaited(view: NodeRing, plan: Plan) -> tuple[Member, ...]:
+    """The nodes that rely on their lease for what ``plan`` changes: those that lose ranges, and
+    those without stamps."""
+    handovers = view.layout.outcome(plan).handovers
+    names = {name for before, after in handovers for name in before - after}
+    names.update(each.id for each in view.without_stamps)
+    return tuple(view.members[name] for name in sorted(names))
+
+
 def waiting(view: NodeRing) -> list[Plan]:
     """The plans that wait for their turn, in order, each with the places that it would give now."""
     queue = [_with_places(view, plan) for plan in view.plans if plan.step == "prepared"]
@@ -92,6 +103,7 @@ def waiting(view: NodeRing) -> list[Plan]:
     if view.started is not None:
         taken.update(place.id for place in view.started.places)
     joining = [each for each in view.nodes if each.state == "joining" and each.id not in taken]
+    joining = _with_own_disks(view, joining)
     if joining := sorted(joining, key=lambda each: each.joined_slot)[:JOINS_MAX]:
         first = joining[0]
         join = Plan("join", "prepared", (), member=first.id, slot=first.joined_slot, ring=view.name)
@@ -99,6 +111,19 @@ def waiting(view: NodeRing) -> list[Plan]:
         time_ms = state_of_node(first).since_ms
         queue.append(replace(join, of_nodes=True, places=places, time_ms=time_ms))
     return sorted(queue, key=lambda plan: plan.slot)
+
+
+def _with_own_disks(view: NodeRing, joining: list[Member]) -> list[Member]:
+    """``joining`` without those that have the labelled disk of an owner. Such a node may only take
+    the place of that owner, or it would delete the owner's keys (rule 15)."""
+    if not joining:
+        return joining
+    disks = {state_of_node(each).disk for each in view.nodes if each.state != "joining"}
+    return [
+        each
+        for each in joining
+        if not view.carries_stamps(each) or view.disk_of(each.id) not in disks
+    ]
 
 
 def fetching(view: NodeRing, plan: Plan) -> tuple[str, ...]:
@@ -270,6 +295,8 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
         *places_unchanged(view.own_members, view.specs, view.name),
     )
     then: list[Operation] = [MemberLeave(name) for name in plan.leavers]
+    for name in plan.leavers:
+        then += (ConfigDeleteRange(key, key + "\0") for key in (holder_key(name), fault_key(name)))
     for place in plan.places:
         zone, tokens = place.zone or "", place.tokens or ()
         then.append(MemberUpdate(place.id, zone=zone, weight=place.weight, tokens=tokens))

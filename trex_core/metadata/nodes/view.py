@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 from typing import Final
 
 import msgspec
 
-from trex_paxos.core.metadata.commands import ConfigEntry, Member
+from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.settings import min_current_of
-from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.status import changes_node, state_of_node, status_of
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.metadata.ring import Ring, key_token
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, Plan
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ids_in, ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 
@@ -39,6 +39,9 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     """At least the ring's settings, and its keys below ``ring-plans/`` and ``ring-fetched/``."""
     plans: tuple[Plan, ...]
     """The plans of its nodes."""
+    stamp: int = 0
+    """In a listener's view: a slot, at most ``slot``, after which no node and no plan has changed
+    (rule 10)."""
 
     @cached_property
     def own_members(self) -> list[Member]:
@@ -79,6 +82,22 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
         """Whether ``member`` has every acknowledged write of its ranges."""
         return self.members[member].state == "up"
 
+    def carries_stamps(self, member: Member) -> bool:
+        """Whether the process that is the live node ``member`` carries stamps."""
+        entry = self.config.get(holder_key(member.id))
+        return entry is not None and entry.raw.startswith(b"%d " % member.lease)
+
+    def disk_of(self, name: str) -> str:
+        """The disk of the last process with a label that was the node ``name``; "" if none was, or
+        a plan has removed that node."""
+        entry = self.config.get(holder_key(name))
+        return "" if entry is None else entry.raw.decode(errors="replace").partition(" ")[2]
+
+    @cached_property
+    def without_stamps(self) -> list[Member]:
+        """The live nodes whose programs carry no stamps. Copies wait for them (rule 4)."""
+        return [each for each in self.nodes if each.lease and not self.carries_stamps(each)]
+
     # --- keys -------------------------------------------------------------------------------
 
     def writers(self, key: str | bytes) -> tuple[Member, ...]:
@@ -94,7 +113,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     def readers(self, key: str | bytes) -> tuple[Member, ...]:
         """The current owners of ``key`` (rule 3)."""
         rows = map(self.members.__getitem__, self.layout.ring.replicas(key))
-        return tuple([row for row in rows if row.state == "up"])
+        return tuple([row for row in rows if row.node and row.state == "up"])
 
     def missing(self, key: str | bytes, written: Iterable[Member]) -> tuple[Member, ...]:
         """The :meth:`writers` that still need a write which was sent to the rows ``written``. A
@@ -114,15 +133,21 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
             return f"{why}. Not current: {named(others)}"
         return f"{why}. Start more nodes"
 
-    def is_losing(self, member: str, key: str | bytes) -> bool:
-        """Whether the started plan takes ``key`` from ``member``, which owns it. That plan may have
-        finished already, and then writes no longer come to it (rule 9)."""
-        return self.future is not None and member not in self.future.replicas(key)
+    def is_losing(self, member: str, token: int) -> bool:
+        """Whether the started plan takes ``token`` from ``member``, which owns it. That plan may
+        have finished already, and then writes no longer come to it (rule 9)."""
+        return self.future is not None and member not in self.future.replicas_at(token)
 
     def is_leaving(self, member: str) -> bool:
         """Whether the started plan removes ``member``. That plan may have finished already, and
         then nobody waits for it any more (rule 9)."""
         return self.started is not None and member in self.started.leavers
+
+    def relied_on(self, names: Collection[str]) -> set[str]:
+        """The other current owners of the ranges of ``names``."""
+        ranges = (each for name in names for each in self.layout.ranges_of(name))
+        owners = {owner for each in ranges for owner in each.replicas}
+        return {each for each in owners if each not in names and self.is_current(each)}
 
     # --- sources ----------------------------------------------------------------------------
 
@@ -141,6 +166,17 @@ def _rank(member: Member) -> float:
     return math.inf if status_of(member) == "current" else state_of_node(member).current_until
 
 
+def holder_key(name: str) -> str:
+    """The key that a process with stamps and a label writes as it becomes the node ``name``. It
+    outlasts a join that is cut short, but not the node's removal."""
+    return f"{FETCHED_PREFIX}{name}@holder"
+
+
+def holder_text(lease: int, disk: str) -> str:
+    """The value of a :func:`holder_key`."""
+    return f"{lease} {disk}"
+
+
 def named(members: Iterable[str]) -> str:
     """A list of ``members`` for a message. There must be at least one."""
     shown = list(members)
@@ -157,11 +193,24 @@ def plans_of_nodes(plans: Iterable[Plan], specs: RingSpecs, ring: str) -> tuple[
     )
 
 
-class KeptViews:
-    """The views of the rings of a changing state. They share what is slow to compute."""
+def concerns_nodes(change: Change) -> bool:
+    """Whether ``change`` may alter what the nodes of a store decide from their view."""
+    if change.kind == "config":
+        return change.key.startswith((PLAN_PREFIX, FETCHED_PREFIX, SETTING_PREFIX))
+    return changes_node(change)
 
-    def __init__(self) -> None:
+
+class KeptViews:
+    """The views of the rings of a state that changes from ``slot`` on. They share what is slow to
+    compute."""
+
+    def __init__(self, slot: int = 0) -> None:
+        self._stamp = slot
         self._views: dict[str, tuple[MetadataState, NodeRing]] = {}
+
+    def note(self, slot: int) -> None:
+        """Take note that ``slot`` concerns nodes, or that the state has jumped to it."""
+        self._stamp = slot
 
     def of(self, state: MetadataState, name: str, ring: Ring, plans: Iterable[Plan]) -> NodeRing:
         """The view of the ring ``name`` of ``state``, which has that ``ring`` and ``plans``."""
@@ -171,9 +220,9 @@ class KeptViews:
         is_same = view is not None and view.layout.ring.places_as(ring)
         layout = view.layout if view is not None and is_same else RingLayout(ring)
         own = plans_of_nodes(plans, state.rings, name)
-        view = NodeRing(
-            name, state.rings, state.slot, layout, state.members, state.ids, state.config, own
-        )
+        rows = state.members, state.ids, state.config
+        stamp = min(self._stamp, state.slot)  # another thread may see a state that is older
+        view = NodeRing(name, state.rings, state.slot, layout, *rows, own, stamp)
         self._views[name] = state, view
         for gone in [each for each in self._views if each and each not in state.rings]:
             del self._views[gone]

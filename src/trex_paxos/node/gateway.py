@@ -1,0 +1,104 @@
+"""``Gateway`` and ``open_gateway``: writing and reading a store, for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Final, TypeVar
+
+from trex_paxos.core.metadata.commands import Member, Reason
+from trex_paxos.listeners.listener import Listener, open_listener
+from trex_paxos.node.peers import Peer, awaited
+from trex_paxos.node.position import RingPosition
+from trex_paxos.node.requests import CALL_S, read_request, with_tasks, write_request
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.voters.driver.errors import Rejected
+
+T = TypeVar("T")
+
+START_S: Final = 60.0
+"""Default seconds that a node or a gateway waits at its start for a majority of the voters."""
+
+
+class Gateway:
+    """Writes and reads the keys of a store. :func:`open_gateway` creates it, and each :class:`Node`
+    is one. Use it only on the event loop that opened it. The program may use its ``listener``."""
+
+    def __init__(self, position: RingPosition) -> None:
+        self.name: Final = position.name
+        self.listener: Final[Listener] = position.listener
+        self._position = position
+
+    def writers(self, key: str | bytes) -> tuple[Member, ...]:
+        """The nodes that must get a write of ``key``, as far as this process knows."""
+        return self._position.view.writers(key)
+
+    def readers(self, key: str | bytes) -> tuple[Member, ...]:
+        """The nodes that have every acknowledged write of ``key``, as far as this process knows."""
+        return self._position.view.readers(key)
+
+    async def write(
+        self,
+        key: str | bytes,
+        send: Callable[[Peer], Awaitable[object]],
+        *,
+        version_of: Callable[[Peer], Awaitable[str | bytes | int | None]] | None = None,
+        deadline_s: float = CALL_S,
+    ) -> tuple[Member, ...]:
+        """Write ``key``, and return the nodes that have it once that may be acknowledged.
+
+        It first calls ``version_of`` for each live owner, which must return the version of ``key``
+        that this owner has stored, or None. Then it calls ``send`` for each, which must return only
+        once that owner has stored the write. Both carry the :class:`Peer`'s stamps. If one raises,
+        it is called again, or no longer once that owner is out of the writes. A node without labels
+        gives no ``version_of``. Raises :class:`NotAcknowledged` at the deadline."""
+        request = write_request(self._position, key, send, version_of, deadline_s, awaited)
+        members: tuple[Member, ...] = await with_tasks(request)
+        return members
+
+    async def read(
+        self,
+        key: str | bytes,
+        ask: Callable[[Peer], Awaitable[T]],
+        *,
+        deadline_s: float = CALL_S,
+    ) -> T:
+        """Call ``ask`` for a current owner of ``key``, and return its result. If that owner fails,
+        or is not sure that it is still current, ``ask`` is called for the others too. It carries
+        the :class:`Peer`'s stamps, and must raise if the owner refuses. Raises :class:`NotCurrent`
+        at the deadline."""
+        result: T = await with_tasks(read_request(self._position, key, ask, deadline_s, awaited))
+        return result
+
+
+@in_own_task
+async def open_gateway(
+    ring: str = "",
+    *,
+    name: str = "gateway",
+    confirm_reads: bool = False,
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    deadline_s: float = START_S,
+) -> AsyncIterator[Gateway]:
+    """Write and read the store on the default ring, or on the named ``ring``, without being one of
+    its nodes. It needs only a listener, which has the name ``name``, and nobody waits for it. With
+    ``confirm_reads``, no read relies on an owner's clock.
+
+    ``cluster`` and ``credentials`` are as for :func:`open_listener`. The start waits ``deadline_s``
+    for the voters. Raises ``DeadlineError``, ``NoRingError``, and Rejected (invalid) if the ring's
+    members are not nodes."""
+    async with open_listener(cluster, credentials, name=name) as listener:
+        await listener.wait_ready(deadline_s)
+        listener.plans_of(ring)  # raises for an unknown name
+        known = ring if ring in listener.rings else ""
+        position = RingPosition(listener, known, confirms_reads=confirm_reads)
+        if position.view.layout.ring.members and not position.view.nodes:
+            raise Rejected(
+                Reason.INVALID,
+                f"The members of the ring {known or 'default'!r} are not nodes of a store, so it "
+                "is not known who has the data. Name another ring; `trex ring list` shows them",
+            )
+        with position.following():
+            yield Gateway(position)

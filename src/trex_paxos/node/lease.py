@@ -1,0 +1,156 @@
+"""A node's leases at the client: renewing one, the start that waits for the first, and the end."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import AsyncExitStack, suppress
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.metadata.commands import NodeUpdate, Reason
+from trex_paxos.core.metadata.nodes.status import state_of_node, why_taken
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Action, LoadLabel, Refuse, SaveLabel, Send
+from trex_paxos.core.node.holding import Holding
+from trex_paxos.listeners.listener import DeadlineError
+from trex_paxos.node.position import NodePosition
+from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.voters import when
+from trex_paxos.voters.client.api import Client, keeper_of
+from trex_paxos.voters.client.failure_note import FailureNote
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized
+
+LOG: Final = logging.getLogger("trex.node")
+LOG.addFilter(spell_out)
+
+
+def log(level: int, event: str, name: str, **fields: object) -> None:
+    """Log an event of the node ``name``."""
+    log_event(LOG, level, event, {"node": name, **fields})
+
+
+class NodeLease:
+    """The leases of ``ttl_ms`` that ``holding`` asks for. Raises ``ValueError`` if that is too
+    short."""
+
+    def __init__(
+        self, client: Client, position: NodePosition, holding: Holding, ttl_ms: int
+    ) -> None:
+        keeper_of(client).check_renewable(ttl_ms)
+        self._client = client
+        self._position = position
+        self._holding = holding
+        self._ttl_ms = ttl_ms
+        self._kept = AsyncExitStack()
+        self._note: FailureNote | None = None
+        self._was_held = False
+        self._failure: Exception | None = None
+        """The last error on the way to a lease."""
+        self._is_refused = False
+        """Whether trying again would not mend that error."""
+
+    async def grant(self) -> int:
+        """Grant a lease, and renew it from now on, also through a silence of the voters."""
+        client, position = self._client, self._position
+        await self._drop()
+        sent_s = clock_s()
+        lease = (await client.grant(self._ttl_ms)).slot
+        keeping = keeper_of(client).keep(lease, self._ttl_ms, sent_s, on_revival=position.wake)
+        position.lease = await self._kept.enter_async_context(keeping)
+        self._note = FailureNote(client, position.name, lease)
+        return lease
+
+    async def _drop(self) -> None:
+        self._position.lease = self._note = None
+        await self._kept.aclose()
+
+    async def show_failure(self, why: str) -> None:
+        """Show operators why the node fails to copy; with "", that it does not."""
+        if (note := self._note) is not None:
+            await (note.write(why) if why else note.clear())
+
+    async def follow(self, view: NodeRing, action: Action) -> None:
+        """Take note of what ``holding`` has just decided from ``view``."""
+        holding, position = self._holding, self._position
+        if self._was_held and not holding.is_held:
+            why = "its lease has ended, or it was taken out of the writes"
+            log(logging.WARNING, "client.member.lost", position.name, why=why)
+        self._was_held = holding.is_held
+        if not holding.lease and position.lease is not None:
+            await self._drop()
+        if isinstance(action, Send):
+            self._warn_of_hold(view)
+
+    def _warn_of_hold(self, view: NodeRing) -> None:
+        hold, own = self._holding.sent, view.members.get(self._position.name)
+        if hold is None or own is None:
+            return
+        if not self._holding.has_joined and (own.zone, own.weight) != (hold.zone, hold.weight):
+            why = "it keeps its zone and weight. To change them, use `trex ring move`"
+            log(
+                logging.WARNING,
+                "node.place.kept",
+                own.id,
+                zone=own.zone,
+                weight=own.weight,
+                why=why,
+            )
+        if hold.has_data and hold.disk != state_of_node(own).disk:
+            why = "the node has run on another disk since, so it copies all its ranges again"
+            log(logging.WARNING, "node.disk.outdated", own.id, why=why)
+
+    # --- the start and the end --------------------------------------------------------------
+
+    def note_failure(self, action: Action, error: Exception) -> None:
+        """Take note that an action of ``holding`` has failed."""
+        if isinstance(error, Rejected) and isinstance(action, Send):
+            if error.reason == Reason.LEASE_NOT_FOUND:
+                return
+            error = Rejected(error.reason, error.detail.removeprefix("then[0]: "))
+        self._failure = error
+        is_own = isinstance(action, Refuse | LoadLabel | SaveLabel)
+        self._is_refused = self._is_refused or is_own or isinstance(error, Rejected | Unauthorized)
+
+    async def started(self, deadline_s: float) -> Exception | None:
+        """Wait until the process is the node, or must stay out of the writes for now. Returns the
+        error with which its start fails; None if it does not."""
+        holding, position = self._holding, self._position
+
+        def has_started() -> bool:
+            if not holding.is_held:
+                return holding.has_started
+            return position.me.is_working and position.me.row_in(position.view) is not None
+
+        with anyio.move_on_after(deadline_s):
+            await position.until(lambda: has_started() or self._is_refused)
+        if has_started():
+            return None
+        if not self._is_refused and (other := holding.predecessor) is not None:
+            return Rejected(Reason.EXISTS, why_taken(other), other.updated_slot)
+        why = f"{position.name} has not got its lease within {deadline_s:g} s. Try `trex doctor`"
+        return self._failure or DeadlineError(why)
+
+    async def leave(self, deadline_s: float) -> None:
+        """Go down at once, so that no write has to wait for the end of the lease. Without an answer
+        of the voters, that is left to expire."""
+        client, position = self._client, self._position
+        ends_s = anyio.current_time() + deadline_s
+        with position.changing() as me:
+            me.is_stepping_down = True
+        try:
+            for lease in self._holding.own_leases:
+                own, down = when.member(me.name, lease=lease), NodeUpdate(me.name, "down")
+                await client.txn(
+                    compare=[own], then=[down], deadline_s=ends_s - anyio.current_time()
+                )
+                # It may have ended already, and a writer with prefixes may not revoke every lease.
+                with suppress(Rejected, Unauthorized):
+                    await client.revoke(lease, deadline_s=ends_s - anyio.current_time())
+        except TrexError as error:
+            log(logging.WARNING, "client.member.not_left", me.name, why=str(error))
+        finally:
+            me.lease = 0
+            await self._drop()
+            position.wake()

@@ -1,0 +1,110 @@
+"""What a program gets of a request between nodes, at both ends, and the checks of its functions."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from inspect import isawaitable, iscoroutine
+from typing import Any, Final, cast
+
+import msgspec
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.commands import Member, NodeMember
+
+
+class MisuseError(TypeError, BaseTrexError):
+    """A function of the program is wrong in a way that no retry mends."""
+
+
+class Peer(NodeMember, frozen=True, array_like=True, tag=41):
+    """The node that one request goes to: a :class:`Member`, and the ``stamp`` to send along, as in
+    an HTTP header. That is ASCII of at most 4,096 characters. It is empty if that node's program
+    carries no stamps."""
+
+    stamp: str = ""
+    _answers: list[str] = msgspec.field(default_factory=list)
+
+    def answered(self, stamp: str | bytes | None) -> None:
+        """Pass on the stamp of the node's answer. A request whose answer has none has failed."""
+        self._answers.append(text_of(stamp, "a stamp"))
+
+
+class PeerRequest:
+    """A request that this node is answering. If it is a write, store it with ``version``: a text,
+    of which the greater is the newer."""
+
+    def __init__(self, version: str) -> None:
+        self.version: Final = version
+        self._stamp = ""
+
+    @property
+    def answer_stamp(self) -> str:
+        """The stamp to send back with the answer. It exists only after the block."""
+        if not self._stamp:
+            raise MisuseError("Read answer_stamp after the block of node.answering, not inside it")
+        return self._stamp
+
+
+def peer_of(member: Member, stamp: str, *, carries_stamps: bool) -> Peer:
+    """``member`` as a program gets it. One without stamps gets the row itself."""
+    if not carries_stamps:
+        return cast("Peer", member)
+    return msgspec.structs.replace(Peer(*msgspec.structs.astuple(member)), stamp=stamp)
+
+
+def answer_of(peer: Member, function: str) -> str:
+    """The stamp with which ``peer`` has answered the request that ``function`` has made."""
+    if not isinstance(peer, Peer) or not peer.stamp:
+        return ""
+    if not peer._answers:  # noqa: SLF001 - not for the program
+        raise MisuseError(
+            f"{function} has returned without the stamp of the answer. Send peer.stamp with the "
+            "request, and pass the stamp that comes back to peer.answered"
+        )
+    return peer._answers[-1]  # noqa: SLF001 - as above
+
+
+def finish(request: PeerRequest, stamp: str) -> None:
+    """Give ``request`` the ``stamp`` of its answer."""
+    request._stamp = stamp  # noqa: SLF001 - not for the program
+
+
+def text_of(given: object, what: str) -> str:
+    """``given`` as text, in whichever form a header or a database has returned it."""
+    if isinstance(given, bytes):
+        given = given.decode(errors="replace")
+    if given is not None and not isinstance(given, str):
+        raise MisuseError(f"{what} must be a text or None, not {given!r:.100}")
+    return (given or "").strip()
+
+
+def awaited(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
+    """``function``, which must be asynchronous. Else its work would hold up the lease."""
+    if not callable(function):
+        raise TypeError(f"{name} must be a function, not {function!r:.100}")
+
+    async def call(*arguments: object) -> object:
+        result = function(*arguments)
+        if not isawaitable(result):
+            raise MisuseError(f"{name} must be `async def`. For threads, use the blocking form")
+        return await result
+
+    return call
+
+
+def plain(name: str, function: Callable[..., object]) -> Callable[..., Any]:
+    """``function``, which must do its work at once, and not only make a coroutine."""
+
+    def call(*arguments: object) -> object:
+        result = function(*arguments)
+        if iscoroutine(result):
+            result.close()
+            raise MisuseError(not_async(name))
+        return result
+
+    return call
+
+
+def not_async(name: str) -> str:
+    """The message for an asynchronous function that was given to a blocking form."""
+    return f"{name} must not be `async def` here. With asyncio, use open_node or open_gateway"

@@ -1,0 +1,272 @@
+"""Carrying out one write or read: with tasks on an event loop, or with threads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import secrets
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import anyio
+
+from trex_paxos.core.node.calls import (
+    Abandon,
+    Barrier,
+    Call,
+    CallAction,
+    Sleep,
+    Succeeded,
+    TimedOut,
+)
+from trex_paxos.core.node.reading import Read
+from trex_paxos.core.node.versions import is_version
+from trex_paxos.core.node.writing import Write
+from trex_paxos.node.peers import MisuseError, Peer, answer_of, peer_of, text_of
+from trex_paxos.node.position import BARRIER_S, NotAcknowledged, NotCurrent, RingPosition
+from trex_paxos.voters.client.failure_note import error_text
+
+CALL_S: Final = 30.0
+"""Default deadline of a write or a read, in seconds. A write outlasts the lease of a dead owner."""
+DEADLINE_S_MAX: Final = 365 * 24 * 3600.0
+_NAMES: Final = {"version": "version_of", "write": "send", "read": "ask"}
+"""The parameter that has the program's function for each kind of call."""
+
+Wrap: TypeAlias = Callable[[str, Callable[..., Any]], Callable[..., Any]]
+"""Checks a function of the program, which has the given name."""
+
+
+class Ended(NamedTuple):
+    """How the call or barrier ``action`` to ``peer`` has ended, and when."""
+
+    action: Call | Barrier
+    peer: Peer | None
+    result: object
+    error: Exception | None
+    at_ms: int
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000
+
+
+class Request:
+    """The write or read ``machine``, and the program's ``functions`` by kind of call. Any thread
+    may call :meth:`end`, and only one the other methods."""
+
+    def __init__(
+        self,
+        position: RingPosition,
+        machine: Write | Read,
+        functions: Mapping[str, Callable[[Peer], Any]],
+        deadline_s: float,
+    ) -> None:
+        self.position: Final = position
+        self.functions: Final = functions
+        self._machine = machine
+        self._deadline_s = deadline_s
+        self._ended: deque[Ended] = deque()
+        self._results: dict[int, object] = {}
+        self._error: Exception | None = None
+
+    def peer(self, call: Call) -> Peer:
+        """The argument of the program's function for ``call``."""
+        return peer_of(call.member, call.stamp, carries_stamps=self.position.carries_stamps)
+
+    def end(
+        self, action: Call | Barrier, peer: Peer | None, result: object, error: Exception | None
+    ) -> None:
+        """Keep an outcome for the next step."""
+        self._ended.append(Ended(action, peer, result, error, _now_ms()))
+
+    def step(self) -> list[CallAction]:
+        """The next actions. Raises :class:`MisuseError`."""
+        while self._ended:
+            self._take(self._ended.popleft())
+        position, machine = self.position, self._machine
+        view = position.view
+        if isinstance(machine, Read):
+            return machine.step(view, _now_ms())
+        return machine.step(view, _now_ms(), position.lags, position.me, position.sure_lease)
+
+    def _take(self, ended: Ended) -> None:
+        action, peer, result, error, at_ms = ended
+        if isinstance(error, MisuseError):
+            raise error
+        if error is not None:
+            self._error = error
+            self._machine.failed(action.id, error_text(error), at_ms)
+            return
+        stamp = version = ""
+        if isinstance(action, Call):
+            assert peer is not None
+            stamp = answer_of(peer, _NAMES[action.kind])
+            version = _version_in(result) if action.kind == "version" and action.stamp else ""
+        self._results[action.id] = result
+        self._machine.answered(action.id, stamp, at_ms, version)
+
+    def result(self, last: Succeeded | TimedOut) -> Any:  # noqa: ANN401 - what `ask` returns
+        """What the program gets. Raises :class:`NotAcknowledged` or :class:`NotCurrent`."""
+        is_write = isinstance(self._machine, Write)
+        if isinstance(last, Succeeded):
+            return last.members if is_write else self._results[last.id]
+        errors = [each.error for each in self._machine.owners.values() if each.error]
+        said = f". The last error: {errors[-1]}" if errors else ""
+        within = f"within {self._deadline_s:g} s"
+        if is_write:
+            raise NotAcknowledged(
+                f"The write was not safe {within}: {last.why}{said}"
+            ) from self._error
+        if last.why:
+            raise NotCurrent(f"The read was not safe {within}: {last.why}{said}") from self._error
+        said = said or ". `trex ring` shows who is down"
+        raise NotCurrent(
+            f"No current owner of the key has answered {within}{said}"
+        ) from self._error
+
+
+def _version_in(result: object) -> str:
+    """What ``version_of`` has returned, as a version; "" for none. A number is the version of a
+    program without stamps, and counts as older than all of TRex's."""
+    version = "" if isinstance(result, int) else text_of(result, "The result of version_of")
+    if version and not is_version(version):
+        raise MisuseError(
+            f"version_of has returned {result!r:.100}, which is no version that TRex has given. "
+            "Return the stored version unchanged, or None if the key has none"
+        )
+    return version
+
+
+def _fields(position: RingPosition, key: str | bytes, deadline_s: float) -> dict[str, Any]:
+    return {
+        "cluster": position.cluster,
+        "sender": position.name,
+        "key": key.encode() if isinstance(key, str) else key,
+        "id": secrets.token_hex(8),
+        "ends_ms": _now_ms() + int(1000 * min(deadline_s, DEADLINE_S_MAX)),
+        "carries_stamps": position.carries_stamps,
+    }
+
+
+def write_request(
+    position: RingPosition,
+    key: str | bytes,
+    send: Callable[[Peer], object],
+    version_of: Callable[[Peer], object] | None,
+    deadline_s: float,
+    wrap: Wrap,
+) -> Request:
+    """A write of ``key``. Raises ``TypeError``."""
+    functions = {"write": wrap("send", send)}
+    if version_of is not None:
+        functions["version"] = wrap("version_of", version_of)
+    if position.carries_stamps and version_of is None:
+        raise TypeError("A write with stamps needs version_of, which asks an owner for its version")
+    if not position.carries_stamps and version_of is not None:
+        raise TypeError("TRex gives versions only to a node with load_label and save_label")
+    return Request(position, Write(**_fields(position, key, deadline_s)), functions, deadline_s)
+
+
+def read_request(
+    position: RingPosition,
+    key: str | bytes,
+    ask: Callable[[Peer], object],
+    deadline_s: float,
+    wrap: Wrap,
+) -> Request:
+    """A read of ``key``. Raises ``TypeError``."""
+    machine = Read(confirms=position.confirms_reads, **_fields(position, key, deadline_s))
+    return Request(position, machine, {"read": wrap("ask", ask)}, deadline_s)
+
+
+# --- on an event loop --------------------------------------------------------------------------
+
+
+async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.result
+    """Carry out ``request``, whose functions are asynchronous. Those that it abandons are
+    cancelled."""
+    position, woken = request.position, asyncio.Event()
+    scopes: dict[int, anyio.CancelScope] = {}
+
+    async def run(action: Call | Barrier, scope: anyio.CancelScope) -> None:
+        peer = request.peer(action) if isinstance(action, Call) else None
+        with scope:
+            try:
+                if isinstance(action, Call) and peer is not None:
+                    result = await request.functions[action.kind](peer)
+                else:
+                    result = await position.listener.barrier(BARRIER_S)
+            except Exception as error:  # noqa: BLE001 - whatever the program's transport raises
+                request.end(action, peer, None, error)
+            else:
+                request.end(action, peer, result, None)
+        woken.set()
+
+    last: CallAction | MisuseError | None = None
+    with position.watching(woken.set):
+        async with anyio.create_task_group() as tasks:
+            while not isinstance(last, Succeeded | TimedOut | MisuseError):
+                try:
+                    *actions, last = request.step()
+                except MisuseError as error:  # raised below, not in a group
+                    actions, last = [], error
+                for action in actions:
+                    if isinstance(action, Abandon):
+                        scopes.pop(action.id).cancel()
+                    elif isinstance(action, Call | Barrier):
+                        scope = scopes[action.id] = anyio.CancelScope()
+                        tasks.start_soon(run, action, scope)
+                if isinstance(last, Sleep):
+                    await position.sleep(woken, last.ms, last.slot)
+            tasks.cancel_scope.cancel()
+    if isinstance(last, MisuseError):
+        raise last
+    assert isinstance(last, Succeeded | TimedOut)
+    return request.result(last)
+
+
+# --- with threads ------------------------------------------------------------------------------
+
+
+def with_threads(request: Request, barrier: Callable[[], object]) -> Any:  # noqa: ANN401 - as above
+    """Carry out ``request``, whose functions block. With stamps, each call gets a thread, so one
+    that hangs can be abandoned. Without, they run in this thread, one after the other."""
+    position, wakes = request.position, SimpleQueue[None]()
+    wake = partial(wakes.put, None)
+
+    def run(action: Call | Barrier) -> None:
+        peer = request.peer(action) if isinstance(action, Call) else None
+        try:
+            if isinstance(action, Call) and peer is not None:
+                result = request.functions[action.kind](peer)
+            else:
+                result = barrier()
+        except Exception as error:  # noqa: BLE001 - whatever the program's transport raises
+            request.end(action, peer, None, error)
+        else:
+            request.end(action, peer, result, None)
+        wake()
+
+    with position.watching(wake):
+        while True:
+            *actions, last = request.step()
+            if isinstance(last, Succeeded | TimedOut):
+                return request.result(last)
+            for action in actions:
+                if isinstance(action, Call | Barrier) and position.carries_stamps:
+                    in_context = partial(contextvars.copy_context().run, run, action)
+                    threading.Thread(target=in_context, name="trex-call", daemon=True).start()
+                elif isinstance(action, Call | Barrier):
+                    run(action)
+            assert isinstance(last, Sleep)
+            position.wake_at(wake, last.slot)
+            with suppress(Empty):
+                wakes.get(timeout=last.ms / 1000)
+                while True:  # one step takes all that has happened
+                    wakes.get_nowait()

@@ -1,0 +1,161 @@
+"""Reports of nodes that run but do not work, and the steps that take them out (rule 14).
+
+A report is a key. A current node may be answering reads by its lease, so it reads the report and
+steps down itself. Others may take a node down only if it answers no such reads. The report outlasts
+that lease, and puts the node's next lives *on probation*: it answers no read by its lease alone, so
+its next failure holds up no write for the time of a lease.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import (
+    ConfigCompare,
+    ConfigPut,
+    Member,
+    MemberCompare,
+    NodesCompare,
+    NodeUpdate,
+    Operation,
+    Txn,
+)
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX
+
+FAULT_SUFFIX: Final = "@fault"
+TEXT_CHARS_MAX: Final = 300
+"""The longest reason in a report."""
+PROBATION_MS: Final = 60_000
+"""A node deletes its report when it has been current for this long without another."""
+PAUSES_MS: Final = (1000, 4000, 16_000, 60_000)
+"""How long a node stays down after its first fault in a row, its second, and so on."""
+NEEDED_PAUSE_MS: Final = 2000
+"""The longest pause of a node without which some keys cannot be written."""
+
+
+class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The report of ``by`` that a node on ``lease`` does not work, at ``time_ms`` by the reporter's
+    clock. ``times`` counts the leases in a row on which it was reported. If it ``is_held``, an
+    operator keeps the node out. ``slot`` has last written the report."""
+
+    by: str
+    why: str
+    lease: int = 0
+    times: int = 1
+    time_ms: int = 0
+    is_held: bool = False
+    slot: int = 0
+
+
+def fault_key(name: str) -> str:
+    """The key of the report on the node ``name``."""
+    return f"{FETCHED_PREFIX}{name}{FAULT_SUFFIX}"
+
+
+def fault_of(view: NodeRing, name: str) -> Fault | None:
+    """The report on the node ``name``, if there is one."""
+    entry = view.config.get(fault_key(name))
+    if entry is None:
+        return None
+    try:
+        fault = msgspec.json.decode(entry.raw, type=Fault)
+    except (ValueError, RecursionError):  # any writer can put any text there
+        fault = Fault("somebody", "the report cannot be read")
+    return msgspec.structs.replace(fault, slot=entry.slot)
+
+
+def in_words(name: str, fault: Fault) -> str:
+    """Why the node ``name`` is out of the writes, or should be."""
+    if fault.is_held:
+        return f"An operator holds {name} out: {fault.why}. `trex ring let-in {name}` ends that"
+    if fault.by == name:
+        return f"{name} has reported itself: {fault.why}"
+    return f"{fault.by} has reported {name}: {fault.why}"
+
+
+def shortened(text: str) -> str:
+    """``text``, fit for a report."""
+    return text[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+
+
+def is_on_probation(view: NodeRing, member: Member) -> bool:
+    """Whether the live node ``member`` has a report from before its lease. Each view in which it is
+    on that lease then has the report, until that is written again or deleted."""
+    entry = view.config.get(fault_key(member.id))
+    return entry is not None and entry.slot < member.lease and view.carries_stamps(member)
+
+
+def may_rely_on_lease(view: NodeRing, member: Member) -> bool:
+    """Whether the live node ``member`` may be reading or acknowledging by its lease."""
+    node = state_of_node(member)
+    if not node.listens:
+        return False
+    if not view.carries_stamps(member):
+        return True
+    return status_of(member) == "current" and not is_on_probation(view, member)
+
+
+def is_needed(view: NodeRing, name: str) -> bool:
+    """Whether some range of the node ``name`` has too few other current owners for a write."""
+    others = view.relied_on((name,))
+    ranges = view.layout.ranges_of(name)
+    return any(len(others.intersection(each.replicas)) < view.min_current for each in ranges)
+
+
+def can_be_spared(view: NodeRing, member: Member) -> bool:
+    """Whether every key that can be written now still can without the live node ``member``."""
+    return status_of(member) != "current" or not is_needed(view, member.id)
+
+
+def pause_ms(view: NodeRing, name: str, fault: Fault) -> int:
+    """How long the node ``name`` stays down after ``fault``."""
+    pause = PAUSES_MS[min(max(fault.times, 1), len(PAUSES_MS)) - 1]
+    return min(pause, NEEDED_PAUSE_MS) if is_needed(view, name) else pause
+
+
+def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) -> Fault:
+    """The next report on the node ``member``. An operator's hold stays as it is."""
+    known = fault_of(view, member.id)
+    if known is not None and known.is_held:
+        return known
+    times = 1 if known is None else known.times + (known.lease != member.lease)
+    return Fault(shortened(by), shortened(why), member.lease, times, now_ms)
+
+
+# --- transactions ------------------------------------------------------------------------------
+
+
+def unchanged(view: NodeRing, name: str) -> ConfigCompare:
+    """The comparison that the report on the node ``name`` is as in ``view``."""
+    entry = view.config.get(fault_key(name))
+    return ConfigCompare(fault_key(name), slot=0 if entry is None else entry.slot)
+
+
+def reporting(view: NodeRing, member: Member, report: Fault) -> Txn:
+    """The step that stores ``report`` on ``member``."""
+    text = msgspec.json.encode(msgspec.structs.replace(report, slot=0)).decode()
+    compare = MemberCompare(member.id, lease=member.lease), unchanged(view, member.id)
+    return Txn(compare, (ConfigPut(fault_key(member.id), text),))
+
+
+def giving_up(view: NodeRing, member: Member, report: Fault) -> Txn:
+    """The step with which the live node ``member`` goes down, even if it is needed."""
+    step = reporting(view, member, report)
+    return Txn(step.compare, (*step.then, NodeUpdate(member.id, "down")))
+
+
+def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> Txn:
+    """The step that takes down ``member``, which :func:`can_be_spared`. It holds only if the nodes
+    that stand in for it are unchanged, so two owners of a range never go out together."""
+    others = view.relied_on((member.id,)) if status_of(member) == "current" else ()
+    compare = (
+        MemberCompare(member.id, lease=member.lease),
+        unchanged(view, member.id),
+        NodesCompare((member.id, *sorted(others)), view.slot),
+    )
+    then: tuple[Operation, ...] = () if report is None else reporting(view, member, report).then
+    return Txn(compare, (*then, NodeUpdate(member.id, "down")))

@@ -1,0 +1,118 @@
+"""A node takes itself out of the writes: when it is reported, gives up, or is stuck (rule 14)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trex_paxos.core.metadata.commands import ConfigDelete, Member, Txn
+from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Action, Outcome, ReadRing, Send, Sent, Wait
+from trex_paxos.core.node.part import Part
+from trex_paxos.core.node.process import NodeProcess
+
+STUCK_MS_MIN: Final = 5000
+"""A view is stuck after one lease without the stream, and after this time at the earliest."""
+STUCK: Final = "its listener does not follow the log, although it reaches the voters"
+_EVENT: Final = "node.stepped.down"
+
+
+class Fitness(Part):
+    """Steps down, and ends the probation that follows. ``ttl_ms`` is the time of its leases."""
+
+    ttl_ms: int
+    unsettled: Txn | None = None
+    """A step down whose outcome is not known. Only the same step can tell it."""
+    unsettled_lease: int = 0
+    settled_slot: int = 0
+    """A slot after which none of its steps can be taken any more."""
+    watched: tuple[int, int] = (0, 0)
+    """The slot of the report that stands while the node is current, and since when it has."""
+    read: NodeRing | None = None
+    """The ring as the voters have just shown it."""
+
+    def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        """As :meth:`Part.next`."""
+        if self._is_stuck(me):
+            self.needs_slot = 0  # its view would never get there
+        return super().next(me, view, now_ms)
+
+    def _is_stuck(self, me: NodeProcess) -> bool:
+        return me.stuck_ms >= max(self.ttl_ms, STUCK_MS_MIN)
+
+    def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        read, self.read = self.read, None
+        if self.unsettled is not None and self.unsettled_lease == me.lease:
+            return Send(self.unsettled, _EVENT)
+        if not me.lease:
+            return Wait()
+        if self._is_stuck(me):
+            return ReadRing() if read is None else self._while_stuck(me, read, now_ms)
+        row = self._live_row(me, view)
+        if row is None:
+            return Wait(slot=self.settled_slot if view.slot < self.settled_slot else 0)
+        if me.fault:
+            report = faults.report_on(view, row, me.name, me.fault, now_ms)
+            return self._step_down(me, faults.giving_up(view, row, report), me.fault)
+        fault = faults.fault_of(view, me.name)
+        if fault is None:
+            return Wait()
+        if (fault.is_held or fault.lease == me.lease) and faults.can_be_spared(view, row):
+            return self._step_down(
+                me, faults.taking_out(view, row), faults.in_words(me.name, fault)
+            )
+        return self._outlive(view, row, fault, now_ms)
+
+    def _live_row(self, me: NodeProcess, view: NodeRing) -> Member | None:
+        """The node's row, if ``view`` shows that it has not stepped down."""
+        row = me.row_in(view) if view.slot >= self.settled_slot else None
+        if row is not None:
+            me.is_stepping_down = False
+        return row
+
+    def _while_stuck(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        """If all listeners are stuck, the store must still serve. So a node that is needed stays,
+        unless copies wait for it."""
+        row = self._live_row(me, view)
+        if row is None:
+            return self._look_again(now_ms)
+        report = faults.report_on(view, row, me.name, STUCK, now_ms)
+        if not me.carries_stamps and any(status_of(each) == "returning" for each in view.nodes):
+            return self._step_down(me, faults.giving_up(view, row, report), STUCK)
+        if faults.can_be_spared(view, row):
+            return self._step_down(me, faults.taking_out(view, row, report), STUCK)
+        known = faults.fault_of(view, me.name)
+        if known is None or known.lease != me.lease:
+            return Send(faults.reporting(view, row, report))
+        return self._look_again(now_ms)
+
+    def _look_again(self, now_ms: int) -> Wait:
+        self._pause(STUCK_MS_MIN, now_ms)
+        return Wait(STUCK_MS_MIN)
+
+    def _step_down(self, me: NodeProcess, txn: Txn, why: str) -> Send:
+        me.is_stepping_down = True  # first: once the step is taken, writes go on without it
+        self.unsettled, self.unsettled_lease = txn, me.lease
+        return Send(txn, _EVENT, why)
+
+    def _outlive(self, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int) -> Action:
+        """Delete a report once the node has been current for long enough without another."""
+        if fault.is_held or status_of(row) != "current":
+            return Wait()
+        slot = max(fault.slot, state_of_node(row).since_slot)
+        if self.watched[0] != slot or now_ms < self.watched[1]:
+            self.watched = slot, now_ms
+        left_ms = self.watched[1] + faults.PROBATION_MS - now_ms
+        if left_ms > 0:
+            return Wait(left_ms)
+        forget = ConfigDelete(faults.fault_key(row.id))
+        return Send(Txn((faults.unchanged(view, row.id),), (forget,)))
+
+    def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002
+        if isinstance(outcome, NodeRing):
+            self.read = outcome
+        elif isinstance(outcome, Sent):
+            self.unsettled, self.settled_slot = None, outcome.slot
+            if not outcome.held:
+                self._back_off(me, now_ms)

@@ -1,0 +1,222 @@
+"""A node's lease and its disk: it joins, and each new lease begins a return."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import (
+    Compare,
+    ConfigPut,
+    Member,
+    MemberCompare,
+    NodeHold,
+    NodeUpdate,
+    Operation,
+    Reason,
+    Txn,
+)
+from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes.status import state_of_node, why_taken
+from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key, holder_text
+from trex_paxos.core.node.actions import (
+    Action,
+    AskVoters,
+    Failed,
+    Grant,
+    LoadLabel,
+    Outcome,
+    Refuse,
+    SaveLabel,
+    Send,
+    Sent,
+    Wait,
+)
+from trex_paxos.core.node.labels import Label, UnknownDataError, check_claimed_data, labelled_disk
+from trex_paxos.core.node.part import Part, spread
+from trex_paxos.core.node.process import NodeProcess
+
+LABEL_MS: Final = 2000
+"""The interval at which an idle node looks whether its label is still there."""
+
+
+class Holding(Part):
+    """Keeps the node of ``hold`` on a lease. The lease in ``hold`` is not used. With labels, its
+    ``has_data`` is False for a disk that was put back from a copy."""
+
+    hold: NodeHold
+    lease: int = 0
+    """The lease of the present attempt, or of the present life of the node."""
+    own_leases: tuple[int, ...] = ()
+    """The leases of this process that the node may be on."""
+    is_held: bool = False
+    """Whether the log has put the node on :attr:`lease`."""
+    has_started: bool = False
+    """Whether it has been the node, or waits only because it was taken out of the writes."""
+    has_joined: bool = False
+    has_owned: bool = False
+    """Whether the node was seen to own ranges. Then only a plan can have removed it."""
+    predecessor: Member | None = None
+    """The node on the lease of another process, while this one waits for its end."""
+    began_ms: int = 0
+    """When it began to wait for its next lease."""
+    is_view_fresh: bool = False
+    label: str | None = None
+    """The label that it has found in this attempt."""
+    sent: NodeHold | None = None
+    """The hold of the present attempt."""
+    labelled_ms: int = 0
+    """When it last looked at the label."""
+
+    def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        own = view.members.get(me.name)
+        if own is not None and own.lease in self.own_leases and own.state != "joining":
+            self.has_owned = True
+        if self.is_held and me.row_in(view) is not None:
+            return self._tend_label(me, view, now_ms)
+        if self.is_held or not self.began_ms:
+            self._begin_attempt(me)
+            self.began_ms = now_ms
+        action = self._attempt(me, view, now_ms)
+        if isinstance(action, Wait | Refuse):
+            self.label = None  # it may change meanwhile
+        return action
+
+    def _begin_attempt(self, me: NodeProcess) -> None:
+        self.lease, self.is_held, self.is_view_fresh, self.label = 0, False, False, None
+        me.lease, me.label, me.is_stepping_down, me.stuck_ms = 0, "", False, 0
+
+    def _tend_label(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        if not me.carries_stamps or me.fault:
+            return Wait()
+        if not me.label:
+            assert self.sent is not None
+            return SaveLabel(
+                Label(me.cluster.hex(), view.name, me.name, self.sent.disk, view.slot).text
+            )
+        since_ms = now_ms - self.labelled_ms
+        return Wait(LABEL_MS - since_ms) if 0 <= since_ms < LABEL_MS else LoadLabel()
+
+    # --- taking a lease ---------------------------------------------------------------------
+
+    def _attempt(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        own = view.members.get(me.name)
+        if me.is_removed or me.is_deleting:  # a deletion would take writes of the new epoch along
+            return Wait()
+        if not self.is_view_fresh:
+            return AskVoters()
+        if own is None and self._was_removed(me, view):
+            me.is_removed = True
+            return Wait()
+        if own is not None and own.node is None:
+            return Refuse(Reason.EXISTS, why_taken(own))
+        if me.carries_stamps and self.label is None:
+            return LoadLabel()
+        try:
+            disk = self._known_disk(me, view)
+        except UnknownDataError as error:
+            return Refuse(Reason.INVALID, str(error))
+        is_taken = own is not None and own.lease not in (0, *self.own_leases)
+        self.predecessor = own if is_taken else None
+        if self.predecessor is not None:
+            return Wait(why=why_taken(self.predecessor))
+        if (wait := self._wait_after_fault(me, view, now_ms)) is not None:
+            self.has_started = True
+            return wait
+        if not self.lease:
+            return Grant()
+        return self._put_on_lease(me, view, disk)
+
+    def _was_removed(self, me: NodeProcess, view: NodeRing) -> bool:
+        """Whether a plan has removed the node, which is no member. Else it was only joining."""
+        if me.carries_stamps:
+            return self.has_joined and not view.disk_of(me.name)
+        return self.has_owned
+
+    def _known_disk(self, me: NodeProcess, view: NodeRing) -> str | None:
+        """The id of the disk that has its data (rule 15); None if it has none."""
+        if me.carries_stamps:
+            disk = labelled_disk(view, me.cluster, me.name, self.label) if self.label else None
+        else:
+            if self.hold.has_data and not self.has_joined:
+                check_claimed_data(view, me.name, self.hold.disk)
+            own = view.members.get(me.name)
+            disk = self.hold.disk or (state_of_node(own).disk if own else None)
+        return disk if self.hold.has_data and not me.has_lost_data else None
+
+    def _wait_after_fault(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Wait | None:
+        """The pause of a node that was taken out of the writes (rule 14), if it is not over."""
+        fault = faults.fault_of(view, me.name)
+        if fault is None:
+            return None
+        if fault.is_held:
+            return Wait(why=faults.in_words(me.name, fault))
+        began_ms = min(self.began_ms, now_ms)
+        if not self.has_joined:  # its predecessor has begun the pause
+            own = view.members.get(me.name)
+            began_ms = min(began_ms, max(fault.time_ms, state_of_node(own).since_ms if own else 0))
+        left_ms = began_ms + spread(faults.pause_ms(view, me.name, fault), me.salt) - now_ms
+        return Wait(left_ms, why=faults.in_words(me.name, fault)) if left_ms > 0 else None
+
+    def _put_on_lease(self, me: NodeProcess, view: NodeRing, disk: str | None) -> Send:
+        own = view.members.get(me.name)
+        if disk is None:
+            # By this id a process finds out, after a pause, that another has been the node.
+            new_disk = self.hold.disk or f"{me.salt}-{self.lease}"
+            hold = replace(self.hold, lease=self.lease, has_data=False, disk=new_disk)
+            self.hold = replace(self.hold, has_data=False)
+        else:
+            hold = replace(self.hold, lease=self.lease, has_data=True, disk=disk)
+            me.label = self.label or ""
+        if self.has_joined and own is not None:  # its attributes may be newer
+            hold = replace(hold, attributes=None)
+        self.sent = hold
+        me.lease, me.fault, me.has_lost_data = self.lease, "", False
+        return Send(hold_step(view, hold, carries_stamps=me.carries_stamps), "client.member.joined")
+
+    def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
+        if isinstance(action, Send):
+            self._after_hold(me, outcome, now_ms)
+        elif isinstance(outcome, Failed):
+            return
+        elif isinstance(action, AskVoters):
+            self.is_view_fresh = True
+        elif isinstance(action, Grant):
+            assert isinstance(outcome, int)
+            self.lease, self.own_leases = outcome, (*self.own_leases, outcome)
+        elif isinstance(action, SaveLabel):
+            me.label = action.text
+            self.hold = replace(self.hold, has_data=True)
+        else:
+            assert isinstance(outcome, str)
+            self.label, self.labelled_ms = outcome, now_ms
+            me.show_label(outcome, self.lease)
+
+    def _after_hold(self, me: NodeProcess, outcome: Outcome, now_ms: int) -> None:
+        assert self.sent is not None
+        if not isinstance(outcome, Sent) or not outcome.held:
+            if isinstance(outcome, Sent):
+                self._back_off(me, now_ms)
+            self._begin_attempt(me)
+            return
+        self.is_held = self.has_started = self.has_joined = True
+        self.own_leases = (self.lease,)
+        if not me.carries_stamps:  # from now on it keeps its data
+            self.hold = replace(self.hold, has_data=True, disk=self.sent.disk)
+
+
+def hold_step(view: NodeRing, hold: NodeHold, *, carries_stamps: bool) -> Txn:
+    """The step that puts a node on a lease, and takes it off the one that it has in ``view``."""
+    own = view.members.get(hold.id)
+    compare: list[Compare] = [faults.unchanged(view, hold.id)]
+    then: list[Operation] = [hold]
+    if own is None:
+        compare.append(MemberCompare(hold.id, exists=False))
+    else:
+        compare.append(MemberCompare(hold.id, slot=own.updated_slot))
+        if own.lease:
+            then.insert(0, NodeUpdate(hold.id, "down"))
+    if carries_stamps:
+        then.append(ConfigPut(holder_key(hold.id), holder_text(hold.lease, hold.disk)))
+    return Txn(tuple(compare), tuple(then))

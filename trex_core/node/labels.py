@@ -1,0 +1,146 @@
+"""The label of a node's disk, and which data a ring takes in (rule 15).
+
+A label is written once, when the log has recorded its disk, and never changes. So a label that is
+missing or different always means that the data is.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+from urllib.parse import quote, unquote
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing
+
+_LABEL: Final = re.compile(
+    r"trex:cluster=([0-9a-f]+):ring=([^:]*):node=([^:]+):disk=([^:]+):slot=([0-9]{1,19})"
+)
+_UNTOUCHED: Final = "Nothing was served or deleted"
+_OR_EMPTY: Final = "To join as a new node, start it with an empty disk"
+_LOST_VOTERS: Final = (
+    'If the store\'s voters are lost, see "When the voters are lost" in docs/changing-ring.md'
+)
+
+
+class UnknownDataError(ValueError, BaseTrexError):
+    """A node has data that its ring does not know. The message says whose, and what to do."""
+
+
+class Label(NamedTuple):
+    """The ``disk`` that ``node`` got in ``slot``. ``cluster`` is in hexadecimal."""
+
+    cluster: str
+    ring: str
+    node: str
+    disk: str
+    slot: int
+
+    @property
+    def text(self) -> str:
+        """As the program stores it: one line of ASCII."""
+        return (
+            f"trex:cluster={self.cluster}:ring={self.ring}:node={quote(self.node)}"
+            f":disk={self.disk}:slot={self.slot}"
+        )
+
+
+def label_in(text: str) -> Label | None:
+    """The label that ``text`` stands for; None if TRex has not made it."""
+    found = _LABEL.fullmatch(text)
+    if found is None:
+        return None
+    cluster, ring, node, disk, slot = found.groups()
+    return Label(cluster, ring, unquote(node), disk, int(slot))
+
+
+def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
+    """The id of the disk with the label ``text``, which is to be that of the node ``name``. Any
+    other text counts as the ``disk`` of a program without labels. Raises
+    :class:`UnknownDataError`."""
+    label = label_in(text)
+    disk = text if label is None else label.disk
+    own = view.members.get(name)
+    # The disk's id decides, since a cluster that was restored from a backup has a new id.
+    if own is not None and own.state != "joining" and state_of_node(own).disk == disk:
+        return disk
+    if (holder := _other_node_with(view, name, disk)) is not None:
+        if not _is_renamed(view, holder, name):
+            rename = f"stop it, run `trex ring replace {holder.id} {name}`, and start {name} again"
+            raise UnknownDataError(f"{_of_another_node(name, holder.id)}. To rename it, {rename}")
+        return disk
+    if view.disk_of(name) == disk:  # its join was cut short
+        return disk
+    if why := _why_unknown(view, cluster, name, label):
+        raise UnknownDataError(why)
+    return disk  # an earlier disk of this node, which the log knows to be out of date
+
+
+def _why_unknown(view: NodeRing, cluster: bytes, name: str, label: Label | None) -> str:
+    own, has = view.members.get(name), f"The disk of {name} has"
+    if label is None:
+        return (
+            f"{has} a label that is neither from TRex, nor the `disk` that this node had last. "
+            f"{_UNTOUCHED}. Check that it is the right disk and the right cluster. {_OR_EMPTY}"
+        )
+    if label.cluster != cluster.hex():
+        return (
+            f"{has} the data of {label.node!r} in the cluster {label.cluster}, and this is the "
+            f"cluster {cluster.hex()}. {_UNTOUCHED}. Use the cluster file of that cluster. "
+            f"{_OR_EMPTY}. {_LOST_VOTERS}"
+        )
+    if label.ring != view.name:
+        return (
+            f"{has} the data of {label.node!r} in the ring {label.ring or 'default'!r}. "
+            f"{_UNTOUCHED}. Start it under that name. {_OR_EMPTY}"
+        )
+    if label.node != name and label.node in view.members:
+        return _of_another_node(name, label.node)
+    if label.node != name or own is None or label.slot < own.joined_slot:
+        return (
+            f"{has} the data of {label.node!r}, which was removed from the ring. Other nodes have "
+            f"its keys now. {_UNTOUCHED}. {_OR_EMPTY}"
+        )
+    return ""
+
+
+def check_claimed_data(view: NodeRing, name: str, disk: str) -> None:
+    """Raise :class:`UnknownDataError` unless the ring may know the data that a program without
+    labels claims to have as the node ``name``. ``disk`` is empty if it names none."""
+    own = view.members.get(name)
+    if own is not None and disk in ("", state_of_node(own).disk):
+        return
+    if (holder := _other_node_with(view, name, disk)) is not None:
+        raise UnknownDataError(_of_another_node(name, holder.id))
+    if own is not None:
+        return
+    if view.layout.ring.members:
+        why = "it is no member of its ring. It was removed, or its data is of another cluster"
+    else:
+        why = "its ring has no members. This is the wrong cluster, or one that was set up again"
+    raise UnknownDataError(
+        f"{name} says that it still has its data, but {why}. {_UNTOUCHED}. {_OR_EMPTY}, and pass "
+        f"has_data=False until the node has been current. {_LOST_VOTERS}"
+    )
+
+
+def _other_node_with(view: NodeRing, name: str, disk: str) -> Member | None:
+    others = (each for each in view.nodes if each.id != name and each.state != "joining")
+    return next((each for each in others if state_of_node(each).disk == disk), None)
+
+
+def _is_renamed(view: NodeRing, holder: Member, name: str) -> bool:
+    """Whether an operator has asked that the new node ``name`` takes the place of ``holder``."""
+    own = view.members.get(name)
+    if status_of(holder) != "down" or (own is not None and own.state != "joining"):
+        return False
+    return any((plan.member, plan.successor) == (holder.id, name) for plan in view.plans)
+
+
+def _of_another_node(name: str, holder: str) -> str:
+    return (
+        f"The disk of {name} has the data of the node {holder!r}. {_UNTOUCHED}. Start it under "
+        f"that name. {_OR_EMPTY}"
+    )

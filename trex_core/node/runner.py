@@ -1,0 +1,69 @@
+"""Taking the plans of a ring through their steps, and waiting for nodes to see a slot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.awaited import is_awaited
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes import steps
+from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Action, AskApplied, Outcome, Send, Wait
+from trex_paxos.core.node.part import PAUSE_MS_MIN, Part
+from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
+
+REMOVAL_MS: Final = 1000
+"""While a ring removes dead nodes by itself, its runner looks at their times at this interval."""
+
+
+class Informed(msgspec.Struct, omit_defaults=True):
+    """The nodes that are known to have applied ``slot``."""
+
+    slot: int = 0
+    names: set[str] = set()
+
+    def question(self, slot: int, members: Iterable[Member], own: str) -> AskApplied | None:
+        """What to ask until all ``members`` have applied ``slot``; None if they have. The node
+        ``own`` has, and so has each whose lease is newer."""
+        if slot != self.slot:
+            self.slot, self.names = slot, set()
+        unknown = {
+            each.id: each
+            for each in members
+            if is_awaited(each)
+            and each.lease < slot
+            and each.id != own
+            and each.id not in self.names
+        }
+        return AskApplied(slot, tuple(unknown.values())[:APPLIED_NAMES_MAX]) if unknown else None
+
+    def take(self, question: AskApplied, behind: tuple[str, ...]) -> None:
+        """Take the answer to the last :meth:`question`."""
+        self.names |= {each.id for each in question.members}.difference(behind)
+
+
+class Runner(Part):
+    """Takes the steps while its node is the ring's runner. One that ``is_operator`` belongs to a
+    client, and always takes them."""
+
+    is_operator: bool = False
+    informed: Informed = msgspec.field(default_factory=Informed)
+
+    def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        if not self.is_operator and (me.row_in(view) is None or view.runner != me.name):
+            return Wait()
+        step = steps.next_step(view, now_ms)
+        if step is None:
+            return Wait(None if remove_after_s_of(view.config, view.name) is None else REMOVAL_MS)
+        return self.informed.question(step.after_slot, step.awaited, me.name) or Send(step.txn)
+
+    def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002
+        if isinstance(action, AskApplied) and isinstance(outcome, tuple):
+            self.informed.take(action, outcome)
+            if outcome:
+                self._pause(PAUSE_MS_MIN, now_ms)

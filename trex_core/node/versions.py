@@ -1,0 +1,32 @@
+"""The versions of writes (rule 13).
+
+A version is a text of fixed length, and the greater text is the newer version, in any language and
+any database. Its parts, in hexadecimal: an era, the stamp of the writer's view, a counter, and the
+random id of the write.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+_VERSION: Final = re.compile(r"v([0-9a-f]{4})-([0-9a-f]{16})-([0-9a-f]{12})-[0-9a-f]{16}")
+
+
+def is_version(text: str) -> bool:
+    """Whether TRex has given ``text`` as a version."""
+    return _VERSION.fullmatch(text) is not None
+
+
+def version_after(stored: Iterable[str], stamp: int, write_id: str) -> str:
+    """The version of a write in a view with ``stamp``, whose live owners have the versions
+    ``stored`` ("": none). ``write_id`` is 16 random hexadecimal digits."""
+    era, counter = 0, 0
+    if newest := _VERSION.fullmatch(max(stored, default="")):
+        era, their_stamp, their_counter = (int(part, 16) for part in newest.groups())
+        if their_stamp > stamp:  # the data has outlived its voters, and the slots began again
+            era += 1
+        elif their_stamp == stamp:
+            counter = their_counter + 1
+    return f"v{era:04x}-{stamp:016x}-{counter:012x}-{write_id}"

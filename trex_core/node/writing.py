@@ -1,0 +1,190 @@
+"""One write: it gets its version, goes to all live owners, and reports one that fails."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
+from trex_paxos.core.metadata.nodes.status import state_of_node
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.node.calls import Abandon, Attempt, CallAction, Calls, Mark, Succeeded
+from trex_paxos.core.node.process import NO_LEASE, NodeProcess
+from trex_paxos.core.node.stamps import Complaint, Kind
+from trex_paxos.core.node.versions import version_after
+
+TICK_MS: Final = 100
+"""The interval of a write's steps while it waits for an owner that may be failing."""
+TICK_MS_MAX: Final = 500
+"""Of a longer interval only this counts, because the writer itself may have stood still."""
+SLOWER: Final = 3
+"""An owner also gets this many times as long as the others took, so that a store that is slow
+everywhere reports nobody."""
+PROBATION_SHARE: Final = 8
+"""An owner on probation whose calls fail gets only this fraction of the ring's time."""
+COMPLAIN_MS: Final = 500
+"""The interval at which a complaint is repeated."""
+
+
+class Lag(NamedTuple):
+    """For how long, until ``at_ms``, writes have waited for a node on ``lease`` without success."""
+
+    lease: int
+    waited_ms: int
+    at_ms: int
+
+
+Lags: TypeAlias = dict[tuple[str, Kind], Lag]
+"""What the writes of one process share, by node and kind of call. So a node is also reported if
+each single write gives up earlier."""
+
+
+class Write(Calls):
+    """Call :meth:`step`, carry out its actions, give their outcomes, and repeat."""
+
+    watched_ms: int | None = None
+    """The time of the last step, if enough owners had answered by then."""
+    complained_ms: int | None = None
+
+    @property
+    def _kind(self) -> Kind:
+        return "version" if self.carries_stamps and not self.version else "write"
+
+    def step(
+        self,
+        view: NodeRing,
+        now_ms: int,
+        lags: Lags,
+        me: NodeProcess | None = None,
+        sure_lease: int = 0,
+    ) -> list[CallAction]:
+        """The next actions. Only a write without stamps needs ``me`` and its ``sure_lease``."""
+        members = view.writers(self.key)
+        actions = self._align(self._marks(view, members))
+        why = view.why_too_few(self.key)
+        if self.carries_stamps:
+            asks_voters = not all(map(view.carries_stamps, members))
+        else:  # rule 2
+            assert me is not None
+            asks_voters = me.must_ask_voters(view)
+            why = why if me.is_awaited(view, sure_lease) else NO_LEASE
+        if not why:
+            actions += self._calls(view, members, now_ms)
+        if self.carries_stamps:
+            actions += self._complaints(view, members, now_ms, lags)
+        why = why or self._why_missing(members) or self._why_behind(view)
+        if not why and asks_voters and not self.voters.is_answered:
+            actions += self._ask_voters(now_ms)
+            why = "the voters have not answered"
+        if why:
+            wake_ms = self.ends_ms if self.watched_ms is None else now_ms + TICK_MS
+            return self._waiting(view, actions, why, now_ms, wake_ms)
+        if self._kind == "write":
+            return [*actions, Succeeded(members)]
+        stored = [each.version for each in self.owners.values()]
+        self.version = version_after(stored, max(view.stamp, self.heard), self.id)
+        self.owners = {}
+        return actions + self.step(view, now_ms, lags)
+
+    def _marks(self, view: NodeRing, members: Sequence[Member]) -> dict[str, Mark]:
+        """An owner in a new epoch needs the write again, since it may have lost it (rule 2). For a
+        version, all must have been asked under the same owners and plan (rule 13): each then knows
+        a stamp that stops the writers who would leave one of the others out."""
+        epochs = {each.id: (each.lease, state_of_node(each).epoch) for each in members}
+        if self._kind == "write":
+            return dict(epochs)
+        plan_slot = 0 if view.started is None else view.started.slot
+        whole = (plan_slot, *(number for epoch in epochs.values() for number in epoch))
+        return dict.fromkeys(epochs, whole)
+
+    def _calls(self, view: NodeRing, members: Sequence[Member], now_ms: int) -> list[CallAction]:
+        due = [each for each in members if self._is_due(self.owners[each.id], now_ms)]
+        actions: list[CallAction] = [self._call(view, each, self._kind, now_ms) for each in due]
+        if due:  # the voters count only if they are asked after the last answer
+            if self.voters.is_running:
+                actions.append(Abandon(self.voters.id))
+            self.voters = Attempt()
+        return actions
+
+    def _why_missing(self, members: Sequence[Member]) -> str:
+        missing = self._unanswered(members)
+        if not missing:
+            return ""
+        if self._kind == "write":
+            return f"it is not at {named(missing)}"
+        return f"it was not sent, for lack of an answer from {named(missing)}"
+
+    # --- owners that fail (rule 14) ---------------------------------------------------------
+
+    def _complaints(
+        self, view: NodeRing, members: Sequence[Member], now_ms: int, lags: Lags
+    ) -> list[CallAction]:
+        """Tell the owners that answer of those that do not. That enough have answered proves that
+        the fault is not the writer's own."""
+        answered = [each for each in members if self.owners[each.id].is_answered]
+        for each in answered:
+            lags.pop((each.id, self._kind), None)
+        witnesses = [each for each in answered if view.is_current(each.id)]
+        if len(witnesses) < view.min_current or len(answered) == len(members):
+            self.watched_ms = None
+            return []
+        passed_ms = 0 if self.watched_ms is None else _counted_ms(now_ms - self.watched_ms)
+        self.watched_ms = now_ms
+        others_ms = max(self.owners[each.id].took_ms for each in witnesses)
+        failing = [
+            each
+            for each in members
+            if not self.owners[each.id].is_answered
+            and self._waited_ms(view, each, passed_ms, now_ms, lags)
+            >= max(self._patience_ms(view, each), SLOWER * others_ms)
+        ]
+        is_repeated = self.complained_ms is not None and now_ms < self.complained_ms + COMPLAIN_MS
+        if not failing or is_repeated:
+            return []
+        self.complained_ms = now_ms
+        return [
+            self._request(view, witness, "version", self._complaint(each))
+            for each in failing
+            if not _is_settled(view, each)
+            for witness in witnesses
+            if view.carries_stamps(witness)
+        ]
+
+    def _waited_ms(
+        self, view: NodeRing, member: Member, passed_ms: int, now_ms: int, lags: Lags
+    ) -> int:
+        """Count the wait for ``member``. Returns that of this write, or of all if it is longer."""
+        attempt, shared_ms = self.owners[member.id], 0
+        attempt.waited_ms += passed_ms
+        lag = lags.get((member.id, self._kind))
+        if lag is not None and lag.lease == member.lease:
+            gap_ms = now_ms - lag.at_ms
+            if gap_ms <= report_after_ms_of(view.config, view.name):
+                shared_ms = lag.waited_ms + _counted_ms(gap_ms)
+        lags[member.id, self._kind] = Lag(member.lease, shared_ms, now_ms)
+        return max(attempt.waited_ms, shared_ms)
+
+    def _patience_ms(self, view: NodeRing, member: Member) -> int:
+        """A node on probation that is only slow gets the whole time. It may be busy copying."""
+        patience_ms = report_after_ms_of(view.config, view.name)
+        has_failed = self.owners[member.id].failures > 0
+        if has_failed and faults.is_on_probation(view, member):
+            return patience_ms // PROBATION_SHARE
+        return patience_ms
+
+    def _complaint(self, member: Member) -> Complaint:
+        why = self.owners[member.id].error or "it does not answer"
+        return Complaint(member.id, member.lease, self.sender, faults.shortened(why))
+
+
+def _counted_ms(passed_ms: int) -> int:
+    return min(max(passed_ms, 0), TICK_MS_MAX)
+
+
+def _is_settled(view: NodeRing, member: Member) -> bool:
+    """Whether ``member`` is reported, and only it or the end of its lease can do more."""
+    fault = faults.fault_of(view, member.id)
+    is_reported = fault is not None and fault.lease == member.lease
+    return is_reported and faults.may_rely_on_lease(view, member)
