@@ -62,7 +62,7 @@ KNOBS: Final = {
         "least 3 heartbeats",
         "election_ticks_max": "maximum time without a leader before an election, in ticks; each "
         "voter\n# picks a random time",
-        "lease_drift_ms": "a client stops using its lease this many milliseconds before it ends",
+        "lease_drift_ms": "a client stops using its lease at least this many milliseconds early",
     },
     "journal": {
         "segment_bytes": "size of a journal segment, preallocated, in bytes (65536 at least)",
