@@ -6,7 +6,6 @@ until a comparison finds none. At last it asks etcd whether it has changed since
 
 from __future__ import annotations
 
-import asyncio
 import tempfile
 from collections import Counter
 from contextlib import closing, suppress
@@ -40,6 +39,7 @@ from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, MoveObstacle
 from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess, EtcdSource
 from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, OvertakenError
 from trex_paxos.listeners.etcd.rpc import id_of
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.voters.driver.driver import grant_held_by
 
@@ -159,7 +159,7 @@ class EtcdMove:
                 found += obstacles(copy, target, steps, self._permits)
             return steps, found
 
-        steps, found = await asyncio.to_thread(compare)  # the leases are renewed meanwhile
+        steps, found = await call_in_pool(compare)  # the leases are renewed meanwhile
         if not self._permits.overwrite:
             found += held_leases(await target.may_be_held(steps.revoked, self._call.deadline_s))
         if is_first:

@@ -18,6 +18,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.stream.read_batching import ReadBatching
 from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX
 from trex_paxos.listeners.source.network import NotYetSourceError, SourceError
+from trex_paxos.runtime.aio.stop_iteration import call_for_future
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.sockets import (
     ANY_INTERFACE,
@@ -218,7 +219,7 @@ class MulticastGroup:
         lost = received == self._received or send_errors != self._send_errors
         if lost and (self._joining is None or self._joining.done()):
             # In a thread: "auto" may have to wait for the name service.
-            self._joining = self._loop.run_in_executor(None, self._join_again)
+            self._joining = self._loop.run_in_executor(None, call_for_future, self._join_again)
         self._received, self._send_errors = received, send_errors
         self._timer = self._loop.call_later(JOIN_AGAIN_S, self._stay_joined)
 

@@ -27,6 +27,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     SnapshotRequest,
 )
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.archive.chunk_cache import Chunk, Chunks
 from trex_paxos.voters.archive.downloads import Downloads
 from trex_paxos.voters.config import VoterPaths
@@ -226,7 +227,7 @@ class Archive:
 
     async def _examined(self, slot: int) -> SnapshotOffer | None:
         path = self.files.paths.snapshots / snapshot_name(slot)
-        found = await asyncio.to_thread(_examine, path, slot)
+        found = await call_in_pool(_examine, path, slot)
         return self._signer.offer(found) if found is not None else None
 
     def _chunk(self, slot: int, offset: int) -> CatchupMessage:

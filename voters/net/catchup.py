@@ -29,6 +29,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     SnapshotRequest,
 )
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.voters.logs import log
@@ -148,7 +149,7 @@ class VoterCatchup:
         """As :meth:`_require_machine`. An older archive gives no ``name``: then ``judge`` finds
         it in the ``data``."""
         if not name and not self._seats.machine.is_settled:
-            name = await asyncio.to_thread(judge, data)
+            name = await call_in_pool(judge, data)
         self._require_machine(name)
 
     def _require_machine(self, name: str) -> None:
@@ -205,9 +206,9 @@ class VoterCatchup:
             if (chunk.slot, chunk.offset) != (offer.slot, download.offset) or not chunk.data:
                 raise SnapshotError("its archive sent a wrong part of the snapshot")
             try:
-                await asyncio.to_thread(download.add, chunk.data)
+                await call_in_pool(download.add, chunk.data)
             except SnapshotError:
                 self._download = None
                 raise
         self._download = None
-        return await asyncio.to_thread(download.finish)
+        return await call_in_pool(download.finish)

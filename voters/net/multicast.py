@@ -37,6 +37,7 @@ from trex_paxos.core.wire.messages import (
     RepairRequest,
     message_tag,
 )
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.net.sockets import (
     ANY_INTERFACE,
     JOIN_AGAIN_S,
@@ -108,7 +109,7 @@ async def _open_group(cluster: ClusterConfig) -> Group:
     stream = cluster.stream
     with ExitStack() as opened:
         try:
-            address = await asyncio.to_thread(stream_address, cluster)
+            address = await call_in_pool(stream_address, cluster)
             sender = opened.enter_context(multicast_sender(stream, address))
             repairs = multicast_receiver(stream, stream.repair_port, REPAIR_BUFFER_BYTES, address)
         except OSError as error:
@@ -298,7 +299,7 @@ class StreamSockets:
             if self._multicast is None or self._repairs is None:
                 self._use_group(await _open_group(self._cluster))
             else:
-                address = await asyncio.to_thread(stream_address, self._cluster)
+                address = await call_in_pool(stream_address, self._cluster)
                 send_on(self._multicast, stream, address)
                 if not join_again(self._repairs, stream.group, before, address):
                     return ""

@@ -62,6 +62,7 @@ from trex_paxos.core.wire.messages import (
     RepairRequest,
     SealTold,
 )
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.sockets import loopback_trouble, resolved
 from trex_paxos.voters.config import StartError
@@ -210,7 +211,7 @@ class Transport:
         self._udp = await _peer_socket(me)
         self._opened.callback(self._udp.close)
         await self._stream.open()
-        if trouble := await asyncio.to_thread(loopback_trouble, self._cluster, me.id):
+        if trouble := await call_in_pool(loopback_trouble, self._cluster, me.id):
             log(logging.WARNING, "voter.host.loopback", voter=me.id, why=trouble)
         # Nothing suspends from here on, so peers' messages are handled only after the return.
         await self._tls.listen(me.bind_host, me.peer_port, _peer_key(me))

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from trex_paxos.core.machine import StateOvertaken, StateUnwritable
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
 
@@ -271,7 +272,7 @@ class SnapshotWriter:
                 started_s, self._may_pause = time.monotonic(), not waiting
                 hashed = StateHash(capture.sessions, capture.machine)
                 capture = replace(capture, machine=hashed.chunks())
-                oldest, error = await asyncio.to_thread(self._save, capture)
+                oldest, error = await call_in_pool(self._save, capture)
                 if isinstance(error, StateOvertaken) and self._overtaken < OVERTAKEN_MAX:
                     self._overtaken += 1
                     self._again = waiting  # only a turn of the voter may capture the state

@@ -78,6 +78,7 @@ from trex_paxos.core.wire.messages import (
     RevokeRequest,
     Status,
 )
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
@@ -356,7 +357,7 @@ class Voter(OwnClients):
         try:
             if self.failure is None:
                 self._gate.write_last(self.state)
-            await asyncio.to_thread(self._journal.close)
+            await call_in_pool(self._journal.close)
         except JournalFailedError as error:
             if self.failure is None:
                 self.failure = VoterFailedError(str(error))

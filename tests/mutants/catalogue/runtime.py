@@ -2,6 +2,7 @@
 
 from tests.mutants.tree import one
 
+DAEMONS = "src/trex_paxos/runtime/aio/daemon_threads.py"
 FORKS = "src/trex_paxos/runtime/aio/forks.py"
 AUTH = "src/trex_paxos/runtime/http/auth.py"
 GUARD = "src/trex_paxos/runtime/http/guard.py"
@@ -14,6 +15,8 @@ FANOUT = "src/trex_paxos/runtime/net/fanout.py"
 PORTABLE = "src/trex_paxos/runtime/portable.py"
 SOCKETS = "src/trex_paxos/runtime/net/sockets.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
+
+STOPPED = "runtime/test_stop_iteration.py::test_the_task_that_waits_gets_an_error"
 
 MUTANTS = (
     one(
@@ -225,5 +228,29 @@ MUTANTS = (
         "chance.sample(followers, min(NAMED_MAX, len(followers)))",
         "[]",
         "runtime/test_fanout.py::test_a_full_node_names_its_own_followers_before_any_that_it_has_only_heard_of",
+    ),
+    one(
+        "stop-iteration-aside",
+        "a StopIteration in a thread is an error of the task that waits",
+        DAEMONS,
+        "call_for_future(call)",
+        "call()",
+        STOPPED + "[call_aside-subclass]",
+    ),
+    one(
+        "stop-iteration-executor",
+        "a StopIteration in a thread is an error of the task that waits",
+        DAEMONS,
+        "call_for_future(fn, ",
+        "fn(",
+        STOPPED + "[in_daemon_executor-subclass]",
+    ),
+    one(
+        "stop-iteration-pool",
+        "a StopIteration in a thread is an error of the task that waits",
+        "src/trex_paxos/runtime/aio/stop_iteration.py",
+        "to_thread(call_for_future, ",
+        "to_thread(",
+        STOPPED + "[call_in_pool-subclass]",
     ),
 )

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, NoReturn
 from trex_paxos.core.access import cut, why_unreadable
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
 from trex_paxos.runtime.logs import log_event, spell_out
@@ -158,7 +159,7 @@ class PortFollower:
                     else:
                         if isinstance(news, WholeState):
                             self._settle(address, is_etcd)
-                            delivery = await asyncio.to_thread(position.take, news)
+                            delivery = await call_in_pool(position.take, news)
                         else:
                             delivery = position.take(news)
                         self._has_news = self._began_s is not None

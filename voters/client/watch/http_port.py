@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 from urllib.parse import urlencode
@@ -21,6 +20,7 @@ from trex_paxos.core.metadata.commands import (
     entry_of,
     with_node,
 )
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.deliveries import Progress, SlotChanges
 from trex_paxos.voters.client.watch.exchange import PortExchange
 from trex_paxos.voters.client.watch.position import ANOTHER_CLUSTER, News, WatchPosition, WholeState
@@ -140,7 +140,7 @@ async def http_news(
         if name == b"change":
             yield changes_in(data)
         elif name == b"reset":
-            whole = await asyncio.to_thread(_whole, data)  # meanwhile leases are renewed
+            whole = await call_in_pool(_whole, data)  # meanwhile leases are renewed
             if whole.slot < min(since, position.heard):
                 raise ConfigError(ANOTHER_CLUSTER)
             yield whole

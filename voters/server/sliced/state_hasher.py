@@ -14,6 +14,7 @@ from typing import Final
 
 from trex_paxos.core.machine import StateOvertaken
 from trex_paxos.core.monitoring.fingerprints import StateHash
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.snapshot_writer import PAUSE_RATIO, SLICE_S, OneReader, why_unwritable
 from trex_paxos.voters.server.status import StatusReporter
@@ -88,7 +89,7 @@ class StateHasher:
         return True
 
     async def _hash(self, slot: int, hashed: StateHash, captured_s: float) -> None:
-        worked_s, why = await asyncio.to_thread(self._read, hashed)
+        worked_s, why = await call_in_pool(self._read, hashed)
         self._task = None
         if why is None:
             return  # without a rest: the next occasion gives a hash

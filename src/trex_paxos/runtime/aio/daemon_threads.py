@@ -14,6 +14,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import ParamSpec, TypeVar
 
+from trex_paxos.runtime.aio.stop_iteration import call_for_future
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -36,7 +38,7 @@ async def call_aside(call: Callable[[], T]) -> T:
     def work() -> None:
         result, failure = None, None
         try:
-            result = call()
+            result = call_for_future(call)
         except BaseException as error:  # noqa: BLE001 - raised by the task that waits
             failure = error
         with suppress(RuntimeError):  # the loop has ended
@@ -62,7 +64,7 @@ class DaemonExecutor(ThreadPoolExecutor):
 
         def work() -> None:
             try:
-                future.set_result(fn(*args, **kwargs))
+                future.set_result(call_for_future(fn, *args, **kwargs))
             except BaseException as error:  # noqa: BLE001 - raised by the task that waits
                 future.set_exception(error)
 

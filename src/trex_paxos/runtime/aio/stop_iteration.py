@@ -1,0 +1,29 @@
+"""Calls whose exception goes into an asyncio future, which cannot carry a ``StopIteration``.
+
+``next`` raises one by accident, for an empty iterator. In Python 3.11 a future refuses it, so the
+task that waits never wakes. A future accepts a subclass, and ``await`` then takes it for a result.
+
+``anyio.to_thread`` and ``Workers.run`` are safe without this module.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import ParamSpec, TypeVar
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def call_for_future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call ``function``. A ``StopIteration`` becomes a ``RuntimeError``, as in a coroutine."""
+    try:
+        return function(*args, **kwargs)
+    except StopIteration as error:
+        raise RuntimeError(f"The function raised {error!r}") from error
+
+
+async def call_in_pool(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """As ``asyncio.to_thread``, through :func:`call_for_future`."""
+    return await asyncio.to_thread(call_for_future, function, *args, **kwargs)

@@ -1,0 +1,94 @@
+"""A function that raises ``StopIteration`` fails its caller, whichever way the error travels."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+import trex_paxos
+from tests.waiting import SOON_S
+from trex_paxos.listeners.etcd.store import slices
+from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor, call_aside
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
+from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.testing import open_cluster_blocking
+
+
+class NoMorePages(StopIteration):
+    """A future accepts a subclass, and ``await`` then returns as if the call had succeeded."""
+
+
+async def in_daemon_executor(function):
+    return await asyncio.get_running_loop().run_in_executor(DaemonExecutor("test"), function)
+
+
+async def in_workers(function):
+    with closing(Workers("test")) as workers:
+        return await workers.run(function)
+
+
+async def in_a_later_turn(function):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(slices, "TURN_S", 1e-12)
+        slicer, caller = slices.Slicer(SOON_S), SimpleNamespace(connection=1)
+        await slicer.step(caller, lambda: sum(range(1000)))  # it uses up this turn
+        return await slicer.step(caller, function)
+
+
+WAYS = (
+    call_aside,
+    call_in_pool,
+    in_daemon_executor,
+    in_workers,
+    in_a_later_turn,
+    anyio.to_thread.run_sync,
+)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("kind", [StopIteration, NoMorePages], ids=["plain", "subclass"])
+@pytest.mark.parametrize("way", WAYS)
+async def test_the_task_that_waits_gets_an_error(way, kind):
+    stop = kind()
+
+    def function():
+        raise stop
+
+    with anyio.fail_after(SOON_S), pytest.raises(RuntimeError, match="raised") as caught:
+        await way(function)
+    assert caught.value.__cause__ is stop
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [StopIteration, NoMorePages], ids=["plain", "subclass"])
+def test_a_blocking_copy_that_raises_it_is_called_again(kind):
+    calls = []
+
+    def copy(source, _ranges):
+        calls.append(source.id)
+        if len(calls) == 1:
+            raise kind
+
+    with open_cluster_blocking(voters=1) as cluster:
+        options = {"copy": copy, "has_data": False, "cluster": cluster.config_path}
+        with trex_paxos.open_node_blocking("a", ttl_ms=60_000, **options) as first:
+            first.wait_current(deadline_s=SOON_S)
+            with trex_paxos.open_node_blocking("b", ttl_ms=60_000, **options) as second:
+                second.wait_current(deadline_s=SOON_S)
+    assert calls == ["a", "a"]
+
+
+def test_only_call_in_pool_uses_asyncio_to_thread():
+    package = Path(trex_paxos.__file__).parent
+    # rglob does not follow the links in the package, but it may begin at one.
+    files = [
+        *package.glob("*.py"),
+        *(py for part in package.iterdir() for py in part.rglob("*.py")),
+    ]
+    users = [file.name for file in files if "asyncio.to_thread(" in file.read_text()]
+    assert users == ["stop_iteration.py"]
