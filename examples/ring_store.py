@@ -123,7 +123,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so the node goes down at once
-sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version TEXT, value TEXT)")
+sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version, value TEXT)")
 # A file of TRex 0.3.0 has the id of its disk in user_version. That counts as its label.
 sql("""CREATE TABLE IF NOT EXISTS label AS
     SELECT CAST(nullif(user_version, 0) AS TEXT) AS text FROM pragma_user_version""")
