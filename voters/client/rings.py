@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import (
+    TXN_OPERATIONS_MAX,
     Done,
     Reason,
     RingInfo,
     RingList,
     RingPage,
 )
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, settings_of
 from trex_paxos.core.metadata.rings.specs import (
     PREFIX,
@@ -26,7 +30,7 @@ from trex_paxos.core.metadata.rings.specs import (
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
 from trex_paxos.voters.driver.connection_state import clock_s
-from trex_paxos.voters.driver.errors import Rejected, TrexError
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized
 from trex_paxos.voters.machines import machine_of
 
 if TYPE_CHECKING:
@@ -106,10 +110,11 @@ class Rings:
         """Delete a ring with its settings. Rejected: not_found; invalid while it has members."""
         _check_name(name)
         ends_s = self._ends_s(deadline_s)
+        left_behind = await self._keys_of_nodes(name, deadline_s)
         try:
             result = await self._client.txn(
                 compare=[when.config(key_of(name, PREFIX), exists=True)],
-                then=[do.delete_all(key_of(name))],
+                then=[do.delete_all(key_of(name)), *map(do.delete_all, left_behind)],
                 deadline_s=deadline_s,
             )
         except Rejected as error:
@@ -119,6 +124,17 @@ class Rings:
         if not result.held:
             raise unknown_ring(name)
         return Done(result.slot)
+
+    async def _keys_of_nodes(self, name: str, deadline_s: float | None) -> Sequence[str]:
+        """What nodes have left behind whose join was cut short. It would concern a later ring with
+        the same prefix."""
+        client = self._client
+        with suppress(Unauthorized):  # who may not read them may not delete them either
+            if prefix := await client.get(key_of(name, PREFIX), deadline_s=deadline_s):
+                keys = await client.list(FETCHED_PREFIX + prefix.value, deadline_s=deadline_s)
+                found = [each.key for each in keys if each.key.endswith(("@holder", "@fault"))]
+                return found[: TXN_OPERATIONS_MAX - 1]
+        return ()
 
     def _ends_s(self, deadline_s: float | None) -> float:
         return clock_s() + (self._client.driver.deadline_s if deadline_s is None else deadline_s)

@@ -73,8 +73,9 @@ async def test_each_ring_has_its_own_owners(admin):
     assert await reason(admin.rings.delete("")) == "invalid"
     assert await reason(admin.rings.delete("cache")) == "invalid"
     await admin.txn(then=[do.leave("cache/1"), do.leave("cache/2")])
+    await admin.put("ring-fetched/cache/3@fault", "of a node whose join was cut short")
     await admin.rings.delete("cache")
-    assert not await admin.list("ring/cache/")
+    assert not await admin.list("ring/cache/") and not await admin.list("ring-fetched/cache/")
     assert await reason(admin.rings.delete("cache")) == "not_found"
     assert await reason(admin.owner("k", ring="cache")) == "not_found"
     assert await reason(admin.members(ring="cache")) == "not_found"
