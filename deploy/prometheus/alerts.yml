@@ -223,8 +223,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A node of ring {{ $labels.ring }} cannot become current
-          description: It has no source, or fails to copy. `trex doctor` says what to do.
+          summary: A node of ring {{ $labels.ring }} needs an operator
+          description: It is reported or held out, has no source, or fails to copy. `trex doctor` says what to do.
   - name: trex-etcd
     rules:
       - alert: TrexEtcdNotReady

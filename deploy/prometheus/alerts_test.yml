@@ -365,5 +365,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, ring: s}
             exp_annotations:
-              summary: A node of ring s cannot become current
-              description: It has no source, or fails to copy. `trex doctor` says what to do.
+              summary: A node of ring s needs an operator
+              description: It is reported or held out, has no source, or fails to copy. `trex doctor` says what to do.

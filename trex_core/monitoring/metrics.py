@@ -428,7 +428,7 @@ RINGS: Final = (
     Metric(
         "trex_ring_node_since_timestamp_seconds",
         "gauge",
-        "When a node that is not current got its status. At most 32 of a ring, those that are down "
+        "Since when a node is not current, or reported. At most 32 of a ring, those that are down "
         "first",
         lambda rings, _: {
             (r.name, node.id, node.status): node.since_ms / 1000
@@ -478,7 +478,7 @@ RINGS: Final = (
     Metric(
         "trex_ring_stuck_nodes",
         "gauge",
-        "Joining or returning nodes that do not become current without an operator",
+        "Nodes that are reported or held out, or do not become current without an operator",
         lambda rings, _: {r.name: r.stuck_nodes for r in rings},
         "ring",
     ),
