@@ -53,8 +53,7 @@ class Fitness(Part):
         if row is None:
             return Wait(slot=self.settled_slot if view.slot < self.settled_slot else 0)
         if me.fault:
-            report = faults.report_on(view, row, me.name, me.fault, now_ms)
-            return self._step_down(me, faults.giving_up(view, row, report), me.fault)
+            return self._give_up(me, view, row, now_ms)
         fault = faults.fault_of(view, me.name)
         if fault is None:
             return Wait()
@@ -77,6 +76,8 @@ class Fitness(Part):
         row = self._live_row(me, view)
         if row is None:
             return self._look_again(now_ms)
+        if me.fault:
+            return self._give_up(me, view, row, now_ms)
         report = faults.report_on(view, row, me.name, STUCK, now_ms)
         if not me.carries_stamps and any(status_of(each) == "returning" for each in view.nodes):
             return self._step_down(me, faults.giving_up(view, row, report), STUCK)
@@ -90,6 +91,10 @@ class Fitness(Part):
     def _look_again(self, now_ms: int) -> Wait:
         self._pause(STUCK_MS_MIN, now_ms)
         return Wait(STUCK_MS_MIN)
+
+    def _give_up(self, me: NodeProcess, view: NodeRing, row: Member, now_ms: int) -> Send:
+        report = faults.report_on(view, row, me.name, me.fault, now_ms)
+        return self._step_down(me, faults.giving_up(view, row, report), me.fault)
 
     def _step_down(self, me: NodeProcess, txn: Txn, why: str) -> Send:
         me.is_stepping_down = True  # first: once the step is taken, writes go on without it

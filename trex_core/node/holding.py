@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from msgspec.structs import replace
@@ -35,7 +36,7 @@ from trex_paxos.core.node.actions import (
 )
 from trex_paxos.core.node.labels import Label, UnknownDataError, check_claimed_data, labelled_disk
 from trex_paxos.core.node.part import Part, spread
-from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.core.node.process import OTHER_LABEL, NodeProcess
 
 LABEL_MS: Final = 2000
 """The interval at which an idle node looks whether its label is still there."""
@@ -64,23 +65,32 @@ class Holding(Part):
     is_view_fresh: bool = False
     label: str | None = None
     """The label that it has found in this attempt."""
+    has_waited: bool = False
+    """Whether it has waited since, so that the label may be another by now."""
     sent: NodeHold | None = None
     """The hold of the present attempt."""
     labelled_ms: int = 0
     """When it last looked at the label."""
+    held_slot: int = 0
+    """The slot that has put the node on :attr:`lease`."""
+    new_label: str = ""
+    """The label that it has tried to store last."""
+    may_label: bool = False
+    """Whether it has just seen that the disk is still the one for which it has taken the lease."""
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         own = view.members.get(me.name)
         if own is not None and own.lease in self.own_leases and own.state != "joining":
             self.has_owned = True
-        if self.is_held and me.row_in(view) is not None:
+        if self.is_held and (view.slot < self.held_slot or me.row_in(view) is not None):
             return self._tend_label(me, view, now_ms)
         if self.is_held or not self.began_ms:
             self._begin_attempt(me)
             self.began_ms = now_ms
         action = self._attempt(me, view, now_ms)
-        if isinstance(action, Wait | Refuse):
-            self.label = None  # it may change meanwhile
+        if isinstance(action, Refuse):
+            self.label = None  # an operator may put the right disk back
+        self.has_waited = isinstance(action, Wait)
         return action
 
     def _begin_attempt(self, me: NodeProcess) -> None:
@@ -88,15 +98,27 @@ class Holding(Part):
         me.lease, me.label, me.is_stepping_down, me.stuck_ms = 0, "", False, 0
 
     def _tend_label(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        if not me.carries_stamps or me.fault:
+        keeps_label = me.carries_stamps and not me.fault
+        if (
+            keeps_label and not me.label
+        ):  # before its view shows the lease: writers may see it first
+            return self._label_disk(me, view)
+        if view.slot < self.held_slot:
+            return Wait(slot=self.held_slot)
+        if not keeps_label:
             return Wait()
-        if not me.label:
-            assert self.sent is not None
-            return SaveLabel(
-                Label(me.cluster.hex(), view.name, me.name, self.sent.disk, view.slot).text
-            )
         since_ms = now_ms - self.labelled_ms
         return Wait(LABEL_MS - since_ms) if 0 <= since_ms < LABEL_MS else LoadLabel()
+
+    def _label_disk(self, me: NodeProcess, view: NodeRing) -> Action:
+        """Taking a lease may last long, and another disk may have been mounted meanwhile."""
+        assert self.sent is not None
+        may_label, self.may_label = self.may_label, False
+        if not may_label:
+            return LoadLabel()
+        label = Label(me.cluster.hex(), view.name, me.name, self.sent.disk, self.held_slot)
+        self.new_label = label.text
+        return SaveLabel(label.text)
 
     # --- taking a lease ---------------------------------------------------------------------
 
@@ -124,6 +146,8 @@ class Holding(Part):
         if (wait := self._wait_after_fault(me, view, now_ms)) is not None:
             self.has_started = True
             return wait
+        if me.carries_stamps and self.has_waited:  # only now: each outcome would end the wait
+            return LoadLabel()
         if not self.lease:
             return Grant()
         return self._put_on_lease(me, view, disk)
@@ -156,8 +180,12 @@ class Holding(Part):
         if not self.has_joined:  # its predecessor has begun the pause
             own = view.members.get(me.name)
             began_ms = min(began_ms, max(fault.time_ms, state_of_node(own).since_ms if own else 0))
-        left_ms = began_ms + spread(faults.pause_ms(view, me.name, fault), me.salt) - now_ms
-        return Wait(left_ms, why=faults.in_words(me.name, fault)) if left_ms > 0 else None
+        pause_ms = spread(faults.pause_ms(view, me.name, fault), me.salt)
+        left_ms = began_ms + pause_ms - now_ms
+        if left_ms <= 0:
+            return None
+        again = f"It tries again within {math.ceil(pause_ms / 1000)} s"
+        return Wait(left_ms, why=f"{faults.in_words(me.name, fault)}. {again}")
 
     def _put_on_lease(self, me: NodeProcess, view: NodeRing, disk: str | None) -> Send:
         own = view.members.get(me.name)
@@ -190,8 +218,15 @@ class Holding(Part):
             self.hold = replace(self.hold, has_data=True)
         else:
             assert isinstance(outcome, str)
-            self.label, self.labelled_ms = outcome, now_ms
-            me.show_label(outcome, self.lease)
+            self._take_label(me, outcome, now_ms)
+
+    def _take_label(self, me: NodeProcess, text: str, now_ms: int) -> None:
+        if self.is_held and not me.label:
+            self.may_label = text in ("", self.label, self.new_label)
+            if not self.may_label:
+                me.give_up(OTHER_LABEL)
+        self.label, self.labelled_ms = text, now_ms
+        me.show_label(text, self.lease)
 
     def _after_hold(self, me: NodeProcess, outcome: Outcome, now_ms: int) -> None:
         assert self.sent is not None
@@ -202,6 +237,7 @@ class Holding(Part):
             return
         self.is_held = self.has_started = self.has_joined = True
         self.own_leases = (self.lease,)
+        self.held_slot, self.needs_slot, self.may_label = outcome.slot, 0, False
         if not me.carries_stamps:  # from now on it keeps its data
             self.hold = replace(self.hold, has_data=True, disk=self.sent.disk)
 

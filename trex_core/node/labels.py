@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.nodes.view import NodeRing, typed
 
 _LABEL: Final = re.compile(
     r"trex:cluster=([0-9a-f]+):ring=([^:]*):node=([^:]+):disk=([^:]+):slot=([0-9]{1,19})"
@@ -68,7 +68,8 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
         return disk
     if (holder := _other_node_with(view, name, disk)) is not None:
         if not _is_renamed(view, holder, name):
-            rename = f"stop it, run `trex ring replace {holder.id} {name}`, and start {name} again"
+            command = f"trex ring replace {typed(holder.id)} {typed(name)}"
+            rename = f"stop it, run `{command}`, and start {name} again"
             raise UnknownDataError(f"{_of_another_node(name, holder.id)}. To rename it, {rename}")
         return disk
     if view.disk_of(name) == disk:  # its join was cut short

@@ -28,6 +28,7 @@ from trex_paxos.core.node.stamps import (
 
 NO_LEASE: Final = "this node does not surely hold its lease. It may be cut off from the voters"
 DATA_GONE: Final = "its data is gone"
+OTHER_LABEL: Final = "its disk has another label now"
 
 
 class RefusalError(BaseTrexError):
@@ -120,7 +121,7 @@ class NodeProcess(msgspec.Struct):
     def show_label(self, text: str, lease: int) -> None:
         """Take the label that the program has just found with its data, in work on ``lease``."""
         if lease == self.lease and self.is_working and text != self.label:
-            self.give_up("its disk has another label now" if text else DATA_GONE)
+            self.give_up(OTHER_LABEL if text else DATA_GONE)
 
     def note_stream(self, passed_ms: int, *, is_following: bool, sure_lease: int) -> None:
         """Take note whether the listener follows the log, ``passed_ms`` after the last time.

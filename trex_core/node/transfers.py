@@ -100,11 +100,15 @@ class Transfers(Part):
                 self.plan_slot = task.plan.slot
                 return Send(copying.new_epoch(task.member))
             self.progress = Progress(task.ticket)
-        return self._prove(me, view) or self._copy(me, view, task)
+        return self._prove(me, view) or self._copy(
+            me, view, task, is_label_checked=is_label_checked
+        )
 
     # --- copying ----------------------------------------------------------------------------
 
-    def _copy(self, me: NodeProcess, view: NodeRing, task: CopyTask) -> Action:
+    def _copy(
+        self, me: NodeProcess, view: NodeRing, task: CopyTask, *, is_label_checked: bool
+    ) -> Action:
         progress = self.progress
         have = TokenRanges(progress.have)
         copies, obstacle = copying.copies_of(view, task, have, progress.failures)
@@ -117,6 +121,8 @@ class Transfers(Part):
             return Copy(tuple(self._request(me, view, each, copies[each.id]) for each in sources))
         if obstacle is not None:
             return Wait(why=obstacle.why)
+        if me.carries_stamps and not is_label_checked:
+            return LoadLabel()  # if the copies are gone again, their sources must not delete theirs
         self.error = ""
         return Send(copying.report_of(task), "node.ranges.copied")
 

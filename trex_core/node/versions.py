@@ -19,6 +19,12 @@ def is_version(text: str) -> bool:
     return _VERSION.fullmatch(text) is not None
 
 
+def is_ahead(version: str, stamp: int) -> bool:
+    """Whether ``version`` ("": none) was given in a view that is newer than ``stamp``."""
+    found = _VERSION.fullmatch(version)
+    return found is not None and int(found[2], 16) > stamp
+
+
 def version_after(stored: Iterable[str], stamp: int, write_id: str) -> str:
     """The version of a write in a view with ``stamp``, whose live owners have the versions
     ``stored`` ("": none). ``write_id`` is 16 random hexadecimal digits."""

@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.node.calls import Abandon, Attempt, CallAction, Calls, Mark, Succeeded
 from trex_paxos.core.node.process import NO_LEASE, NodeProcess
 from trex_paxos.core.node.stamps import Complaint, Kind
-from trex_paxos.core.node.versions import version_after
+from trex_paxos.core.node.versions import is_ahead, version_after
 
 TICK_MS: Final = 100
 """The interval of a write's steps while it waits for an owner that may be failing."""
@@ -47,6 +47,8 @@ class Write(Calls):
     watched_ms: int | None = None
     """The time of the last step, if enough owners had answered by then."""
     complained_ms: int | None = None
+    ahead: str = ""
+    """The version from a newer view, because of which it has asked all owners again."""
 
     @property
     def _kind(self) -> Kind:
@@ -83,10 +85,20 @@ class Write(Calls):
             return self._waiting(view, actions, why, now_ms, wake_ms)
         if self._kind == "write":
             return [*actions, Succeeded(members)]
-        stored = [each.version for each in self.owners.values()]
-        self.version = version_after(stored, max(view.stamp, self.heard), self.id)
+        self._take_version(view)
         self.owners = {}
         return actions + self.step(view, now_ms, lags)
+
+    def _take_version(self, view: NodeRing) -> None:
+        """Take a version, unless all owners must be asked again. A copy may have brought a version
+        to an owner that has not heard of its stamp. Its source has, and says so the next time.
+        Only if nobody does has the data outlived its voters."""
+        stored = [each.version for each in self.owners.values()]
+        stamp, newest = max(view.stamp, self.heard), max(stored)
+        if is_ahead(newest, stamp) and newest != self.ahead:
+            self.ahead = newest
+        else:
+            self.version = version_after(stored, stamp, self.id)
 
     def _marks(self, view: NodeRing, members: Sequence[Member]) -> dict[str, Mark]:
         """An owner in a new epoch needs the write again, since it may have lost it (rule 2). For a

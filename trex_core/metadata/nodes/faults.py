@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.metadata.commands import (
+    Compare,
     ConfigCompare,
     ConfigPut,
     Member,
@@ -23,8 +24,10 @@ from trex_paxos.core.metadata.commands import (
     Txn,
 )
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.nodes.view import NodeRing, typed
+from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX
+from trex_paxos.core.metadata.rings.specs import key_of
 
 FAULT_SUFFIX: Final = "@fault"
 TEXT_CHARS_MAX: Final = 300
@@ -71,7 +74,8 @@ def fault_of(view: NodeRing, name: str) -> Fault | None:
 def in_words(name: str, fault: Fault) -> str:
     """Why the node ``name`` is out of the writes, or should be."""
     if fault.is_held:
-        return f"An operator holds {name} out: {fault.why}. `trex ring let-in {name}` ends that"
+        let_in = f"trex ring let-in {typed(name)}"
+        return f"An operator holds {name} out: {fault.why}. `{let_in}` ends that"
     if fault.by == name:
         return f"{name} has reported itself: {fault.why}"
     return f"{fault.by} has reported {name}: {fault.why}"
@@ -131,8 +135,12 @@ def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) ->
 
 def unchanged(view: NodeRing, name: str) -> ConfigCompare:
     """The comparison that the report on the node ``name`` is as in ``view``."""
-    entry = view.config.get(fault_key(name))
-    return ConfigCompare(fault_key(name), slot=0 if entry is None else entry.slot)
+    return _entry_unchanged(view, fault_key(name))
+
+
+def _entry_unchanged(view: NodeRing, key: str) -> ConfigCompare:
+    entry = view.config.get(key)
+    return ConfigCompare(key, slot=0 if entry is None else entry.slot)
 
 
 def reporting(view: NodeRing, member: Member, report: Fault) -> Txn:
@@ -151,11 +159,15 @@ def giving_up(view: NodeRing, member: Member, report: Fault) -> Txn:
 def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> Txn:
     """The step that takes down ``member``, which :func:`can_be_spared`. It holds only if the nodes
     that stand in for it are unchanged, so two owners of a range never go out together."""
-    others = view.relied_on((member.id,)) if status_of(member) == "current" else ()
-    compare = (
+    is_current = status_of(member) == "current"
+    others = view.relied_on((member.id,)) if is_current else ()
+    compare: tuple[Compare, ...] = (
         MemberCompare(member.id, lease=member.lease),
         unchanged(view, member.id),
         NodesCompare((member.id, *sorted(others)), view.slot),
     )
+    if is_current:  # after a plan or with a greater m, they may not be enough
+        compare += (_entry_unchanged(view, key_of(view.name, "min_current")),)
+        compare += tuple(places_unchanged(view.own_members, view.specs, view.name))
     then: tuple[Operation, ...] = () if report is None else reporting(view, member, report).then
     return Txn(compare, (*then, NodeUpdate(member.id, "down")))

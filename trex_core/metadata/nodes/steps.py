@@ -35,7 +35,7 @@ from trex_paxos.core.metadata.commands import (
     range_of,
 )
 from trex_paxos.core.metadata.nodes.copying import Obstacle, accepts_loss, has_fetched, no_source
-from trex_paxos.core.metadata.nodes.faults import fault_key
+from trex_paxos.core.metadata.nodes.faults import fault_key, fault_of, unchanged
 from trex_paxos.core.metadata.nodes.layout import Owners
 from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
@@ -223,6 +223,9 @@ def _may_remove(view: NodeRing, member: Member) -> bool:
     the nodes, and moving their data would overload the others."""
     if status_of(member) != "down" or remove_after_s_of(view.config, view.name) is None:
         return False
+    fault = fault_of(view, member.id)
+    if fault is not None and fault.is_held:
+        return False
     ring = view.layout.ring
     down = sum(each.state == "down" for each in view.nodes)
     return 4 * down <= ring.members and ring.members > ring.settings.replication_factor
@@ -294,6 +297,8 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
         NodesCompare(tuple(sorted(involved)), view.slot),
         *places_unchanged(view.own_members, view.specs, view.name),
     )
+    if plan.is_automatic:  # an operator may have held its node out meanwhile
+        compare += (unchanged(view, plan.member),)
     then: list[Operation] = [MemberLeave(name) for name in plan.leavers]
     for name in plan.leavers:
         then += (ConfigDeleteRange(key, key + "\0") for key in (holder_key(name), fault_key(name)))
