@@ -3,7 +3,7 @@
 import argparse
 from collections import Counter
 
-from tests.node.simulation.world import simulate
+from tests.node.simulation.events import simulate
 
 parser = argparse.ArgumentParser(prog="python -m tests.node.simulation", description=__doc__)
 parser.add_argument("--seeds", type=int, default=1000, help="how many seeds")

@@ -1,234 +1,259 @@
-"""One run of a node's program: its listener, its leases, its work, its writes and its reads."""
+"""One run of a node: it carries out the actions of ``NodeMachine``, as ``node.work`` does."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import TYPE_CHECKING
 
-from tests.node.simulation.cluster import KEYS, Cluster
-from tests.node.simulation.tasks import until
+from tests.node.simulation.gateway import Gateway
+from tests.node.simulation.judge import Shown
+from tests.node.simulation.program import Program
+from tests.node.simulation.tasks import sleep
+from tests.node.simulation.voters import CLUSTER, TTL_MS
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import steps
-from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.node.node import Node
-from trex_paxos.node.position import MemberGoneError, NodePosition, NotCurrent
-from trex_paxos.node.work import NodeWork, StoreCalls
-from trex_paxos.voters.driver.errors import Rejected
+from trex_paxos.core.node import actions
+from trex_paxos.core.node.machine import NodeMachine
+from trex_paxos.core.node.part import Part
+from trex_paxos.core.node.process import NodeProcess
 
-WRITE_ROUNDS = 3
+if TYPE_CHECKING:
+    from tests.node.simulation.world import World
+
+SURE_MS = TTL_MS * 5 // 6
+STREAM_MS = 1000
+ACTIONS_MAX = 100
+"""No part takes more actions in a second."""
 
 
 @dataclass
 class Lease:
-    """The voters end a lease only after its holder's clock has: once it is no longer ``held``."""
+    """A lease, which is held until ``sure_ms`` by its holder's clock. A renewal may revive it."""
 
     id: int
-    held: bool = True
+    sure_ms: int
 
 
-class Position(NodePosition):
-    async def while_live(self, _member: c.Member, call: Callable[[], Awaitable]) -> object:
-        """Needs no event loop. A call ends by itself, see :meth:`Process._reach`."""
-        return await call()
+class Process(Gateway):
+    """The node ``name`` on the disk that it has now."""
 
+    me: NodeProcess
 
-async def take_step(cluster: Cluster, view: NodeRing) -> bool:
-    """What a runner of plans does with ``view``. Returns False if there was nothing to do."""
-    step = steps.next_step(view, cluster.now_ms)
-    if step is None:
-        return False
-    if step.after_slot:
-        await cluster.wait_applied(step.after_slot)
-    await cluster.execute(step.txn)
-    return True
+    def __init__(self, world: World, name: str, *, carries_stamps: bool) -> None:
+        confirms = world.confirming == "nodes"
+        super().__init__(world, name, world.view.slot, confirms=confirms)
+        disk, salt = world.disks[name], world.chance.randbytes(8).hex()
+        hold = c.NodeHold(name, 0, not disk.is_restored, True, zone=world.chance.choice("xyz"))
+        if not carries_stamps:
+            disk.label = disk.label or salt
+            hold = c.NodeHold(name, 0, disk.was_current, True, zone=hold.zone, disk=disk.label)
+        self.me = NodeProcess(name, CLUSTER, salt, carries_stamps, confirms)
+        self.machine = NodeMachine(self.me, hold, TTL_MS, deletes=True)
+        self.program = Program(self)
+        self.lease: Lease | None = None
+        self.has_started = False
+        """Whether ``open_node`` has returned."""
+        self._shown = Shown(disk, disk.wipes)
+        self._own_choices: list[c.Txn] = []
+        """The steps down that no report has caused."""
+        for part in self.machine.parts:
+            world.tasks.start(self._run(part), self)
+        world.tasks.start(self._watch_stream(), self)
 
-
-class Process:
-    """The program of the node ``name``. It also stands in for that node's listener."""
-
-    def __init__(self, cluster: Cluster, name: str, zone: str | None = None) -> None:
-        self.name = name
-        self.position = Position(name, cluster.view)
-        self.is_cut_off = False
-        """Whether it gets no news and no new lease. It may still renew the one that it has."""
-        self.is_removed = False
-        self.lease = Lease(0, held=False)
-        self._cluster = cluster
-        self._zone = zone
-        self._disk = cluster.disks[name]
-        self._node = Node(cluster, self, self.position, None)
-        cluster.running[name] = self
-        cluster.tasks.start(self._listen(), self)
-        cluster.tasks.start(self._register(), self)
+    @property
+    def sure_lease(self) -> int:
+        lease = self.lease
+        return lease.id if lease is not None and self.now_ms < lease.sure_ms else 0
 
     def kill(self) -> None:
-        self.lease.held = False
-        self._cluster.tasks.cancel_all(self)
-        self._cluster.tasks.paused.discard(self)
-        del self._cluster.running[self.name]
+        self.world.tasks.cancel_all(self)
+        self.world.tasks.resume(self)
+        del self.world.running[self.name]
 
     def stop(self) -> None:
-        """End as ``NodeRegistrar.leave`` does."""
+        """End as ``NodeLease.leave`` does, but leave the lease to expire."""
         self.kill()
-        if self.lease.id:
-            own = c.MemberCompare(self.name, lease=self.lease.id)
-            self._cluster.commit(c.Txn((own,), (c.NodeUpdate(self.name, "down"),)))
+        for lease in self.machine.holding.own_leases:
+            own = c.MemberCompare(self.name, lease=lease)
+            self.world.send(c.Txn((own,), (c.NodeUpdate(self.name, "down"),)))
 
-    # --- the listener -----------------------------------------------------------------------
+    def lose_lease(self) -> None:
+        """End its lease, first by its own clock, as if all had stood still for that long."""
+        lease, self.lease = self.lease, None
+        self.world.voters.expire(lease.id)
 
-    async def _listen(self) -> None:
-        cluster, position = self._cluster, self.position
-        while True:
-            await until(lambda: position.view is not cluster.view and not self.is_cut_off)
-            some = cluster.chance.randint(position.view.slot + 1, cluster.view.slot)
-            position.view = cluster.views[cluster.chance.choice((some, -1))]
-            cluster.reported[self.lease.id] = position.view.slot
+    def step_down(self) -> None:
+        self.me.give_up("its program has stepped down")
+        self.listener.wake()
 
-    async def _caught_up(self, slot: int) -> None:
-        await until(lambda: self.position.view.slot >= slot)
+    def lose_data(self) -> None:
+        disk = self.program.disk
+        label = disk.label
+        disk.wipe()
+        self._shown = Shown(disk, disk.wipes)
+        if not self.me.carries_stamps:
+            disk.label = label
+        self.me.lose_data()
+        self.listener.wake()
 
-    async def barrier(self, _deadline_s: float) -> None:
-        await self._caught_up(self._cluster.view.slot)
+    # --- the parts --------------------------------------------------------------------------
 
-    # --- leases, as in NodeRegistrar --------------------------------------------------------
+    async def _run(self, part: Part) -> None:
+        listener, me, seconds = self.listener, self.me, Counter()
+        with listener.watching() as woken:
+            while True:
+                action = part.next(me, listener.view, self.now_ms)
+                if part is self.machine.holding:
+                    self._follow_holding()
+                if isinstance(action, actions.Wait):
+                    await listener.sleep(woken, action.ms, action.slot)
+                    continue
+                seconds[second := self.now_ms // 1000] += 1
+                assert seconds[second] <= ACTIONS_MAX, f"{self.name} repeats {action} at once"
+                try:
+                    outcome = await self._carry_out(part, action)
+                except OSError as error:
+                    outcome = actions.Failed(str(error))
+                part.done(me, action, outcome, self.now_ms)
+                listener.wake()
 
-    async def _register(self) -> None:
-        cluster, leases, has_owned = self._cluster, {0}, False
-        while True:
-            await until(lambda: self._may_register(leases))
-            own = self._row()
-            if own is None and has_owned:
-                self.is_removed = True
-                return
-            has_owned = has_owned or (own is not None and own.state != "joining")
-            lease = self.lease = Lease(cluster.commit(c.LeaseGrant(5000)).slot)
-            leases.add(lease.id)
-            cluster.tasks.start(_expire(cluster, lease))
-            with suppress(Rejected):
-                if (await cluster.execute(self._hold(own))).held:
-                    self._disk.is_blank = False
-                    await self._work_on(lease)
-                    has_owned = has_owned or lease.held
-            lease.held = False
+    def _follow_holding(self) -> None:
+        holding, me = self.machine.holding, self.me
+        row = me.row_in(self.listener.view)
+        if not holding.lease:
+            self.lease = None
+        if row is not None and me.is_working:
+            self.has_started = True
+            self.program.disk.was_current |= row.state == "up"
+        elif holding.has_started and not holding.is_held:
+            self.has_started = True
 
-    def _may_register(self, leases: set[int]) -> bool:
-        row = self._row()
-        return not self.is_cut_off and (row is None or row.lease in leases)
+    async def _carry_out(self, part: Part, action: actions.Action) -> actions.Outcome:
+        world, voters, name = self.world, self.world.voters, self.name
+        point = type(part).__name__.lower()
+        match action:
+            case actions.Send(txn=txn):
+                return await self._send(part, point, txn)
+            case actions.AskApplied():
+                return await voters.ask(name, point, partial(voters.behind, action))
+            case actions.Grant():
+                return await self._grant()
+            case actions.AskVoters():
+                await self.listener.barrier()
+            case actions.ReadRing():
+                return await voters.ask(name, point, lambda: voters.view)
+            case actions.Copy():
+                return await self._copy(action)
+            case actions.Delete(ranges=ranges):
+                await self.program.delete(ranges)
+            case actions.LoadLabel():
+                await world.tasks.lag("label", name)
+                if part is self.machine.holding:
+                    self._shown = Shown(self.program.disk, self.program.disk.wipes)
+                return self.program.disk.label
+            case actions.SaveLabel(text=text):
+                await self._save_label(text)
+            case actions.Refuse(why=why):
+                await self._refuse(why)
+        return None
 
-    def _row(self) -> c.Member | None:
-        return self._cluster.view.members.get(self.name)
+    async def _send(self, part: Part, point: str, txn: c.Txn) -> actions.Sent:
+        world, me, machine = self.world, self.me, self.machine
+        if part is machine.holding:
+            world.judge.shown[me.lease] = self._shown
+        if part is machine.fitness and (me.fault or (me.stuck_ms and not me.carries_stamps)):
+            self._own_choices.append(txn)
+        is_by_report = part in (machine.fitness, machine.reporting) and txn not in self._own_choices
 
-    def _hold(self, own: c.Member | None) -> c.Txn:
-        hold = c.NodeHold(self.name, self.lease.id, not self._disk.is_blank, True, zone=self._zone)
-        if own is None:
-            return c.Txn((c.MemberCompare(self.name, exists=False),), (hold,))
-        then = (c.NodeUpdate(self.name, "down"), hold) if own.lease else (hold,)
-        return c.Txn((c.MemberCompare(self.name, lease=own.lease),), then)
+        def commit() -> c.Outcome:
+            before = world.view
+            result = world.voters.commit(txn)
+            if is_by_report:
+                world.judge.taken_out(before)
+            return result
 
-    async def _work_on(self, lease: Lease) -> None:
-        """Work until ``lease`` is lost, or the node is removed."""
-        cluster, position = self._cluster, self.position
-        position.lease = lease
-        calls = StoreCalls(self._copy, self._delete)
-        work = NodeWork(cluster, position, lease.id, calls, self._caught_up)
-        turns = work._copy_or_delete, self._run_plans
-        tasks = [cluster.tasks.start(self._repeat(turn), self) for turn in turns]
-        await until(lambda: not lease.held or (self._row() is None and not self.is_cut_off))
-        for task in tasks:
-            cluster.tasks.cancel(task)
-        position.lease = None
+        result = await world.voters.ask(self.name, point, commit)
+        if isinstance(result, c.RejectedResult):
+            raise ConnectionError(result.detail)
+        return actions.Sent(result.slot, result.held)
 
-    async def _repeat(self, turn: Callable[[NodeRing], Awaitable[bool]]) -> None:
-        position = self.position
-        while True:
-            view = position.view
+    async def _save_label(self, text: str) -> None:
+        disk, lease = self.program.disk, self.me.lease
+        await self.world.tasks.lag("label", self.name)
+        self.program.check_space()
+        self.world.judge.labelled(self.name, lease, disk)
+        disk.label, disk.is_restored = text, False
+
+    async def _refuse(self, why: str) -> None:
+        self.world.tasks.note("refused", self.name, why)
+        self.world.refused[self.name] = self.program.disk
+        if not self.has_started:
+            self.stop()
+        await sleep(1)
+        raise ConnectionError(why)
+
+    async def _copy(self, action: actions.Copy) -> actions.Copied:
+        """A copy that is given up runs on."""
+        listener, me, outcome = self.listener, self.me, actions.Copied({}, {})
+
+        async def copy(each: actions.SourceCopy) -> None:
             try:
-                has_worked = position.row_in(view) is not None and await turn(view)
-            except (Rejected, ConnectionError):
-                has_worked = True
-            await until(lambda again=has_worked, view=view: again or position.view is not view)
+                outcome.answers[each.source] = await self.program.copy(each)
+            except OSError as error:
+                outcome.errors[each.source] = str(error)
+            me.copies -= 1
+            listener.wake()
 
-    async def _run_plans(self, view: NodeRing) -> bool:
-        is_runner = self._cluster.runs_plans and view.runner == self.name
-        if not is_runner or not await take_step(self._cluster, view):
-            return False
-        await self.barrier(0)
-        return True
+        def is_over(each: actions.SourceCopy) -> bool:
+            has_ended = each.source in outcome.answers or each.source in outcome.errors
+            return has_ended or not self.machine.transfers.wants(me, listener.view, each)
 
-    # --- the store --------------------------------------------------------------------------
+        await sleep(1)
+        with listener.watching() as woken:
+            for each in action.copies:
+                if not is_over(each):
+                    me.copies += 1
+                    self.world.tasks.start(copy(each), self)
+                while not is_over(each):
+                    await listener.sleep(woken, None)
+        return outcome
 
-    async def _reach(self, member: c.Member) -> None:
-        """Wait until some process answers at the address of ``member``. It may be a newer one."""
-        cluster = self._cluster
+    # --- the lease and the stream -----------------------------------------------------------
 
-        def is_paused() -> bool:
-            return cluster.running.get(member.id) in cluster.tasks.paused
+    async def _grant(self) -> int:
+        self.lease, asked_ms = None, self.now_ms
+        granted = await self.world.voters.ask(self.name, "holding", self.world.voters.grant)
+        self.lease = Lease(granted, asked_ms + SURE_MS)
+        self.world.tasks.start(self._renew(self.lease), self)
+        self._report_applied()
+        return granted
 
-        await until(lambda: not is_paused() or not self.position.is_live(member))
-        if is_paused():
-            raise MemberGoneError(member.id)
-        if member.id not in cluster.running:
-            raise ConnectionRefusedError(member.id)
-
-    async def _copy(self, source: c.Member, ranges: TokenRanges) -> None:
-        await self._reach(source)
-        theirs = self._cluster.disks[source.id].writes
-        found = {key: set(theirs[key]) for key in KEYS if key in ranges}
-        await until()
-        for key, writes in found.items():
-            self._disk.writes[key] |= writes
-        self._cluster.note("copied", self.name, "from", source.id, *found)
-
-    async def _delete(self, ranges: TokenRanges) -> None:
-        await until()
-        for key in KEYS:
-            if key in ranges and self._disk.writes.pop(key, None):
-                self._cluster.note("deleted", self.name, key)
-
-    async def write(self, key: str, number: int) -> None:
-        """As ``Node.write``, but it may ask for the acknowledgment before all have answered."""
-        cluster, written = self._cluster, {}
-
-        async def send(member: c.Member, ended: list[str]) -> None:
-            with suppress(ConnectionError):
-                await self._reach(member)
-                cluster.disks[member.id].writes[key].add(number)
-                cluster.note("stored", key, number, "at", member.id)
-                written[member.id] = member
-            ended.append(member.id)
-
-        for rounds_left in reversed(range(WRITE_ROUNDS)):
-            missing, ended = self.position.view.missing(key, written.values()), []
-            for member in missing:
-                cluster.tasks.start(send(member, ended), f"writes to {member.id}")
-            is_hasty = rounds_left > 0 and cluster.chance.random() < 0.1
-            wanted = len(missing) - 1 if is_hasty else len(missing)
-            await until(partial(_has_length, ended, wanted))
-            if await self._node.may_acknowledge(key, list(written.values())):
-                cluster.acknowledged[key].add(number)
-                cluster.note("acknowledged", key, number, self.name, self.position.view.slot)
+    async def _renew(self, lease: Lease) -> None:
+        voters, pause_ms = self.world.voters, TTL_MS // 3
+        while True:
+            await sleep(pause_ms)
+            if self.lease is not lease:
                 return
+            asked_ms, pause_ms = self.now_ms, TTL_MS // 12
+            with suppress(OSError):
+                if not await voters.ask(self.name, "renewal", partial(voters.renew, lease.id)):
+                    lease.sure_ms = 0
+                    return
+                if self.lease is lease and not self.sure_lease:
+                    self.world.tasks.note("lease revived", self.name)
+                    self.listener.wake()
+                lease.sure_ms, pause_ms = asked_ms + SURE_MS, TTL_MS // 3
 
-    async def read(self, key: str) -> None:
-        """Answer a read, whoever has asked for it."""
-        cluster = self._cluster
-        before = set(cluster.acknowledged[key])
-        with suppress(NotCurrent):
-            async with self._node.reading(key):
-                await until()
-                found = set(self._disk.writes[key])
-            cluster.seen["read"] += 1
-            lacking = (before & cluster.acknowledged[key]) - found
-            assert not lacking, f"a read of {key} at {self.name} lacks the writes {lacking}"
+    def _report_applied(self) -> None:
+        if self.lease is not None:
+            self.world.voters.applied[self.lease.id] = self.listener.view.slot
 
-
-def _has_length(items: list[str], length: int) -> bool:
-    return len(items) >= length
-
-
-async def _expire(cluster: Cluster, lease: Lease) -> None:
-    await until(lambda: not lease.held)
-    cluster.commit(c.LeaseExpire(lease.id))
+    async def _watch_stream(self) -> None:
+        while True:
+            await sleep(STREAM_MS)
+            is_following = ("stream", self.name) not in self.world.tasks.paused
+            self.me.note_stream(STREAM_MS, is_following=is_following, sure_lease=self.sure_lease)
+            if self.me.stuck_ms:
+                self.listener.wake()

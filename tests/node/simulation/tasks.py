@@ -1,49 +1,108 @@
-"""Coroutines that run without an event loop, one step at a time, in an order that a seed picks."""
+"""Coroutines that run in simulated time, with delays that a seed picks."""
 
 from __future__ import annotations
 
+import heapq
 import random
 import types
+from collections import Counter
 from collections.abc import Callable, Coroutine, Generator
 from dataclasses import dataclass
+from itertools import count
 
-SPEEDS = (1.0, 1.0, 1.0, 0.2, 0.02)
-"""The chances of tasks to be picked. Races need some that are much slower than the others."""
-
-
-@types.coroutine
-def until(is_ready: Callable[[], object] = lambda: True) -> Generator[object, None, None]:
-    """Let other tasks run, at least until ``is_ready``."""
-    yield is_ready
+STEPS_AT_ONCE_MAX = 20_000
 
 
 @dataclass(eq=False)
 class Task:
-    """A coroutine. Its ``owner`` is its process, or else a name by which a test can pause it."""
+    """A coroutine, which stands still and ends with its ``owner``."""
 
     coroutine: Coroutine
     owner: object
-    speed: float
-    is_ready: Callable[[], object] = lambda: True
+    point: object = None
+    """Where it waits."""
+    turn: int = 0
+    """Counts its waits. So of two reasons to wake it, only the first does."""
+
+
+@types.coroutine
+def sleep(ms: int | None, point: object = None) -> Generator[object, None, None]:
+    """Wait for ``ms`` (None: until woken), and then for as long as ``point`` is paused."""
+    yield ms, point
+
+
+class Signal:
+    """Wakes one task. If that is not waiting, its next wait ends at once."""
+
+    def __init__(self, tasks: Tasks) -> None:
+        self._tasks = tasks
+        self._waiter: Task | None = None
+        self._is_set = False
+
+    def set(self) -> None:
+        if self._waiter is not None and not self._is_set:
+            self._tasks.wake(self._waiter)
+        self._is_set = True
+
+    async def wait(self, ms: int | None = None) -> None:
+        if not self._is_set:
+            self._waiter = self._tasks.current
+            await sleep(ms)
+        self._waiter, self._is_set = None, False
 
 
 class Tasks:
-    """All running tasks. Those whose owner is in ``paused`` stand still."""
+    """All running tasks, their time, and the story of what they have done."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
-        self._all: list[Task] = []
+    def __init__(self, seed: int) -> None:
+        self.chance = random.Random(seed)
+        self.now_ms = 0
+        self.current: Task | None = None
+        self.mishaps = 0.0
+        """The chance that a step is very slow, or that a message is lost or repeated."""
         self.paused: set[object] = set()
+        """The owners and the points at which tasks stand still."""
+        self.seen: Counter[str] = Counter()
+        """How often each case has occurred."""
+        self.story: list[tuple[object, ...]] = []
+        self._all: dict[Task, None] = {}
+        self._due: list[tuple[int, int, Task, int]] = []
+        self._held: list[tuple[Task, int]] = []
+        self._order = count()
+
+    def note(self, case: str, *details: object) -> None:
+        self.seen[case] += 1
+        self.story.append((self.now_ms, case, *details))
+
+    def has_mishap(self) -> bool:
+        return self.chance.random() < self.mishaps
+
+    def lag(self, point: str, name: str) -> Generator[object, None, None]:
+        """The time that the step ``point`` of the process ``name`` takes."""
+        most_ms = self.chance.choice((30, 300, 3000)) if self.has_mishap() else 4
+        return sleep(1 + int(most_ms * self.chance.random()), (point, name))
 
     def start(self, coroutine: Coroutine, owner: object = None) -> Task:
-        task = Task(coroutine, owner, self._chance.choice(SPEEDS))
-        self._all.append(task)
+        task = Task(coroutine, owner)
+        self._all[task] = None
+        self.wake(task)
         return task
+
+    def later(self, ms: int, call: Callable[[], object]) -> None:
+        async def wait() -> None:
+            await sleep(ms)
+            call()
+
+        self.start(wait())
+
+    def wake(self, task: Task, after_ms: int = 0) -> None:
+        heapq.heappush(self._due, (self.now_ms + after_ms, next(self._order), task, task.turn))
 
     def cancel(self, task: Task) -> None:
         if task in self._all:
-            self._all.remove(task)
-            task.coroutine.close()
+            del self._all[task]
+            if task is not self.current:
+                task.coroutine.close()
 
     def cancel_all(self, owner: object = ...) -> None:
         """Cancel the tasks of ``owner``, or by default all."""
@@ -51,35 +110,43 @@ class Tasks:
             if owner in (..., task.owner):
                 self.cancel(task)
 
-    def change_a_speed(self) -> None:
-        if self._all:
-            self._chance.choice(self._all).speed = self._chance.choice(SPEEDS)
+    def resume(self, *paused: object) -> None:
+        self.paused.difference_update(paused)
+        held, self._held = self._held, []
+        self.chance.shuffle(held)
+        for task, turn in held:
+            if task.turn == turn:
+                self.wake(task)
 
-    def level_speeds(self) -> None:
-        for task in self._all:
-            task.speed = 1.0
-
-    def step(self, *, may_idle: bool = False) -> bool:
-        """Run one task up to its next wait. Returns False if none is ready. With ``may_idle``, a
-        slow task stays slow although no other is ready."""
-        ready = [each for each in self._all if each.owner not in self.paused and each.is_ready()]
-        if not ready:
-            return False
-        speeds = [each.speed for each in ready]
-        if may_idle and self._chance.random() > sum(speeds):
-            return True
-        (task,) = self._chance.choices(ready, speeds)
-        self._run(task)
+    def run(self, ms: int, is_done: Callable[[], object] = lambda: False) -> bool:
+        """Run for ``ms``, or until ``is_done``. Returns whether it is."""
+        ends_ms, steps = self.now_ms + ms, 0
+        while not is_done():
+            if not self._due or self._due[0][0] > ends_ms:
+                self.now_ms = ends_ms
+                return False
+            at_ms, _, task, turn = heapq.heappop(self._due)
+            steps = steps + 1 if at_ms == self.now_ms else 0
+            assert steps < STEPS_AT_ONCE_MAX, "the tasks never come to rest"
+            self.now_ms = at_ms
+            if task.turn == turn and task in self._all:
+                self._step(task)
         return True
 
-    def step_each(self, owner: object) -> None:
-        """Run each ready task of ``owner`` up to its next wait."""
-        for task in list(self._all):
-            if task.owner is owner and task.is_ready():
-                self._run(task)
-
-    def _run(self, task: Task) -> None:
+    def _step(self, task: Task) -> None:
+        if task.owner in self.paused or task.point in self.paused:
+            self._held.append((task, task.turn))
+            return
+        self.current = task
+        task.turn += 1
         try:
-            task.is_ready = task.coroutine.send(None)
+            ms, task.point = task.coroutine.send(None)
         except StopIteration:
-            self._all.remove(task)
+            self._all.pop(task, None)
+            return
+        finally:
+            self.current = None
+        if task not in self._all:  # it has cancelled itself
+            task.coroutine.close()
+        elif ms is not None:
+            self.wake(task, ms)

@@ -1,52 +1,146 @@
-"""A store with its users, its operator and its faults, and the history that a seed gives it."""
+"""A store with its voters, disks, processes and judge, and what its users and operator can do."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count
-from unittest.mock import patch
 
-from tests.node.simulation.cluster import KEYS, Cluster, Disk
-from tests.node.simulation.process import Process, take_step
+from tests.node.simulation.disks import KEYS, Disk
+from tests.node.simulation.gateway import DEADLINE_MS, Gateway
+from tests.node.simulation.judge import Judge
+from tests.node.simulation.network import Network
+from tests.node.simulation.process import Process
+from tests.node.simulation.tasks import Tasks
+from tests.node.simulation.voters import BEGAN_MS, CLUSTER, Voters
+from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import steps
-from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes import faults, steps
+from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.node import work
+from trex_paxos.core.node.actions import AskApplied, Send
+from trex_paxos.core.node.labels import label_in
+from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.core.node.runner import Runner
 from trex_paxos.voters.client import node_plans
 from trex_paxos.voters.driver.errors import Rejected
 
 NAMES = "abcdef"
-SHAPES = ((3, 2), (2, 1), (3, 1), (2, 2))
-"""The replication factor and ``min_current``. Seeds take them in turn."""
-STEPS = 2500
-CALM_STEPS_MAX = 20_000
-STORY_LINES = 80
+REPORT_AFTER_MS = 800
+STORY_LINES = 120
 
 
-class World(Cluster):
-    """A ring of ``replicas`` copies, whose writes need ``min_current`` current owners."""
+class World:
+    """A ring of ``replicas`` copies, whose writes need ``min_current`` current owners. Its
+    ``programs`` carry "stamps", are "old" and carry none, or are "mixed"."""
 
-    def __init__(self, seed: int, replicas: int, min_current: int) -> None:
-        super().__init__(seed)
-        self._numbers = count(1)
-        self.commit(c.LevelRaise(c.NODES_LEVEL))
+    def __init__(self, seed: int, replicas: int, min_current: int, programs: str) -> None:
+        self.programs = programs
+        self.gives_versions = programs == "stamps"
+        """Whether the programs use TRex's versions, and not their own."""
+        self.confirming = ""
+        """Who has ``confirm_reads``: the "nodes", the "gateways", or nobody."""
+        self.tasks = Tasks(seed)
+        self.chance, self.seen = self.tasks.chance, self.tasks.seen
+        self.voters = Voters(self.tasks)
+        self.network = Network(self.tasks)
+        self.judge = Judge(self.tasks, self.voters)
+        self.running = self.network.running
+        self.disks: defaultdict[str, Disk] = defaultdict(self.new_disk)
+        """The disk that the machine of each node has."""
+        self.full: set[str] = set()
+        """The nodes that cannot write to their disks."""
+        self.refused: dict[str, Disk] = {}
+        """The last disk with which each node was refused."""
+        self.may_need_consent = False
+        """Whether data was lost, or given up."""
+        self.values = count(1)
+        self._gateways = count(1)
+        self.voters.commit(c.LevelRaise(STAMPS_LEVEL))
         self.set("replication_factor", replicas)
         self.set("min_current", min_current)
+        self.set("report_after_ms", REPORT_AFTER_MS)
         self.set("tokens_per_weight", self.chance.choice((1, 2)))
         self.set("spread", self.chance.choice(("none", "zone", "balanced")))
 
+    @property
+    def view(self) -> NodeRing:
+        return self.voters.view
+
+    def run_until(self, is_done: Callable[[], object], within_ms: int = 30_000) -> None:
+        assert self.tasks.run(within_ms, is_done), f"it has not happened within {within_ms} ms"
+
+    def settle(self) -> None:
+        """Run until the nodes have not changed the ring for a second."""
+        for _ in range(60):
+            slot = self.view.slot
+            self.tasks.run(1000)
+            if self.view.slot == slot:
+                return
+        raise AssertionError("the nodes never come to rest")
+
+    # --- processes --------------------------------------------------------------------------
+
+    def new_disk(self, **fields: object) -> Disk:
+        disk = Disk(**fields)
+        self.judge.disks.append(disk)
+        return disk
+
+    def start(self, name: str, *, carries_stamps: bool | None = None) -> None:
+        """In a mixed ring, a program may be upgraded at each start, but never goes back."""
+        if name in self.running:
+            return
+        if carries_stamps is None and self.programs == "mixed":
+            has_label = label_in(self.disks[name].label) is not None
+            carries_stamps = has_label or self.chance.random() < 0.4
+        elif carries_stamps is None:
+            carries_stamps = self.programs == "stamps"
+        self.refused.pop(name, None)
+        self.running[name] = Process(self, name, carries_stamps=carries_stamps)
+
+    def gateway(self, slot: int | None = None) -> Gateway:
+        """A new gateway, whose view is that of ``slot``, or else the newest."""
+        name, confirms = f"gateway-{next(self._gateways)}", self.confirming == "gateways"
+        return Gateway(self, name, self.view.slot if slot is None else slot, confirms=confirms)
+
+    # --- users ------------------------------------------------------------------------------
+
+    def begin(self, sender: Gateway, requests: Iterable[Coroutine]) -> list[bool | None]:
+        """Begin ``requests``. Returns a list that gets the result of each at its end."""
+        results: list[bool | None] = []
+
+        async def run(index: int, request: Coroutine) -> None:
+            results[index] = await request
+
+        for index, request in enumerate(requests):
+            results.append(None)
+            self.tasks.start(run(index, request), sender)
+        return results
+
+    def end(self, results: list[bool | None]) -> int:
+        """Run until the requests with ``results`` have ended. Returns how many have succeeded."""
+        self.run_until(lambda: None not in results, 10 * DEADLINE_MS)
+        return sum(results)
+
+    def write_all(self, sender: Gateway, deadline_ms: int = DEADLINE_MS) -> int:
+        return self.end(self.begin(sender, (sender.write(key, deadline_ms) for key in KEYS)))
+
+    def read_all(self, sender: Gateway, deadline_ms: int = DEADLINE_MS) -> int:
+        return self.end(self.begin(sender, (sender.read(key, deadline_ms) for key in KEYS)))
+
+    # --- the operator -----------------------------------------------------------------------
+
     def set(self, setting: str, value: object) -> None:
-        self.commit(c.ConfigPut(f"ring/{setting}", str(value)))
+        self.voters.commit(c.ConfigPut(f"ring/{setting}", str(value)))
 
-    def start(self, name: str) -> None:
-        if name not in self.running:
-            Process(self, name, self.chance.choice("xyz"))
+    def send(self, txn: c.Txn) -> None:
+        async def send() -> None:
+            with suppress(OSError):
+                await self.voters.ask("operator", "command", partial(self.voters.commit, txn))
 
-    def write(self, process: Process, key: str) -> None:
-        self.tasks.start(process.write(key, next(self._numbers)), process)
+        self.tasks.start(send())
 
     def ask(self, plan: Plan) -> None:
         """Ask for ``plan``, as an operator's command does."""
@@ -55,244 +149,46 @@ class World(Cluster):
             if isinstance(step, c.Txn):
                 self.send(step)
 
-    def send(self, txn: c.Txn) -> None:
-        async def send() -> None:
-            self.commit(txn)
+    def cancel(self, plan: Plan) -> None:
+        self.send(steps.cancellation(plan))
 
-        self.tasks.start(send())
+    def accept_loss(self) -> bool:
+        """Returns whether anything was waiting for that."""
+        consent = node_plans.consent(self.view, ())
+        if consent is not None:
+            self.may_need_consent = True
+            self.send(consent[1])
+        return consent is not None
 
-    def run_until(self, is_done: Callable[[], object] = lambda: False) -> None:
-        """Take steps without faults, until ``is_done`` or no task has anything to do."""
-        for _ in range(CALM_STEPS_MAX):
-            if is_done() or not self.tasks.step():
-                return
-            self.check()
-        raise AssertionError("the nodes never come to rest")
+    def hold_out(self, name: str) -> None:
+        if (member := self.view.members.get(name)) is not None:
+            hold = faults.Fault("operator", "maintenance", member.lease, is_held=True)
+            self.send(faults.reporting(self.view, member, hold))
 
-    def write_all(self) -> None:
-        """Write each key once, and run until nothing is left to do."""
-        for key in KEYS:
-            self.write(self.chance.choice(list(self.running.values())), key)
-        self.run_until()
+    def let_in(self, name: str) -> None:
+        self.send(c.Txn((), (c.ConfigDelete(faults.fault_key(name)),)))
 
-    # --- faults -----------------------------------------------------------------------------
-
-    def run_with_faults(self) -> None:
-        """Each seed leaves out some kinds of events, so that the others meet more often."""
-        chance = self.chance
-        events = {event: chance.choice((0, weight, 3 * weight)) for event, weight in EVENTS.items()}
-        events[_start] = 6 + sum(events[each] for each in (_kill, _stop, _lose_disk)) * 3
-        events[_resume] = 1 + events[_pause] + events[_cut_off]
-        rate = chance.choice((0.02, 0.05, 0.1))
-        for _ in range(STEPS):
-            draw = chance.random()
-            if draw < rate:
-                (event,) = chance.choices(list(events), list(events.values()))
-                self._happen(event, chance.choice(NAMES))
-            elif draw < rate + 0.02:
-                self.tasks.change_a_speed()
-            elif draw < rate + 0.12:
-                self._request()
-            else:
-                self.tasks.step(may_idle=True)
-            self.check()
-
-    def _happen(self, event: Callable[[World, str], None], name: str) -> None:
-        if event not in NEED_A_PROCESS or name in self.running:
-            self.note(event.__name__.strip("_"), name)
-            event(self, name)
-
-    def _request(self) -> None:
-        process = self.running.get(self.chance.choice(NAMES))
-        if process is None or process in self.tasks.paused:
-            return
-        key = self.chance.choice(KEYS)
-        if self.chance.random() < 0.5:
-            self.write(process, key)
-        else:
-            self.tasks.start(process.read(key), process)
-
-    # --- after the faults -------------------------------------------------------------------
-
-    def heal(self) -> None:
-        """End all faults. Then all nodes must become current, and all plans must end."""
-        self.note("healed")
-        self.tasks.level_speeds()
-        for name in NAMES:
-            _resume(self, name)
-        for _ in range(4 * len(NAMES)):
-            for member in self.view.nodes:
-                _start(self, member.id)
-            self.run_until(lambda: not self._are_all_running())
-            if self._are_all_running() and not self._help():
-                break
-        statuses = {each.id: status_of(each) for each in self.view.nodes}
-        assert set(statuses.values()) <= {"current"}, f"not all are current: {statuses}"
-        assert not self.view.plans, f"plans do not end: {self.view.plans}"
-        if len(statuses) >= self.view.min_current:
-            for name in self.running.keys() - statuses.keys():
-                self.running[name].kill()
-            before = self.seen["acknowledged"]
-            self.write_all()
-            assert self.seen["acknowledged"] == before + len(KEYS), "a write has failed"
-
-    def _are_all_running(self) -> bool:
-        processes = (self.running.get(each.id) for each in self.view.nodes)
-        return all(each is not None and not each.is_removed for each in processes)
-
-    def _help(self) -> bool:
-        """Do one thing that only an operator can. Returns False if none is needed."""
-        view = self.view
-        for plan in steps.waiting(view):
-            obstacle = steps.obstacle_of(view, plan)
-            if obstacle is not None and obstacle.why.endswith(("Start it", "Start another first")):
-                self.commit(steps.cancellation(plan))
-                return True
-        consent = node_plans.consent(view, ())
-        if consent is None:
-            return False
-        is_lost = self.seen["lose_disk"] or self.seen["accept_loss"]
-        assert is_lost, f"{consent[0]} cannot go on, although no data was lost"
-        self.note("needed consent")
-        self.commit(consent[1])
-        return True
-
-
-def _start(world: World, name: str) -> None:
-    if name in world.running and world.running[name].is_removed:
-        world.running[name].kill()
-    world.start(name)
-
-
-def _kill(world: World, name: str) -> None:
-    world.running[name].kill()
-
-
-def _stop(world: World, name: str) -> None:
-    world.running[name].stop()
-
-
-def _lose_disk(world: World, name: str) -> None:
-    """The next process may answer at once, while the old one still counts as current."""
-    world.running[name].kill()
-    world.disks[name] = Disk()
-    if world.chance.random() < 0.7:
-        world.start(name)
-
-
-def _lose_lease(world: World, name: str) -> None:
-    world.running[name].lease.held = False
-
-
-def _lose_all_leases(world: World, _: str) -> None:
-    for process in world.running.values():
-        process.lease.held = False
-
-
-def _pause(world: World, name: str) -> None:
-    world.tasks.paused.add(world.running[name])
-    if world.chance.random() < 0.5:
-        _lose_lease(world, name)
-
-
-def _cut_off(world: World, name: str) -> None:
-    world.running[name].is_cut_off = True
-    if world.chance.random() < 0.5:
-        _lose_lease(world, name)
-
-
-def _resume(world: World, name: str) -> None:
-    """Those that hold up the others go on sooner than those whose view only grows old."""
-    for process in world.running.values():
-        row = world.view.members.get(process.name)
-        if process.name == name or (row is not None and row.lease):
-            world.tasks.paused.discard(process)
-            process.is_cut_off = False
-
-
-def _leave(world: World, name: str) -> None:
-    world.ask(Plan("leave", "prepared", (), member=name))
-
-
-def _replace(world: World, name: str) -> None:
-    if free := [each for each in NAMES if each not in world.view.members]:
-        successor = world.chance.choice(free)
-        world.ask(Plan("replace", "prepared", (), member=name, successor=successor))
-
-
-def _move(world: World, name: str) -> None:
-    weight, zone = world.chance.randint(1, 3), world.chance.choice("xyz")
-    world.ask(Plan("move", "prepared", (), weight, zone, member=name))
-
-
-def _cancel(world: World, _: str) -> None:
-    if world.view.plans:
-        world.send(steps.cancellation(world.chance.choice(world.view.plans)))
-
-
-def _run_elsewhere(world: World, _: str) -> None:
-    """Any client may take a step, from a view of any age."""
-    world.tasks.start(take_step(world, world.chance.choice(world.views[-8:])))
-
-
-def _accept_loss(world: World, _: str) -> None:
-    if consent := node_plans.consent(world.view, ()):
-        world.send(consent[1])
-
-
-def _set_min_current(world: World, _: str) -> None:
-    world.set("min_current", world.chance.choice((1, 2)))
-
-
-def _remove_the_dead(world: World, _: str) -> None:
-    world.set("remove_after_s", 1)
-
-
-NEED_A_PROCESS = (_kill, _stop, _lose_disk, _lose_lease, _pause, _cut_off)
-EVENTS = {
-    _kill: 2,
-    _stop: 2,
-    _lose_disk: 1,
-    _lose_lease: 3,
-    _lose_all_leases: 0.3,
-    _pause: 1,
-    _cut_off: 2,
-    _leave: 2,
-    _replace: 2,
-    _move: 2,
-    _cancel: 1,
-    _run_elsewhere: 2,
-    _accept_loss: 0.5,
-    _set_min_current: 0.3,
-    _remove_the_dead: 0.5,
-}
-"""How often each event happens, compared with the others."""
+    def take_step(self, view: NodeRing) -> None:
+        """Take the next step of the plans in ``view``, as any client may."""
+        runner, me = Runner(is_operator=True), NodeProcess("", CLUSTER, "")
+        now_ms = BEGAN_MS + self.tasks.now_ms
+        action = runner.next(me, view, now_ms)
+        if isinstance(action, AskApplied):
+            runner.done(me, action, self.voters.behind(action), now_ms)
+            action = runner.next(me, view, now_ms)
+        if isinstance(action, Send):
+            self.send(action.txn)
 
 
 @contextmanager
-def opened(seed: int, replicas: int, min_current: int) -> Iterator[World]:
+def opened(seed: int, replicas: int, min_current: int, programs: str) -> Iterator[World]:
     """A world without nodes. An error in the block gets the seed and the last events as a note."""
-    world = World(seed, replicas, min_current)
-    with (
-        patch.object(work, "wait_applied", World.wait_applied),
-        patch.object(work.LOG, "disabled", new=True),
-    ):
-        try:
-            yield world
-        except Exception as error:
-            error.add_note("\n".join((f"seed {seed}", *world.story[-STORY_LINES:])))
-            raise
-        finally:
-            world.tasks.cancel_all()
-
-
-def simulate(seed: int) -> Counter[str]:
-    """Run the history of ``seed``, and return how often each case has occurred."""
-    with opened(seed, *SHAPES[seed % len(SHAPES)]) as world:
-        for name in NAMES[: world.chance.randint(1, 5)]:
-            world.start(name)
-        world.run_until()
-        world.write_all()
-        world.run_with_faults()
-        world.heal()
-        return world.seen
+    world = World(seed, replicas, min_current, programs)
+    try:
+        yield world
+    except Exception as error:
+        lines = (" ".join(map(str, line)) for line in world.tasks.story[-STORY_LINES:])
+        error.add_note("\n".join((f"seed {seed}, {replicas} copies, {programs}", *lines)))
+        raise
+    finally:
+        world.tasks.cancel_all()

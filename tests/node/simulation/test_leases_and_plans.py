@@ -1,0 +1,249 @@
+"""Rare histories around leases, copies and plans, with stamps and without."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.node.simulation.disks import KEYS
+from tests.node.simulation.events import SHAPES
+from tests.node.simulation.scenes import (
+    A_LEAVES,
+    BRIEFLY_MS,
+    cut_off,
+    deaf_gateway,
+    hang,
+    reach,
+    read_here,
+    release,
+    status,
+    stop,
+    store,
+    write_by_hand,
+)
+from trex_paxos.core.metadata.nodes import steps
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX, Plan
+
+each_shape = pytest.mark.parametrize(("replicas", "min_current"), SHAPES)
+each_program = pytest.mark.parametrize("programs", ["stamps", "old"])
+
+
+def reporters(world):
+    keys = [key for key in world.view.config if key.startswith(FETCHED_PREFIX) and "@" not in key]
+    return sorted(key.rpartition("/")[2] for key in keys)
+
+
+def has_fetched(world):
+    return world.view.started and not steps.fetching(world.view, world.view.started)
+
+
+@each_shape
+@each_program
+@pytest.mark.parametrize("is_back_in_time", [False, True])
+def test_a_gainer_goes_down_after_it_has_fetched(replicas, min_current, programs, is_back_in_time):
+    with store(replicas, min_current, replicas + 1, programs) as world:
+        world.ask(A_LEAVES)
+        world.run_until(lambda: reporters(world))
+        gainer = reporters(world)[0]
+        if is_back_in_time:  # its lease outlasts it, and nobody takes a step meanwhile
+            hang(world, "runner")
+        stop(world, gainer)
+        world.write_all(world.running["a"], BRIEFLY_MS)
+        world.start(gainer)
+        world.tasks.run(BRIEFLY_MS)
+        world.take_step(world.view)
+    assert "a" not in world.view.members
+
+
+@each_shape
+def test_a_stale_node_does_not_rise_when_another_goes_without_a_successor(replicas, min_current):
+    with store(replicas, min_current, replicas + 1) as world:
+        stop(world, "b")
+        world.write_all(world.running["a"], BRIEFLY_MS)
+        for name in reversed(list(world.running)):
+            stop(world, name)
+        world.start("b")
+        world.ask(A_LEAVES)
+        world.settle()
+        if min_current < replicas:  # else b has missed nothing
+            assert status(world, "b") == "returning"
+        assert world.view.started is None and "a" in world.view.members
+    assert "a" not in world.view.members
+
+
+def test_a_node_without_its_lease_neither_reads_nor_acknowledges():
+    with store(3, 1, 3, "old") as world:
+        stop(world, "b")
+        cut = cut_off(world, "a")
+        world.start("b")
+        reach(world, "b", "current")
+        assert read_here(world, cut) == write_by_hand(world, cut) == 0
+        assert world.write_all(cut, BRIEFLY_MS) == 0
+
+
+@each_program
+def test_a_node_that_is_down_and_does_not_know_it_serves_nothing_old(programs):
+    with store(programs=programs) as world:
+        cut = cut_off(world, "a")
+        assert world.write_all(world.running["b"]) == len(KEYS)
+        assert read_here(world, cut) == 0
+        assert world.read_all(cut) == len(KEYS)
+
+
+@pytest.mark.parametrize("programs", ["stamps", "mixed", "old"])
+def test_a_node_that_has_not_heard_of_its_removal_serves_nothing_old(programs):
+    with store(nodes=4, programs=programs) as world:
+        world.ask(A_LEAVES)
+        world.run_until(lambda: has_fetched(world))
+        gone = world.running["a"]
+        hang(world, "stream", "a")
+        world.run_until(lambda: "a" not in world.view.members)
+        world.start("e")
+        reach(world, "e", "current")
+        assert gone.sure_lease and world.write_all(world.running["e"]) == len(KEYS)
+        assert read_here(world, gone) == 0
+        world.read_all(gone, BRIEFLY_MS)
+        assert world.write_all(gone, BRIEFLY_MS) == 0
+        if programs != "stamps":
+            assert write_by_hand(world, gone) == 0
+
+
+def test_a_plan_waits_for_a_node_that_loses_ranges_and_reads_by_its_lease():
+    with store(nodes=4) as world:
+        hang(world, "stream", "d")
+        world.ask(Plan("leave", "prepared", (), member="d"))
+        world.run_until(lambda: has_fetched(world))
+        world.tasks.run(1000)
+        assert world.write_all(world.gateway()) == len(KEYS)
+        assert read_here(world, world.running["d"]) > 0
+
+
+@each_program
+def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again(programs):
+    with store(programs=programs) as world:
+        hang(world, "before write", "ac")
+        writer = world.running["a"]
+        writes = world.begin(writer, map(writer.write, KEYS))
+        world.tasks.run(BRIEFLY_MS)
+        world.tasks.paused.add(writer)  # it sees b only before and after its return
+        hang(world, "stream", "a")
+        stop(world, "b")
+        world.disks["b"] = world.new_disk()
+        world.start("b")
+        reach(world, "b", "returning")
+        release(world, "stream")
+        world.tasks.resume(writer)
+        reach(world, "b", "current")
+        release(world, "before write")
+        assert world.end(writes) == len(KEYS)
+
+
+@each_program
+def test_a_copy_from_a_new_process_with_an_empty_disk_does_not_count(programs):
+    with store(programs=programs) as world:
+        stop(world, "b")
+        world.write_all(world.running["a"])
+        hang(world, "copy request")
+        world.start("b")
+        world.run_until(lambda: world.running["b"].me.copies)
+        for name in "ac":
+            world.running[name].kill()  # the voters do not know yet
+            world.disks[name], world.may_need_consent = world.new_disk(), True
+            world.start(name)
+        release(world, "copy request")
+        world.tasks.run(10_000)
+        assert status(world, "b") == "returning"
+
+
+@each_program
+def test_a_read_that_began_before_a_deletion_returns_nothing_that_is_deleted(programs):
+    with store(programs=programs) as world:
+        process = world.running["a"]
+        hang(world, "before read", "a")
+        here = world.begin(process, map(process.program.read_here, KEYS))
+        through_calls = world.begin(process, map(process.read, KEYS))
+        world.tasks.run(20)
+        for name in "def":
+            world.start(name)
+        world.run_until(lambda: len(world.disks["a"].rows) < len(KEYS))
+        release(world, "before read")
+        assert world.end(here) == 0
+        assert world.end(through_calls) == len(KEYS)
+
+
+def test_a_read_with_a_stamp_that_began_before_a_deletion_is_not_sure():
+    with store() as world:
+        gateway = deaf_gateway(world)
+        hang(world, "before read")
+        reads = world.begin(gateway, map(gateway.read, KEYS))
+        world.tasks.run(20)
+        for name in "def":
+            world.start(name)
+        world.tasks.run(500)
+        assert world.seen["deleted"]
+        release(world, "before read")
+        world.end(reads)
+
+
+def test_a_deletion_that_outlasts_its_lease_ends_before_the_next_copy():
+    with store() as world:
+        hang(world, "delete", "a")
+        world.start("d")
+        world.run_until(lambda: world.running["a"].me.is_deleting)
+        world.running["a"].lose_lease()
+        world.ask(Plan("leave", "prepared", (), member="d"))
+        world.run_until(lambda: "d" not in world.view.members)
+        world.tasks.run(1000)
+        assert world.write_all(world.gateway()) == len(KEYS)
+        assert status(world, "a") == "down"
+
+
+def test_a_copy_that_outlasts_its_lease_ends_before_the_next_deletion():
+    with store() as world:
+        stop(world, "a")
+        world.start("a")
+        process = world.running["a"]
+        world.run_until(lambda: process.me.copies)
+        hang(world, "copy answer", "b")
+        world.tasks.run(50)
+        stop(world, "b")
+        process.lose_lease()
+        world.settle()
+        assert status(world, "a") == "current" and process.me.copies
+        for name in "def":
+            world.start(name)
+        world.tasks.run(BRIEFLY_MS)
+        assert world.view.layout.ring.members == 6
+        assert len(world.disks["a"].rows) == len(KEYS)
+        release(world, "copy answer")
+        world.start("b")
+        world.run_until(lambda: len(world.disks["a"].rows) < len(KEYS))
+
+
+def test_a_copy_waits_only_for_the_nodes_without_stamps():
+    with store(nodes=4, programs="mixed") as world:
+        stop(world, "b")
+        hang(world, "stream", "ac")
+        world.start("b", carries_stamps=True)
+        world.tasks.run(1000)
+        assert world.write_all(world.running["a"]) == len(KEYS)
+        assert status(world, "b") == "returning"
+        release(world, "stream", "a")
+        world.run_until(lambda: status(world, "b") == "current", 500)
+
+
+def test_a_gateway_asks_the_voters_while_an_owner_carries_no_stamps():
+    with store(2, 1, 2, "mixed") as world:
+        stop(world, "b")
+        gateway = deaf_gateway(world)
+        world.start("b")
+        reach(world, "b", "current")
+        assert world.write_all(gateway, BRIEFLY_MS) == 0
+
+
+def test_a_node_with_stamps_asks_the_voters_for_a_write_without():
+    with store(programs="mixed") as world:
+        stop(world, "c")
+        hang(world, "stream", "b")
+        world.start("c")
+        reach(world, "c", "current")
+        assert write_by_hand(world, world.running["b"]) == 0
