@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from trex_paxos.core.metadata.nodes.health import reported_in
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.ordered import Ordered
@@ -43,5 +44,6 @@ async def active_rings(client: Client) -> list[str]:
     ids += (
         each.id for each in await client.members() if each.node or failure_key(each.id) in notes
     )
+    ids += reported_in(notes)
     specs = specs_of(infos)
     return sorted({ring_name_of(specs, each) for each in ids})

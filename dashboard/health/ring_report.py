@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.metadata.nodes import health, steps
+from trex_paxos.core.metadata.nodes import faults, health, steps
 from trex_paxos.core.metadata.nodes.health import NodeWait, PlanWait
-from trex_paxos.core.metadata.nodes.status import state_of_node
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, failure_key
 from trex_paxos.dashboard.fmt import age, one_line
@@ -84,12 +84,30 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
                 alike.setdefault(wait.why, []).append(wait)
         return [_of_returns(self.view, waits) for waits in alike.values()]
 
+    def reported(self, now_ms: int) -> list[NodeWait]:
+        """The nodes that are reported or held out, the most urgent first."""
+        view = self.view
+        waits = [each for each in health.node_waits(view, ()) if each.report]
+        waits += health.failed_joins(view, health.reported_in(view.config), now_ms)
+        return sorted(waits, key=lambda each: not health.holds_up_writes(each))
+
+    @property
+    def without_stamps(self) -> list[str]:
+        """The live nodes that are known to carry no stamps."""
+        if self.whole is None:
+            return []
+        # The keys were read before the members, so they say nothing of a lease that is newer.
+        slot = self.whole.members_slot
+        return [each.id for each in self.view.without_stamps if state_of_node(each).epoch <= slot]
+
     def failures(self) -> Iterator[str]:
         """The notes of members that fail to get or delete ranges, unless a wait has them."""
         shown = {wait.why for wait in (*self.plans, *self.returns)}
         alike: dict[str | None, list[str]] = {}
         for member in self.view.own_members:
             note = self.view.config.get(failure_key(member.id))
+            if member.node and not member.lease:
+                continue  # it has stepped down, and the note ends with the lease that it had
             if note is not None and not any(why.startswith(f"{member.id} fails") for why in shown):
                 alike.setdefault(note.value, []).append(member.id)
         for text, names in alike.items():
@@ -97,8 +115,12 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
             yield one_line(f"{named(names)} {fail} to move data: {text}")
 
     def down(self, now_ms: int) -> tuple[str, str] | None:
-        """Which nodes are down, and what to do; None if none is."""
-        rows = [member for member in self.view.nodes if member.state == "down" and not member.lease]
+        """Which nodes are down without a report, and what to do; None if none is."""
+        rows = [
+            member
+            for member in self.view.nodes
+            if status_of(member) == "down" and health.report_of(self.view, member.id) is None
+        ]
         if not rows:
             return None
         names = tuple(member.id for member in rows)
@@ -180,9 +202,33 @@ def _accept_loss(ring: str, member: str) -> str:
 
 def _bring_back(view: NodeRing, down: tuple[str, ...]) -> str:
     """What to do about nodes that are ``down``. A replacement is advised only if it has sources."""
-    text = f"Start {named(down)} again."
+    reports = {name: health.report_of(view, name) for name in down}
+    held = [name for name, report in reports.items() if report and report.is_held]
+    failing = [name for name, report in reports.items() if report and not report.is_held]
+    stopped = [name for name, report in reports.items() if report is None]
+    sentences = []
+    if stopped:
+        sentences.append(f"Start {named(stopped)} again.")
+    if failing:
+        sentences.append(f"Repair {named(failing)}. A running node then returns by itself.")
+    if held:
+        sentences.append(f"End the hold on {named(held)}: {_for('let-in', held[0])}.")
     planned = {plan.member for plan in view.plans}
-    name = next((each for each in down if each not in planned), None)
-    if name is None or health.return_obstacle(view, view.members[name]) is not None:
-        return text
-    return f"{text} If {name} is gone for good: {_for('replace', name, 'NEW')}."
+    name = next((each for each in (*stopped, *failing) if each not in planned), None)
+    if name is not None and health.return_obstacle(view, view.members[name]) is None:
+        sentences.append(f"If {name} is gone for good: {_for('replace', name, 'NEW')}.")
+    return " ".join(sentences)
+
+
+def advice_on_report(view: NodeRing, wait: NodeWait) -> str:
+    """What to do about the reported node of ``wait``."""
+    if wait.report is not None and wait.report.is_held:
+        return ""  # the words of a hold say how it ends
+    if wait.status != "current":
+        return (
+            "See its log, and remove the cause. It retries by itself; if its program has stopped, "
+            f"start it again. To keep it out meanwhile: {_for('hold-out', wait.id)}."
+        )
+    if faults.is_needed(view, wait.id):
+        return "See its log, and remove the cause. It steps down once enough others are current."
+    return "If this lasts, stop its program. Writes go on without it when its lease has ended."

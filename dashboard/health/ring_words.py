@@ -9,17 +9,24 @@ from typing import Final
 from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import health
-from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, ShortShares
+from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, NodeWait, ShortShares
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
-from trex_paxos.dashboard.fmt import age, plural
+from trex_paxos.dashboard.fmt import age, one_line, plural
 from trex_paxos.dashboard.health import ring_sentences
-from trex_paxos.dashboard.health.ring_report import RETRIES, RingReport, RingWait, command
+from trex_paxos.dashboard.health.ring_report import (
+    RETRIES,
+    RingReport,
+    RingWait,
+    advice_on_report,
+    command,
+)
 from trex_paxos.dashboard.health.topics import Finding, Level
 
 CHECK: Final = "rings"
+STAMPS_PAGE: Final = "docs/upgrading.md#a-store-of-030"
 LONG_MS: Final = 600_000
 """The doctor warns of a plan that has not taken a step for this long."""
 
@@ -58,10 +65,11 @@ def owned_ranges(view: NodeRing) -> dict[str, list[int]]:
 
 
 def member_rows(
-    view: NodeRing, owned: dict[str, list[int]], now_ms: int, *, as_json: bool
+    report: RingReport, owned: dict[str, list[int]], now_ms: int, *, as_json: bool
 ) -> list[dict[str, object]]:
     """The table of ``trex ring``. ``owned`` is from :func:`owned_ranges`."""
-    rows = []
+    view, rows = report.view, []
+    reported = {wait.id: wait for wait in report.reported(now_ms)}
     for name, (count, tokens) in sorted(owned.items()):
         member, share = view.members[name], f"{tokens / ALL_TOKENS:.4%}"
         row: dict[str, object] = {"member": name, "ranges": count, "share": share}
@@ -72,7 +80,27 @@ def member_rows(
         elif not count:  # scripts that know no nodes expect only the owners, with three keys
             continue
         rows.append(row)
+    absent = (wait for wait in reported.values() if wait.id not in view.members)
+    rows += (_failed_join_row(wait, now_ms, as_json=as_json) for wait in absent)
+    if reported or (as_json and view.nodes):
+        for row in rows:
+            row["report"] = _report_cell(reported.get(str(row["member"])), as_json=as_json)
     return rows
+
+
+def _failed_join_row(wait: NodeWait, now_ms: int, *, as_json: bool) -> dict[str, object]:
+    since = {"since_ms": wait.since_ms} if as_json else {"for": age(now_ms - wait.since_ms)}
+    nothing = {"ranges": 0, "share": f"{0:.4%}", "zone": None}
+    return {"member": wait.id, **nothing, "status": wait.status, **since}
+
+
+def _report_cell(wait: NodeWait | None, *, as_json: bool) -> object:
+    fault = None if wait is None else wait.report
+    if fault is None:
+        return None
+    if as_json:
+        return {"by": fault.by, "why": fault.why, "held": fault.is_held}
+    return "held out" if fault.is_held else one_line(f"by {fault.by}")
 
 
 def share_rows(report: RingReport) -> Iterator[tuple[str | None, dict[str, float | None]]]:
@@ -92,6 +120,8 @@ def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
     view = report.view
     if view.layout.ring.members and (view.nodes or _has_down(view)):
         yield _copies(report, health.short_shares(view)), _too_few_nodes(view)
+    for _, words, advice in _reports(report, now_ms):
+        yield words, advice
     if down := report.down(now_ms):
         yield down
     for wait in (*report.returns, *report.plans):
@@ -99,11 +129,25 @@ def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
     for failure in report.failures():
         yield failure, RETRIES
     if report.unread:
-        yield f"Plans are not shown: {report.unread}", ""
+        yield f"Plans and reports are not shown: {report.unread}", ""
+    if names := report.without_stamps:
+        costs = "writes need the voters, and copies wait for these nodes"
+        yield f"Without stamps: {named(names)}. So {costs} ({STAMPS_PAGE})", ""
     if zones := health.zone_losses(view):
         yield ring_sentences.worst_zone(zones, report.knows_writes, percent), ""
     if crowded := health.crowded_share(view):
         yield ring_sentences.crowded_zone(crowded, percent), _balance(view)
+
+
+def _reports(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
+    """The nodes that are reported or held out, each with its level, words and advice."""
+    view, waits = report.view, report.reported(now_ms)
+    for wait in waits[:NAMES_SHOWN]:
+        words, advice = health.report_words(view, wait), advice_on_report(view, wait)
+        yield "bad" if health.holds_up_writes(wait) else "warn", one_line(words), one_line(advice)
+    if others := [wait.id for wait in waits[NAMES_SHOWN:]]:
+        words = one_line(f"Also reported or held out: {named(others)}")
+        yield "warn", words, f"`{command(view.name, '--json')}` has each report."
 
 
 def _has_down(view: NodeRing) -> bool:
@@ -156,6 +200,7 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
         advice = _too_few_nodes(view) or f"`{command(view.name)}` shows each node."
         is_bad = ring_sentences.stops_requests(short, report.knows_writes)
         yield "bad" if is_bad else "warn", _copies(report, short), advice
+    yield from _reports(report, now_ms)
     if down := report.down(now_ms):
         yield "warn", *down
     for wait in report.returns:
@@ -173,7 +218,11 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
     if report.is_damaged:
         yield "warn", report.unread, ""
     elif report.unread:
-        yield "note", "its plans were not checked: this certificate may not read them", ""
+        yield (
+            "note",
+            "its plans and reports were not checked: this certificate may not read them",
+            "",
+        )
 
 
 def _is_overdue(wait: RingWait, now_ms: int) -> bool:

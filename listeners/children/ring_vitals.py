@@ -43,7 +43,9 @@ class RingFigures:
         seen = None
         while True:
             state, spent_s = listener.state, 0.0
-            if state is not seen and (state.nodes or self.newest):
+            # A report on a node that is no member gets too old without any change of the state.
+            is_due = state is not seen or any(ring.stuck_nodes for ring in self.newest)
+            if is_due and (state.nodes or self.newest):
                 self.newest, spent_s = await anyio.to_thread.run_sync(
                     self._timed, state, abandon_on_cancel=True
                 )
@@ -54,9 +56,9 @@ class RingFigures:
         """The figures of ``state``."""
         names = sorted({ring_name_of(state.rings, name) for name in state.nodes.since("")})
         self._rings = {name: self._ring(state, name) for name in names}
-        plans = self._plans.of(state)
+        plans, reported = self._plans.of(state), health.reported_in_state(state)
         return tuple(
-            _vitals(self._views.of(state, name, ring, plans))
+            _vitals(self._views.of(state, name, ring, plans), reported)
             for name, (_, ring) in self._rings.items()
         )
 
@@ -74,10 +76,11 @@ class RingFigures:
         return places, ring_of(state, name)
 
 
-def _vitals(view: NodeRing) -> RingVitals:
+def _vitals(view: NodeRing, reported: list[str]) -> RingVitals:
     plans = health.plan_waits(view)
     nodes = health.node_waits(view, plans)
-    nodes.sort(key=lambda each: (each.status != "down", not each.is_stuck, each.since_ms))
+    nodes += health.failed_joins(view, reported, time.time_ns() // 1_000_000)
+    nodes.sort(key=lambda each: (each.status != "down", not _is_stuck(each), each.since_ms))
     counts = Counter(map(status_of, view.nodes))
     losses = health.zone_losses(view).values()
     now = health.short_shares(view)
@@ -92,9 +95,15 @@ def _vitals(view: NodeRing) -> RingVitals:
         },
         plans=len(plans),
         stuck_plans=sum(wait.is_stuck for wait in plans),
-        stuck_nodes=sum(wait.is_stuck for wait in nodes),
+        stuck_nodes=sum(map(_is_stuck, nodes)),
         not_current=tuple(
             NodeVitals(each.id, each.status, each.since_ms) for each in nodes[:NAMED_MAX]
         ),
         waits=tuple(waits[:NAMED_MAX]),
     )
+
+
+def _is_stuck(wait: health.NodeWait) -> bool:
+    """A reported node counts in each status. It tries to return again and again, so no status of
+    it lasts long enough for an alert."""
+    return wait.is_stuck or wait.report is not None

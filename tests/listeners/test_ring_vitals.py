@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from types import SimpleNamespace
 
 import anyio
@@ -12,7 +13,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.core.monitoring.test_vitals import LISTENER_A
 from tests.listeners.nodes import NodeFeed
-from trex_paxos.core.metadata.nodes import health
+from tests.waiting import until_async
+from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.monitoring.vitals import decode_vitals, encode_vitals
 from trex_paxos.listeners.children import ring_vitals
@@ -114,3 +116,26 @@ async def test_a_ring_is_built_off_the_loop_and_only_when_its_places_change(monk
             await until([])
             tasks.cancel_scope.cancel()
     assert len(threads) == 1 and threading.current_thread() not in threads
+
+
+async def test_a_reported_node_is_named_and_stuck_until_its_report_is_old(monkeypatch):
+    feed, figures = NodeFeed(), RingFigures()
+    feed.form("abc")
+    feed.hold("s/new")
+    for name in ("s/a0", "s/new"):
+        row = feed.metadata.members[name]
+        report = faults.report_on(feed.view(), row, "s/b1", "full", int(1000 * time.time()))
+        feed.accepted(faults.reporting(feed.view(), row, report))
+    feed.down("s/new")
+    found = await scraped(figures, feed)
+    named = {("s/a0", "s", "current"), ("s/new", "s", "joining")}
+    assert found["node_since_timestamp_seconds"].keys() == named
+    assert found["stuck_nodes"] == {("s",): 2}
+
+    monkeypatch.setattr(ring_vitals, "REPORT_S", 0)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(figures.follow, SimpleNamespace(state=feed.metadata))
+        await until_async(lambda: figures.newest)
+        monkeypatch.setattr(health, "RECENT_MS", 0)
+        await until_async(lambda: figures.newest[0].stuck_nodes == 1)
+        tasks.cancel_scope.cancel()

@@ -15,7 +15,7 @@ import anyio
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Member, NodesCompare, NodeUpdate, Txn
-from trex_paxos.core.metadata.nodes import health, steps
+from trex_paxos.core.metadata.nodes import faults, health, steps
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, probe_key
@@ -59,7 +59,7 @@ def by_themselves(member: str) -> Rejected:
 
 def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
     """The step that queues ``asked``; the plan, if it is there already. Raises Rejected."""
-    member = _node(view, asked.member)
+    member = node_in(view, asked.member)
     if status_of(member) == "joining":
         raise refused(f"{member.id} is joining, and has no ranges yet. To undo that, stop it")
     known = next((plan for plan in view.plans if plan.member == member.id), None)
@@ -80,7 +80,8 @@ def _wish(plan: Plan) -> tuple[object, ...]:
     return plan.change, plan.weight, plan.zone, plan.tokens, plan.successor
 
 
-def _node(view: NodeRing, name: str) -> Member:
+def node_in(view: NodeRing, name: str) -> Member:
+    """The node ``name``. Raises Rejected if there is none."""
     member = view.members.get(name)
     if member is None:
         raise Rejected("not_found", f"There is no member {name}. `trex members` lists them")
@@ -177,7 +178,7 @@ def _plan_for(view: NodeRing, name: str) -> Plan:
     for plan in view.plans:
         if plan.member == name:
             return plan
-    if name not in view.members or status_of(_node(view, name)) in ("current", "down"):
+    if name not in view.members or status_of(node_in(view, name)) in ("current", "down"):
         raise Rejected("not_found", f"There is no plan for {name}: it has ended, or none was made")
     return Plan("join", "prepared", (), member=name, ring=view.name, of_nodes=True)
 
@@ -187,8 +188,8 @@ def _wait_for(view: NodeRing, plan: Plan) -> health.PlanWait | health.NodeWait |
     plans = health.plan_waits(view)
     if plan.change != "join":
         return next((each for each in plans if each.plan.member == plan.member), None)
-    waits = (each for each in health.node_waits(view, plans) if each.status != "down")
-    return next((each for each in waits if each.id == plan.member), None)
+    waits = (each for each in health.node_waits(view, plans) if each.id == plan.member)
+    return next((each for each in waits if each.status in ("joining", "returning")), None)
 
 
 def _ended(view: NodeRing, plan: Plan) -> Plan:
@@ -196,7 +197,9 @@ def _ended(view: NodeRing, plan: Plan) -> Plan:
     row = view.members.get(plan.member)
     if plan.change == "join":
         if row is None or status_of(row) != "current":
-            raise refused(f"{plan.member} has stopped before it was current. Start it again")
+            report = health.report_of(view, plan.member)
+            why = "Start it again" if report is None else faults.in_words(plan.member, report)
+            raise refused(f"{plan.member} has stopped before it was current. {why}")
     elif row is not None and status_of(row) != "joining":  # else it has left, and joins again
         after = member_after(row, plan.last)
         if after is None or _placed(after) != _placed(row):

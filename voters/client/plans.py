@@ -21,7 +21,7 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client import node_plans
+from trex_paxos.voters.client import holds, node_plans
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
 from trex_paxos.voters.client.plan_steps import (
     Edit,
@@ -230,6 +230,31 @@ class Plans:
             raise Rejected("invalid", "Name the members that you want to stop")
         return await node_plans.why_not_stop(self._client, members, deadline_s)
 
+    async def hold_out(
+        self,
+        node: str,
+        *,
+        why: str = "",
+        waits: Callable[[str], None] | None = None,
+        deadline_s: float | None = None,
+    ) -> None:
+        """Take ``node`` out of the writes and reads until :meth:`let_in`, also if it is restarted,
+        and wait until it is down. It keeps its ranges. ``trex ring`` shows ``why``. ``waits`` is as
+        for :meth:`run`.
+
+        At the deadline (None: no deadline) it raises :class:`Behind`, and the hold stays. Rejected:
+        refused (writes need the node, or it was let in meanwhile), not_found, level (below 8)."""
+        if not isinstance(why, str):
+            raise TypeError(f"why must be str, not {why!r:.100}")
+        ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
+        await holds.hold_out(self._client, node, why, _without_repeats(waits), ends)
+
+    async def let_in(self, node: str, *, deadline_s: float | None = None) -> bool:
+        """End the hold on ``node``, or its pause after a report. If it is running, it returns at
+        once; this does not wait for that. Returns False if it was neither held out nor reported.
+        Rejected: not_found, level (below 8)."""
+        return await holds.let_in(self._client, node, deadline_s)
+
     async def run(
         self,
         member: str,
@@ -430,6 +455,8 @@ class BlockingPlans:
     cancel = blocking(Plans.cancel)
     accept_loss = blocking(Plans.accept_loss)
     why_not_stop = blocking(Plans.why_not_stop)
+    hold_out = blocking(Plans.hold_out)
+    let_in = blocking(Plans.let_in)
     run = blocking(Plans.run)
 
 

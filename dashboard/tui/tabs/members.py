@@ -21,7 +21,7 @@ from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.ring import key_token, member_tokens
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.fmt import as_markdown, count, moment, plural
+from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.placement import (
@@ -39,7 +39,13 @@ from trex_paxos.dashboard.tui.placement import (
 )
 from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput, ListPane
-from trex_paxos.dashboard.tui.tabs.ring_findings import in_words, lasted, why_waiting
+from trex_paxos.dashboard.tui.tabs.ring_findings import (
+    SIGNS,
+    in_words,
+    lasted,
+    report_style,
+    why_waiting,
+)
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, width_of, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import RingPicture, legend
@@ -152,10 +158,13 @@ The **nodes of a store** have a status instead. The column **for** says how long
 | `◑ returning` | runs again, gets new writes, and copies what it has missed |
 | `◌ joining` | is new, and copies the ranges that a plan will give it |
 
+A node that fails to store writes is **reported**, and steps down. An operator can also hold one
+out. While it is still current, it has the sign `✗`, or `!` if it is held out.
+
 ## The lines at the bottom
-They say what share of the ring lacks current copies, who is down, whom each return and each plan
-waits for, and what the loss of a zone would cost, for the zone where it costs most. A member that
-is no node counts as current while it is up. `e` lists all of these lines.
+They say what share of the ring lacks current copies, who is reported and why, who is down, whom
+each return and each plan waits for, and what the loss of a zone would cost, for the zone where it
+costs most. A member that is no node counts as current while it is up. `e` lists all of these lines.
 
 ## Moves in progress
 What every draining member has to hand over, and what every joining member will take once it is
@@ -308,6 +317,7 @@ selected. A click on the band selects its owner.
 
     @on(FindingsStrip.Examined)
     def _examined(self) -> None:
+        self._fill_table()
         self._draw_findings()
         self._draw_moves()
         self._draw_detail()
@@ -331,7 +341,7 @@ selected. A click on the band selects its owner.
         if member is None:
             return tuple(("", "") for _ in self._columns)
         held = self._placement.of(name)
-        status = [_state_cell(member)]
+        status = [self._status_cell(member)]
         if self._placement.has_nodes:
             time_in_it = lasted(member.node.since_ms, self._view.now_ms) if member.node else "-"
             status.append((time_in_it, ""))
@@ -348,6 +358,15 @@ selected. A click on the band selects its owner.
             (member.address or "-", ""),
             (count(member.joined_slot), ""),
         )
+
+    def _status_cell(self, member: Member) -> Cell:
+        """A node that is reported must not look healthy, although it is still current."""
+        found = self._findings.of(self._placement)
+        wait = found.nodes.get(member.id) if found else None
+        if wait is None or wait.status != "current":
+            return _state_cell(member)
+        style = report_style(wait)
+        return f"{SIGNS[style]} {wait.status}", style
 
     def _draw_picture(self) -> None:
         if not self._left.display:
@@ -467,7 +486,7 @@ selected. A click on the band selects its owner.
         for at, name in enumerate(replicas):
             member = self._placement.state.members.get(name)
             zone = f" in {line_of(member.zone)}" if member and member.zone else ""
-            state = f" {_state_cell(member)[0]}" if member else " left"
+            state = f" {self._status_cell(member)[0]}" if member else " left"
             letter, _ = self._picture.mark(name)
             words = f"{'owner  ' if at == 0 else 'replica'} {letter} {line_of(name)}{zone}{state}"
             lines.append((cut(words, width), "strong" if at == 0 else ""))
@@ -485,7 +504,7 @@ selected. A click on the band selects its owner.
         held = placement.of(member.id)
         tokens = len(member_tokens(member, placement.ring.settings.tokens_per_weight))
         how = "given" if member.tokens is not None else "derived"
-        head = f"{GUTTER} {line_of(member.id)}  {_state_cell(member)[0]}"
+        head = f"{GUTTER} {line_of(member.id)}  {self._status_cell(member)[0]}"
         if member.node and member.node.since_ms:
             head += f" since {moment(member.node.since_ms)}"
         zone, address = line_of(member.zone or "no zone"), line_of(member.address or "no address")
@@ -499,6 +518,9 @@ selected. A click on the band selects its owner.
         )
         lines = [(cut(head, width), "strong")]
         found = self._findings.of(placement)
+        if found and (reported := found.reports.get(member.id)):
+            style = report_style(found.nodes[member.id])
+            lines += [(text, style) for text in wrap(one_line(reported), width, 4)]
         if found and (wait := found.nodes.get(member.id)) and wait.why:
             style = "bad" if wait.is_stuck else ""
             lines += [(text, style) for text in wrap(line_of(why_waiting(wait)), width, 2)]

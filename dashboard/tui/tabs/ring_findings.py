@@ -47,11 +47,15 @@ class RingFindings(msgspec.Struct, frozen=True):
 
     placement: ShownRing
     state: MetadataState
-    min_current: int
+    view: NodeRing
     copies: CopyShares
     plans: Sequence[PlanWait]
     nodes: dict[str, NodeWait]
-    """The nodes that are not current, by id."""
+    """The nodes that are not current or are reported, by id."""
+    reports: dict[str, str]
+    """The words for those that are reported, by id."""
+    absent: Sequence[str]
+    """The ids that have a report, and are no members of any ring."""
     planned: Passing
     """What the started plan of its nodes moves, unless that is a join."""
 
@@ -85,12 +89,18 @@ class RingExaminer:
         if view.started is not None and view.started.change != "join":
             planned = passing_of(view.layout.outcome(view.started).moves)
         copies = self._copies(view, placement)
-        self._last = RingFindings(placement, state, view.min_current, copies, waits, nodes, planned)
+        reports = {
+            each.id: health.report_words(view, each) for each in nodes.values() if each.report
+        }
+        absent = [each for each in health.reported_in_state(state) if each not in state.members]
+        self._last = RingFindings(
+            placement, state, view, copies, waits, nodes, reports, absent, planned
+        )
         return self._last
 
     def _copies(self, view: NodeRing, placement: ShownRing) -> CopyShares:
         last = self._last
-        if last and last.describes(placement) and last.min_current == view.min_current:
+        if last and last.describes(placement) and last.view.min_current == view.min_current:
             return last.copies
         now, zones = health.short_shares(view), health.zone_losses(view)
         return CopyShares(now, zones, health.crowded_share(view))
@@ -101,7 +111,8 @@ class RingExaminer:
 
 def in_words(findings: RingFindings, now_ms: int) -> list[Piece]:
     """The findings, each with its sign and style. What needs an operator comes first."""
-    waits = sorted(_waits(findings, now_ms), key=lambda each: each[1] != "bad")
+    waits = [*_reports(findings, now_ms), *_waits(findings, now_ms)]
+    waits.sort(key=lambda each: each[1] != "bad")
     found = (*_copies_now(findings), *waits, *_zones(findings))
     return [(f"{SIGNS[style]} {words}", style) for words, style in found]
 
@@ -125,12 +136,24 @@ def _copies_now(findings: RingFindings) -> Iterator[Piece]:
     if not placement.ring.members:
         return
     wanted = placement.ring.settings.replication_factor
-    needed = findings.min_current if placement.has_nodes else None
+    needed = findings.view.min_current if placement.has_nodes else None
     words = ring_sentences.copies_now(short, wanted, needed, _percent)
     if short.degraded:
         yield words, "bad" if ring_sentences.stops_requests(short, placement.has_nodes) else "warn"
     elif placement.has_nodes:
         yield words, "ok"
+
+
+def report_style(wait: NodeWait) -> str:
+    """The style for the reported node of ``wait``."""
+    return "bad" if health.holds_up_writes(wait) else "warn"
+
+
+def _reports(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
+    for name, words in findings.reports.items():
+        yield words, report_style(findings.nodes[name])
+    for wait in health.failed_joins(findings.view, findings.absent, now_ms):
+        yield health.report_words(findings.view, wait), report_style(wait)
 
 
 def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:

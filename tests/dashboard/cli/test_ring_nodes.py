@@ -86,6 +86,7 @@ def test_a_node_that_is_down_is_shown_and_replaced(portal, stores):
     assert "Every range has 3 current copies. A write needs 2." in said("ring")
     assert "If any one zone failed, every range could still be written." in said("ring")
     assert [level for level, _ in doctor()] == ["ok"]
+    assert "Without stamps: s/a, s/b and s/c. So writes need the voters" in said("ring")
     assert Ran("ring", "may-stop", "s/a", "s/b").code == 1
     assert Ran("ring", "may-stop", "s/a", "--json").rows[0]["may_stop"] is True
     assert "no member s/x" in Ran("ring", "may-stop", "s/x").err
@@ -97,6 +98,7 @@ def test_a_node_that_is_down_is_shown_and_replaced(portal, stores):
     assert Ran("ring", "--json").rows[0]["since_ms"] == since_ms > 0
     text = said("ring")
     assert "100% of the ring has fewer than 3 current copies. s/a has been down for" in text
+    assert "Without stamps: s/a" not in text
     assert "If zone b failed, 100% could not be written" in text
     health = [[*row.values()] for row in Ran("ring", "health", "--json").rows]
     assert health[:3] == [[None, 1, 0, 0, 0], ["a", 1, 0, 0, None], ["b", 1, 1, 0, None]]
@@ -168,6 +170,10 @@ def test_a_return_without_a_source_waits_until_the_loss_is_accepted(portal, stor
     text = said("ring")
     assert statuses()["s/c"] == "returning" and "Start s/a and s/b again" in text
     assert any(level == "warn" and "Return of s/c" in words for level, words in doctor())
+    assert Ran("ring", "hold-out", "s/a").code == 0
+    held = said("ring")
+    assert "Start s/b again. End the hold on s/a" in held
+    assert Ran(*advised(held, "let-in")).code == 0
     assert Ran("ring", "run").code == 2
     accepted = Ran(*advised(text, "run"))
     assert accepted.code == 0 and "Accepted the loss for s/c" in accepted.err

@@ -63,6 +63,8 @@ ring health
 ring may-stop X
 ring may-stop X X2
 ring replace X X2
+ring hold-out X --why X
+ring let-in X
 ring run --accept-loss --ring X
 lease grant 60
 lease list

@@ -12,7 +12,7 @@ from tests.dashboard.stage import on_stage, shown
 from tests.dashboard.tui.test_members_tab import after, ids, joined, words
 from tests.listeners.nodes import NOW_MS, NodeFeed
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, MemberUpdate, NodeUpdate, Txn
-from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.steps import request
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, plan_of, plan_text
 from trex_paxos.core.metadata.ring import Move
@@ -194,6 +194,37 @@ async def test_a_plan_is_followed_although_no_member_changes():
         assert "✗ Leave of s/a0: s/a3 fails to copy: [b]disk\\x1b[31m\\n# full" in stage.text()
         told = stage.pane.explain(Subject("member", "s/a0"), stage.view, stage.feed)
         assert "\\[b\\]disk" in told and "\x1b" not in told and "\n# full" not in told
+
+
+@pytest.mark.slow
+async def test_a_reported_node_is_named_and_does_not_look_healthy():
+    def report(name, why):
+        row = feed.metadata.members[name]
+        fault = faults.report_on(feed.view(), row, "s/b1", why, LATER.now_ms)
+        feed.accepted(faults.reporting(feed.view(), row, fault))
+
+    feed = store("abc")
+    async with on_stage(MembersPane(), LATER, feed.metadata) as (stage, pilot):
+        await pilot.press("o")
+        stage.query_one("RowTable").select("s/a0")
+        report("s/a0", "[b]disk\x1b[31m\nfull")
+        await update(stage, pilot, feed.metadata)
+        said = "s/b1 has reported s/a0: [b]disk\\x1b[31m\\nfull"
+        assert "✗ current 5 min s/a0" in " ".join(stage.text().split())
+        for part in ("findings", "detail"):
+            assert said in " ".join(words(stage, part).split())
+
+        feed.down("s/a0")
+        feed.hold("s/new")
+        report("s/new", "wrong address")
+        feed.down("s/new")
+        for _ in ("the placement", "its findings, after their pause"):
+            await update(stage, pilot, feed.metadata)
+        assert f"! s/a0 is down. {said}" in stage.text()
+        assert "! s/new was taken out while it was joining. s/b1 has reported" in stage.text()
+        stage.view = replace(LATER, now_ms=LATER.now_ms + health.RECENT_MS)
+        await shown(stage, pilot)
+        assert said in stage.text() and "s/new was" not in stage.text()
 
 
 @pytest.mark.slow

@@ -3,20 +3,33 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from itertools import takewhile
 from typing import Final
 
 import msgspec
 
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.copying import Obstacle, no_source
 from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, status_of
 from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.places import place_of
-from trex_paxos.core.metadata.plans import Plan, failure_key, lost_sources, unreported
+from trex_paxos.core.metadata.plans import (
+    FETCHED_PREFIX,
+    Plan,
+    failure_key,
+    lost_sources,
+    unreported,
+)
+from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.metadata.state import MetadataState
 
 ALL_TOKENS: Final = 1 << 64
+RECENT_MS: Final = 5 * faults.PAUSES_MS[-1]
+"""How long the report on a node that is no member is shown. If its program still runs, it has tried
+again by then. If not, nobody deletes the report."""
 
 
 class ShortShares(msgspec.Struct, frozen=True):
@@ -40,8 +53,8 @@ class PlanWait(msgspec.Struct, frozen=True):
 
 
 class NodeWait(msgspec.Struct, frozen=True):
-    """A node that is not current, since a slot and a time (milliseconds since 1970). The other
-    fields are as in :class:`PlanWait`."""
+    """A node that is not current, or has a ``report`` that counts. It has had its status since a
+    slot and a time (milliseconds since 1970). The other fields are as in :class:`PlanWait`."""
 
     id: str
     status: NodeStatus
@@ -50,6 +63,7 @@ class NodeWait(msgspec.Struct, frozen=True):
     members: tuple[str, ...] = ()
     why: str = ""
     is_stuck: bool = False
+    report: faults.Fault | None = None
 
 
 def short_shares(view: NodeRing, without: Collection[str] = ()) -> ShortShares:
@@ -130,8 +144,10 @@ def _zones(view: NodeRing) -> dict[str, list[str]]:
 
 def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str] = ()) -> str:
     """Why the members ``names`` must not be stopped together now; "" if every key that they own can
-    still be written then. The ``silent`` members do not count, although they are not down yet."""
-    others = view.relied_on(names).difference(silent)
+    still be written then. The ``silent`` members do not count, although they are not down yet, and
+    nor do those that are reported."""
+    answering = view.relied_on(names).difference(silent)
+    others = {name for name in answering if report_of(view, name) is None}
     awaited: set[str] = set()
     is_short = False
     for name in names:
@@ -189,21 +205,23 @@ def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str
 
 
 def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:
-    """The nodes that are not current, by id. ``plans`` are those of :func:`plan_waits`."""
+    """The nodes that are not current or are reported, by id. ``plans`` are those of
+    :func:`plan_waits`."""
     joins = {place.id: each for each in plans for place in each.plan.places}
     found = []
     for member in view.nodes:
         node, status = state_of_node(member), status_of(member)
         head = member.id, status, node.since_slot, node.since_ms
-        if status == "down":
-            found.append(NodeWait(*head))
-        elif status == "returning":
+        report = report_of(view, member.id)
+        if status == "returning":
             wait = return_obstacle(view, member) or _copying(view, member)
-            found.append(NodeWait(*head, wait.members, wait.why, wait.needs_operator))
+            found.append(NodeWait(*head, wait.members, wait.why, wait.needs_operator, report))
         elif status == "joining":
             join = joins.get(member.id)
-            waits = () if join is None else (join.members, join.why, join.is_stuck)
-            found.append(NodeWait(*head, *waits))
+            waits = ((), "", False) if join is None else (join.members, join.why, join.is_stuck)
+            found.append(NodeWait(*head, *waits, report))
+        elif status == "down" or report is not None:
+            found.append(NodeWait(*head, report=report))
     return found
 
 
@@ -223,3 +241,71 @@ def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
     for name in names:
         if entry := view.config.get(failure_key(name)):
             yield f"{name} fails to copy: {entry.value}"
+
+
+# --- nodes that do not work (rule 14) ----------------------------------------------------------
+
+
+def report_of(view: NodeRing, name: str) -> faults.Fault | None:
+    """The report on the node ``name``, if an operator should know of it. A node that has become
+    current again since is only on probation, which is healthy."""
+    fault, member = faults.fault_of(view, name), view.members.get(name)
+    if fault is None:
+        return None
+    is_back = member is not None and member.state == "up" and fault.lease != member.lease
+    if is_back and not fault.is_held:
+        return None
+    # Any writer can put any text there.
+    by, why = faults.shortened(fault.by), faults.shortened(fault.why)
+    return msgspec.structs.replace(fault, by=by, why=why)
+
+
+def reported_in(keys: Iterable[str]) -> list[str]:
+    """The ids of the nodes whose reports are among ``keys``."""
+    return [
+        key.removeprefix(FETCHED_PREFIX).removesuffix(faults.FAULT_SUFFIX)
+        for key in keys
+        if key.startswith(FETCHED_PREFIX) and key.endswith(faults.FAULT_SUFFIX)
+    ]
+
+
+def reported_in_state(state: MetadataState) -> list[str]:
+    """As :func:`reported_in`, without a look at the other keys of ``state``."""
+    keys = state.keys.since(FETCHED_PREFIX)
+    return reported_in(takewhile(lambda key: key.startswith(FETCHED_PREFIX), keys))
+
+
+def failed_joins(view: NodeRing, reported: Iterable[str], now_ms: int) -> list[NodeWait]:
+    """Those of the ``reported`` nodes that were taken out while they joined this ring, so that they
+    are no members now. Each is listed while it is held out, or its report is recent."""
+    found = []
+    for name in reported:
+        if name in view.members or ring_name_of(view.specs, name) != view.name:
+            continue
+        report = report_of(view, name)
+        if report is not None and (report.is_held or abs(now_ms - report.time_ms) < RECENT_MS):
+            since_ms = max(0, min(report.time_ms, now_ms))
+            found.append(NodeWait(name, "joining", report.slot, since_ms, report=report))
+    return found
+
+
+def report_words(view: NodeRing, wait: NodeWait) -> str:
+    """What has become of the reported node of ``wait``, who has reported it, and why."""
+    name, report = wait.id, wait.report
+    assert report is not None, f"{name} is not reported"
+    if name not in view.members:
+        now = "was taken out while it was joining"
+    elif wait.status != "current":
+        now = f"is {wait.status}"
+    elif faults.is_needed(view, name):
+        now = "stays current, because writes need it"
+    else:
+        now = "has not stepped down yet"
+    if holds_up_writes(wait):
+        now += ". Writes of its keys may fail or wait"
+    return f"{name} {now}. {faults.in_words(name, report)}"
+
+
+def holds_up_writes(wait: NodeWait) -> bool:
+    """Whether writes still wait for the node of ``wait``, although it does not work."""
+    return wait.status == "current" and wait.report is not None and not wait.report.is_held

@@ -40,7 +40,8 @@ ASK_AGAIN_S: Final = 0.5
 @on_cluster()
 async def ring(client: Client, call: Call, name: RingName = None) -> None:
     """Show each member with its share of all keys, its zone and its status. Below that: how many
-    keys lack copies, what each plan waits for, and what the failure of a zone would cost.
+    keys lack copies, which nodes are reported, what each plan waits for, and what the failure of a
+    zone would cost.
 
     The subcommands create rings, and change a ring in steps, so that data can move before its
     owners change: join, leave or move prepares a plan, and run takes it through all steps. The
@@ -53,7 +54,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
     report = await read_report(client, name or "")
     view = report.view
     owned = ring_words.owned_ranges(view)
-    rows = ring_words.member_rows(view, owned, now_ms(), as_json=call.as_json)
+    rows = ring_words.member_rows(report, owned, now_ms(), as_json=call.as_json)
     call.show(rows, "" if rows else await no_members(client, name))
     if call.as_json:
         return

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tests.core.metadata.nodes.logs import NodeLog
 from tests.core.metadata.test_ring import member
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.health import ShortShares
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, probe_key
 from trex_paxos.core.metadata.ring import Move
@@ -52,7 +52,7 @@ def test_nodes_may_stop_while_each_of_their_keys_can_be_written():
     assert health.why_not_stop(log.view, "ab").endswith("Stop fewer nodes at once, or start more")
     assert health.why_not_stop(log.view, "a", silent="c").endswith("Wait for c")
     log.expire("b")
-    assert health.relied_on(log.view, "a") == {"c", "d"}
+    assert log.view.relied_on("a") == {"c", "d"}
     assert health.why_not_stop(log.view, "a").endswith("Wait for b")
 
 
@@ -122,3 +122,66 @@ def test_whom_a_plan_of_ordinary_members_waits_for():
     assert wait(plan, down="ab") == (("a", "b"), lost, True)
     assert wait(replace(plan, accepts_loss=True), down="ab") == copying
     assert wait(plan, names="abd") == ((), "Its member is gone", True)
+
+
+def report(log, name, why="disk full", **fields):
+    row = log.view.members[name]
+    fault = faults.Fault("d", why, row.lease, **fields)
+    log.must(faults.reporting(log.view, row, fault))
+
+
+def reports(log):
+    waits = (each for each in health.node_waits(log.view, ()) if each.report)
+    return [health.report_words(log.view, each) for each in waits]
+
+
+def test_a_reported_node_is_named_until_it_is_current_again():
+    log, said = NodeLog(), "d has reported a: disk full"
+    report(log, "a")
+    costs = "Writes of its keys may fail or wait"
+    assert reports(log) == [f"a has not stepped down yet. {costs}. {said}"]
+    assert health.why_not_stop(log.view, "b").endswith("Wait for a")
+    assert not health.why_not_stop(log.view, "a")
+    log.expire("b")
+    assert reports(log) == [f"a stays current, because writes need it. {costs}. {said}"]
+    log.start("b")
+    log.report("b")
+    log.expire("a")
+    assert reports(log) == [f"a is down. {said}"]
+    log.start("a")
+    assert reports(log) == [f"a is returning. {said}"]
+    log.report("a")
+    assert faults.fault_of(log.view, "a") and node_waits(log) == {}, "it is only on probation"
+    assert not health.why_not_stop(log.view, "b")
+
+
+def test_a_hold_counts_on_any_lease_and_holds_up_no_write():
+    log = NodeLog()
+    log.must(c.ConfigPut(faults.fault_key("a"), '{"by": "op", "why": "fan", "is_held": true}'))
+    (words,) = reports(log)
+    assert words.startswith("a has not stepped down yet. An operator holds a out: fan")
+    assert health.why_not_stop(log.view, "b").endswith("Wait for a")
+
+
+def test_a_join_that_was_cut_short_is_shown_while_its_report_is_recent_or_a_hold():
+    def failed(now_ms):
+        names = health.reported_in_state(log.state)
+        return {each.id: each for each in health.failed_joins(log.view, names, now_ms)}
+
+    log = NodeLog()
+    log.must(c.ConfigPut("ring/s/prefix", "s/"))
+    log.must(c.ConfigPut("z@fault", ""))
+    log.must(c.ConfigPut(failure_key("y"), ""))
+    log.start(["e", "f", "s/g"])
+    report(log, "e", "x" * 1000, time_ms=1000)
+    report(log, "f", time_ms=10**400, is_held=True)
+    report(log, "s/g", time_ms=1000)
+    assert health.reported_in_state(log.state) == ["e", "f", "s/g"]
+    assert failed(1000) == {} and reports(log)[0].startswith("e is joining. d has reported e")
+    log.expire(["e", "f", "s/g"])
+    recent = failed(999 + health.RECENT_MS)
+    assert health.report_words(log.view, recent["e"]) == (
+        f"e was taken out while it was joining. d has reported e: {'x' * faults.TEXT_CHARS_MAX}"
+    )
+    assert [each.since_ms for each in recent.values()] == [1000, 999 + health.RECENT_MS]
+    assert list(failed(1000 + health.RECENT_MS)) == ["f"]
