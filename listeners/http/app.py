@@ -39,6 +39,7 @@ from trex_paxos.listeners.http.parameters import (
 )
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
+from trex_paxos.listeners.http.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
@@ -50,10 +51,13 @@ _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 SERVICE_PATH: Final = "/v1/service/{method}"
 NODE_PATH: Final = "/v1/nodes/{id}"
 WORK_PATH: Final = "/v1/nodes/{id}/work"
+BEGIN_PATH: Final = "/v1/answers/{id}/begin"
+END_PATH: Final = "/v1/answers/{id}/end"
+"""These two are not below ``/v1/nodes/``, whose requests share their places with long polls."""
 _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
     r"(PUT|DELETE) .*/v1/(config|members|leases|nodes)/.*"
-    r"|POST .*/v1/(txn|leases|(leases|nodes)/.*)",
+    r"|POST .*/v1/(txn|leases|(leases|nodes|answers)/.*)",
     re.DOTALL,
 )
 """The method and path of the requests that ``trex_paxos.listeners.writes`` answers."""
@@ -94,11 +98,12 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     return StreamingResponse(stream, 200, headers, EVENTS)
 
 
+_OF_STORES: Final = WORK_PATH, BEGIN_PATH, END_PATH, STEP_PATH
 _LIMIT_THEIR_READS: Final = {
     "GET": ("/v1/changes", KEY_NODES.path, *(each.path for each in RESOURCES)),
     "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
-    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, WORK_PATH),
+    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, *_OF_STORES),
 }
 """The operations that keep to a limit on reading. Any other refuses a caller that has one."""
 
@@ -169,7 +174,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
     """As :func:`application`, with the operations of ``writes`` too."""
     watch, client = writes.watch, SqlSocketClient(sql)
     listener = watch.listener
-    query = client.answer
+    query, steps = client.answer, RingSteps()
     served: list[tuple[Operation, Answer]] = [
         (
             Operation("GET", each.path, each.content.__doc__, each.question, each.answer),
@@ -179,6 +184,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
     ]
     served += [
         (KEY_NODES, key_nodes),
+        (steps.operation(), steps.answer),
         (
             Operation("GET", "/v1/changes", _changes.__doc__, Since, responses.Event, EVENTS),
             partial(_changes, StoredChanges(listener, client)),

@@ -14,13 +14,14 @@ from starlette.responses import Response
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.status import state_of_node
+from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.ring import key_token
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.parameters import OfKeyNodes, OfRing, asked
 from trex_paxos.listeners.http.resources import ring_asked, ring_needs
 from trex_paxos.listeners.http.responses import KeyNodesAnswer, NodeContact, encode
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.listener import replica_of
+from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
 from trex_paxos.runtime.http.read_access import ReadAccess
 
@@ -28,22 +29,15 @@ from trex_paxos.runtime.http.read_access import ReadAccess
 async def key_nodes(watch: Watch, request: Request) -> Response:
     """Find the nodes of a store that are current for a key, and those that must get its writes.
 
-    Ask before and after each write. Acknowledge it only if the second answer has `enough`, and no
-    writer that the first lacked in that `epoch`. An owner asks before and after each read, and
-    answers only if both have it as a reader, with its own `lease` and the same `epoch`.
+    A program without stamps asks before and after each write. It acknowledges only if the second
+    answer has `enough`, and no writer that the first lacked in that `epoch`. An owner asks before
+    and after each read, and answers only if both have it as a reader, with its own `lease` and the
+    same `epoch`.
     """
     listener, about = watch.listener, asked(request, OfKeyNodes)
     await watch.reach(about, anyio.current_time() + about.wait_s)
-    key, ring = about.key, OfRing(ring=about.ring)
-    ReadAccess(request.scope).need(*ring_needs(listener, ring))
-    owners = ring_asked(listener, ring).replicas(key)
-    view = replica_of(listener).node_ring(ring.name)
-    if not all(view.members[name].node for name in owners):
-        why = (
-            f"The members of the ring {ring.ring!r} are not nodes of a store, so it is not known "
-            "who is current. Name another ring, or use /v1/ring/owner"
-        )
-        raise RefusedError(409, "no_nodes", why)
+    key = about.key
+    view = nodes_asked(listener, about.ring, key, ReadAccess(request.scope))
     too_few = view.why_too_few(key)
     answer = KeyNodesAnswer(
         as_of=listener.applied,
@@ -56,6 +50,21 @@ async def key_nodes(watch: Watch, request: Request) -> Response:
         why_too_few=too_few,
     )
     return uncached(encode(answer), answer.as_of)
+
+
+def nodes_asked(listener: Listener, name: str, key: str, access: ReadAccess) -> NodeRing:
+    """The ring that a request names, in which nodes own ``key``. Raises :class:`RefusedError`."""
+    ring = OfRing(ring=name)
+    access.need(*ring_needs(listener, ring))
+    owners = ring_asked(listener, ring).replicas(key)
+    view = replica_of(listener).node_ring(ring.name)
+    if not all(view.members[owner].node for owner in owners):
+        why = (
+            f"The members of the ring {name!r} are not nodes of a store, so it is not known "
+            "who is current. Name another ring, or use /v1/ring/owner"
+        )
+        raise RefusedError(409, "no_nodes", why)
+    return view
 
 
 def uncached(body: bytes, slot: int, status: int = 200) -> Response:

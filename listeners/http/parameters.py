@@ -15,6 +15,7 @@ from msgspec import Meta
 from starlette.datastructures import Headers
 from starlette.requests import Request
 
+from trex_paxos.runtime.files import check_depth
 from trex_paxos.runtime.http.errors import RefusedError
 
 SLOT_MAX: Final = (1 << 63) - 1
@@ -112,6 +113,37 @@ class OfKeyNodes(Level, frozen=True, kw_only=True):
     ] = "linearizable"
 
 
+class OfStep(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The parameters for a step of a write or a read of a store."""
+
+    do: Annotated[
+        Literal["write", "read", "confirmed_read"],
+        Meta(description="A `confirmed_read` relies on the clock of no owner in Python."),
+    ]
+    key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
+    ring: RingName = DEFAULT_RING
+    sender: Annotated[
+        str,
+        Meta(
+            description="A name for reports of owners that fail. A node gives its id, and is then "
+            "the first to be asked for a read.",
+            max_length=256,
+        ),
+    ] = "gateway"
+    wait: Annotated[
+        str,
+        Meta(
+            description="The write or read fails this long after its first step.",
+            pattern="^[0-9]{1,6}(ms|s|m)?$",
+        ),
+    ] = "30s"
+
+    @property
+    def wait_s(self) -> float:
+        """``wait`` in seconds."""
+        return Level(wait=self.wait.strip()).wait_s
+
+
 class OfMember(ReadParameters, frozen=True, kw_only=True):
     """The parameters for reading one member."""
 
@@ -174,6 +206,16 @@ def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
         if "matching regex" in why and why.endswith("`$.wait`"):
             why = "wait must be a time such as 500ms, 30s or 5m, and above 0 for a write"
         raise RefusedError(400, "invalid", why) from error
+
+
+def json_of(body: bytes, kind: type[_Q]) -> _Q:
+    """Decode a body. An empty one has no fields. Raises :class:`RefusedError`."""
+    try:
+        text = body.decode("utf-8-sig")
+        check_depth(text)
+        return msgspec.json.decode(text or "{}", type=kind)
+    except (ValueError, RecursionError) as error:
+        raise RefusedError(400, "invalid", f"the body: {error}") from error
 
 
 def select_of(body: bytes) -> Select:

@@ -6,57 +6,70 @@ from functools import partial
 from typing import Final
 
 import anyio
+from anyio.abc import TaskGroup
 from anyio.to_thread import run_sync
 from starlette.requests import Request
 from starlette.responses import Response
 
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX, NodeUpdate, Txn
-from trex_paxos.listeners.http.app import NODE_PATH, WORK_PATH, Answer
+from trex_paxos.listeners.http.app import BEGIN_PATH, END_PATH, NODE_PATH, WORK_PATH, Answer
 from trex_paxos.listeners.http.key_nodes import uncached
 from trex_paxos.listeners.http.openapi import Operation
-from trex_paxos.listeners.http.parameters import Level, asked
+from trex_paxos.listeners.http.parameters import asked, json_of
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import encode
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.writes.node_tickets import ticket_after
-from trex_paxos.listeners.writes.node_work import WorkRequest, ring_of
-from trex_paxos.listeners.writes.orders import hold_node
+from trex_paxos.listeners.writes.node_answers import NodeAnswers
+from trex_paxos.listeners.writes.node_caller import NodeCaller
+from trex_paxos.listeners.writes.node_hold import hold
+from trex_paxos.listeners.writes.node_tickets import copies_in, ticket_of
+from trex_paxos.listeners.writes.node_work import WorkRequest
 from trex_paxos.listeners.writes.parameters import (
+    REQUEST_S,
+    BeginAnswer,
+    BeginReport,
+    EndAnswer,
+    EndReport,
+    HoldAnswer,
     MemberWrite,
     NodeFields,
     NoHeaders,
     WorkAnswer,
     WorkReport,
-    WriteAnswer,
     headers_of,
-    json_of,
 )
 from trex_paxos.listeners.writes.rights import check_role
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
-from trex_paxos.runtime.http.errors import JSON, RefusedError
-from trex_paxos.runtime.http.read_access import ReadAccess
+from trex_paxos.runtime.http.errors import JSON
 
 REPORT_BYTES_MAX: Final = 8 << 20
 """Maximum size of a request for work. Its ticket has about 26 bytes for each range to copy."""
+ANSWER_BYTES_MAX: Final = 128 << 10
+"""The same for the begin and the end of an answer. They wait for no thread."""
 
 
 class NodeRoutes:
-    """Answers nodes through ``sender``. Each request may be repeated, so none needs an
-    ``Idempotency-Key``."""
+    """Answers nodes through ``sender``, and reports those that fail in ``tasks``. Each request may
+    be repeated, so none needs an ``Idempotency-Key``."""
 
-    def __init__(self, sender: WriteSender) -> None:
+    def __init__(self, sender: WriteSender, tasks: TaskGroup) -> None:
         self._sender = sender
         self._aside = partial(run_sync, limiter=anyio.CapacityLimiter(1))
+        self._answers = NodeAnswers(tasks)
 
     def served(self) -> list[tuple[Operation, Answer]]:
-        """Both operations."""
-        work = self._work.__doc__, MemberWrite, WorkAnswer, JSON, WorkReport
-        hold = self._hold.__doc__, MemberWrite, WriteAnswer, JSON, NodeFields
+        """All operations. The work is first, because the path of a node matches its own."""
+        routes = (
+            ("POST", WORK_PATH, self._work, WorkReport, WorkAnswer),
+            ("PUT", NODE_PATH, self._hold, NodeFields, HoldAnswer),
+            ("POST", BEGIN_PATH, self._begin, BeginReport, BeginAnswer),
+            ("POST", END_PATH, self._end, EndReport, EndAnswer),
+        )
         return [
-            (Operation("POST", WORK_PATH, *work), self._work),
-            (Operation("PUT", NODE_PATH, *hold), self._hold),
+            (Operation(method, path, serve.__doc__, MemberWrite, answer, JSON, body), serve)
+            for method, path, serve, body, answer in routes
         ]
 
     def _admitted(self, request: Request) -> MemberWrite:
@@ -68,29 +81,20 @@ class NodeRoutes:
         self._sender.check(Txn((), (NodeUpdate(about.id, "current"),)), caller)
         return about
 
-    async def _hold(self, watch: Watch, request: Request) -> Response:
+    def _node(self, request: Request, name: str, step_s: float) -> NodeCaller:
+        return NodeCaller(self._sender, self._aside, request.scope, name, step_s)
+
+    async def _hold(self, _watch: Watch, request: Request) -> Response:
         """Hold a node of a store on a lease. When that ends, the node is down and keeps its ranges.
 
         A new node begins to join, and one that is down begins to return. Its id decides its ring.
+        After 409 `exists`, wait for `Retry-After` seconds, and try again with a new lease.
         """
         about = self._admitted(request)
         body = await body_of(request, CONFIG_VALUE_BYTES_MAX, BODY_S)
         new = await self._aside(json_of, body, NodeFields)
-        order, until_s = hold_node(about.id, new), anyio.current_time() + about.wait_s
-        await watch.reach(Level(read="linearizable", wait=about.wait), until_s)
-        view = ring_of(watch.listener, about.id, ReadAccess(request.scope))
-        if new.has_data and about.id not in view.members and not view.layout.ring.members:
-            # It would count as having all keys, and the others would delete theirs.
-            why = (
-                f"{about.id!r} says that it still has its data, but its ring has no members. If "
-                "this is the wrong cluster or one that was set up again, restore the right one. "
-                "For a new store, send has_data false until the node has been current"
-            )
-            raise RefusedError(400, "invalid", why)
-        left_s = until_s - anyio.current_time()
-        receipt = await self._sender.send(order, grant_in(request.scope), left_s, has_key=False)
-        await self._sender.watch.include(receipt.slot)
-        return uncached(receipt.body, receipt.slot, receipt.status)
+        answer = await hold(self._node(request, about.id, about.wait_s), new)
+        return uncached(encode(answer), answer.slot)
 
     async def _work(self, _watch: Watch, request: Request) -> Response:
         """Report what a node has copied, and get its next work. Call it in a loop, one at a time.
@@ -101,8 +105,29 @@ class NodeRoutes:
         about = self._admitted(request)
         body = await body_of(request, REPORT_BYTES_MAX, BODY_S)
         report = await self._aside(json_of, body, WorkReport)
-        ticket = await self._aside(ticket_after, about.id, report)
-        caller, access = grant_in(request.scope), ReadAccess(request.scope)
-        work = WorkRequest(self._sender, self._aside, caller, access, ticket, about.wait_s)
-        answer = await work.answer()
+        ticket = await self._aside(ticket_of, about.id, report)
+        copied = await self._aside(copies_in, report, ticket)
+        # A short wait for work must not make a step fail.
+        node = self._node(request, about.id, max(about.wait_s, REQUEST_S))
+        answer = await WorkRequest(node, report, ticket, about.wait_s).answer(copied)
         return uncached(encode(answer), answer.as_of)
+
+    async def _begin(self, watch: Watch, request: Request) -> Response:
+        """Begin to answer a request of another node or of a gateway, before touching the data.
+
+        Refuse that request unless the status is 200. With a stamp, this needs no voter.
+        """
+        about = self._admitted(request)
+        report = json_of(await body_of(request, ANSWER_BYTES_MAX, BODY_S), BeginReport)
+        answer = await self._answers.begin(self._node(request, about.id, about.wait_s), report)
+        return uncached(encode(answer), watch.listener.applied)
+
+    async def _end(self, watch: Watch, request: Request) -> Response:
+        """Get the stamp for an answer, after storing or reading.
+
+        Refuse the request unless the status is 200. If it had a stamp, this needs no voter.
+        """
+        about = self._admitted(request)
+        report = json_of(await body_of(request, ANSWER_BYTES_MAX, BODY_S), EndReport)
+        answer = await self._answers.end(self._node(request, about.id, about.wait_s), report)
+        return uncached(encode(answer), watch.listener.applied)

@@ -1,51 +1,27 @@
-"""The ticket of a node that works over HTTP: how far its work has come.
+"""The ticket of a node that works over HTTP: the state of the parts of its machine.
 
-The program carries it from each answer to its next request. So the service keeps nothing for a
-node, and any listener can go on with its work. A ticket needs no signature: whoever may send it
-could as well claim a copy that it has not made.
+Listeners of 0.3.0 know only its fields ``name``, ``lease``, ``status`` and ``progress``. So a
+ticket that crosses an upgrade, in either direction, is valid and has no progress.
 """
 
 from __future__ import annotations
 
-import base64
-import hashlib
-from typing import TypeAlias
-
 import msgspec
 
-from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.listeners.http.parameters import Slot
+from trex_paxos.core.metadata.nodes.faults import shortened
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Copied, SourceCopy
+from trex_paxos.core.node.runner import Informed
+from trex_paxos.core.node.transfers import Transfers
+from trex_paxos.listeners.http.parameters import SLOT_MAX
+from trex_paxos.listeners.http.tickets import bad_ticket, ticket_in
 from trex_paxos.listeners.writes.parameters import WorkReport
-from trex_paxos.runtime.http.errors import RefusedError
-
-Pairs: TypeAlias = tuple[tuple[int, int], ...]
-"""The pairs of ``TokenRanges``."""
 
 
-class SourceCopy(msgspec.Struct, frozen=True, array_like=True):
-    """A copy of ``ranges`` from the node ``source`` while it is on ``lease``."""
+class Offer(msgspec.Struct, omit_defaults=True):
+    """The copies that the last answer has asked for."""
 
-    source: str
-    lease: int
-    ranges: Pairs
-
-
-class CopyProgress(msgspec.Struct, omit_defaults=True):
-    """How far a node has come with the task that has the ``CopyTask.ticket`` ``task``."""
-
-    task: tuple[Slot, Slot] = (0, 0)
-    is_seen: bool = False
-    """Whether all live nodes have applied the epoch of that task."""
     offered: tuple[SourceCopy, ...] = ()
-    """What the last answer has asked for."""
-    made: tuple[SourceCopy, ...] = ()
-    """What the program has copied. It counts once its source is known to have outlived the copy."""
-    probe_slot: Slot = 0
-    """A slot after the end of those copies; 0 if none is written yet."""
-    have: Pairs = ()
-    """The ranges that count."""
-    failed: frozenset[str] = frozenset()
-    """The sources from which the last copy has failed."""
 
 
 class WorkTicket(msgspec.Struct, omit_defaults=True):
@@ -55,42 +31,49 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
     lease: int
     status: str = ""
     """The status that the program was told last."""
-    progress: CopyProgress = msgspec.field(default_factory=CopyProgress)
-    deleted: bytes = b""
-    """The :func:`digest_of` what it has deleted, unless it may have got writes for that since."""
-
-    def text(self) -> str:
-        """As the program gets it."""
-        return base64.b64encode(msgspec.msgpack.encode(self)).decode()
-
-
-def digest_of(ranges: TokenRanges) -> bytes:
-    """A short name for ``ranges``."""
-    return hashlib.blake2b(msgspec.msgpack.encode(list(ranges)), digest_size=16).digest()
+    progress: Offer = msgspec.field(default_factory=Offer)
+    transfers: Transfers = msgspec.field(default_factory=Transfers)
+    waits_for: str = ""
+    """What :attr:`transfers` waits for, which it does not repeat while it pauses."""
+    informed: Informed = msgspec.field(default_factory=Informed)
+    """``Runner.informed``. The rest of that part is a pause, which a new request may end."""
+    watched: tuple[int, int] = (0, 0)
+    """``Fitness.watched``. The rest of that part is about a step down, which ends the lease."""
 
 
-def ticket_after(name: str, report: WorkReport) -> WorkTicket:
-    """The ticket of ``report``, with the copies that it names. Raises :class:`RefusedError`."""
-    ticket = _decoded(report.ticket) if report.ticket else WorkTicket(name, report.lease)
+def ticket_of(name: str, report: WorkReport) -> WorkTicket:
+    """The ticket of ``report``, or a new one. Raises :class:`RefusedError`."""
+    if not report.ticket:
+        return WorkTicket(name, report.lease)
+    ticket = ticket_in(report.ticket, WorkTicket)
     if (ticket.name, ticket.lease) != (name, report.lease):
-        raise _invalid("The ticket is of another node or lease. After each hold, begin without one")
-    progress, copied = ticket.progress, set(report.copied)
-    offered = {each.source for each in progress.offered}
-    if not copied <= offered:
-        raise _invalid("`copied` may only have ids from the `copies` that came with this ticket")
-    if offered:
-        progress.made = tuple(each for each in progress.offered if each.source in copied)
-        progress.failed = (progress.failed | offered) - copied
-        progress.offered, progress.probe_slot = (), 0
+        why = "The ticket is of another node or lease. After each hold, begin without one"
+        raise bad_ticket(why)
+    transfers = ticket.transfers
+    if transfers.failures < 0 or transfers.progress.probe_slot > SLOT_MAX:
+        raise bad_ticket()
     return ticket
 
 
-def _decoded(text: str) -> WorkTicket:
-    try:
-        return msgspec.msgpack.decode(base64.b64decode(text, validate=True), type=WorkTicket)
-    except (ValueError, RecursionError) as error:
-        raise _invalid("The ticket cannot be read. Send it as it came, or send none") from error
+def check_sources(ticket: WorkTicket, view: NodeRing) -> None:
+    """Raise :class:`RefusedError` if ``ticket`` has a copy from a member that is no node."""
+    for each in (*ticket.progress.offered, *ticket.transfers.progress.made):
+        source = view.members.get(each.source)
+        if source is not None and source.lease == each.lease and source.node is None:
+            raise bad_ticket()
 
 
-def _invalid(why: str) -> RefusedError:
-    return RefusedError(400, "invalid", why)
+def copies_in(report: WorkReport, ticket: WorkTicket) -> Copied:
+    """How the copies that came with ``ticket`` have ended. Raises :class:`RefusedError`."""
+    offered = [each.source for each in ticket.progress.offered]
+    if not {*report.copied, *(each.id for each in report.answers)}.issubset(offered):
+        raise bad_ticket("A report may only have ids from the `copies` that came with this ticket")
+    answers = dict.fromkeys(report.copied, "")
+    errors = dict.fromkeys(offered, "the copy was not reported")
+    for each in report.answers:
+        if each.error:
+            errors[each.id] = shortened(each.error)
+        else:
+            answers[each.id] = each.stamp
+    failed = {source: f"{source}: {why}" for source, why in errors.items() if source not in answers}
+    return Copied(answers, failed)

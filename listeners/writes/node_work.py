@@ -1,246 +1,212 @@
-"""The steps that the service takes for a node during one request for work.
+"""Carrying out the background work of a node during one request for work.
 
-They are those of ``trex_paxos.node.work``, decided by the same rules. But the program copies and
-deletes between two requests, and what a node must remember is in its ticket.
+The parts of ``core.node`` decide, and take turns. The program copies and deletes between two
+requests, and what the parts must remember is in its ticket.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeAlias
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
 
 import anyio
-import msgspec
 
-from trex_paxos.core.access import Grant
-from trex_paxos.core.metadata.commands import Change, Command, Member, Txn
-from trex_paxos.core.metadata.nodes import copying, steps
-from trex_paxos.core.metadata.nodes.copying import CopyTask
+from trex_paxos.core.metadata.commands import LeaseRevoke
+from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.status import changes_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing, named
-from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, probe_key
-from trex_paxos.core.metadata.ring import SETTING_PREFIX
-from trex_paxos.core.metadata.rings import ring_name_of
-from trex_paxos.listeners.http.parameters import Level, OfRing
-from trex_paxos.listeners.http.resources import ring_needs
-from trex_paxos.listeners.listener import Listener, replica_of
-from trex_paxos.listeners.writes.node_tickets import CopyProgress, SourceCopy, WorkTicket, digest_of
-from trex_paxos.listeners.writes.orders import Order
-from trex_paxos.listeners.writes.parameters import REQUEST_S, CopyWanted, WorkAnswer
-from trex_paxos.listeners.writes.sender import WriteSender, no_lease
-from trex_paxos.runtime.http.errors import Failure, RefusedError
-from trex_paxos.runtime.http.read_access import ReadAccess
+from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing, concerns_nodes, named
+from trex_paxos.core.metadata.plans import failure_key
+from trex_paxos.core.node import actions
+from trex_paxos.core.node.fitness import Fitness
+from trex_paxos.core.node.part import Part
+from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.core.node.runner import Runner
+from trex_paxos.core.node.transfers import Transfers
+from trex_paxos.listeners.http.tickets import ticket_text
+from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
+from trex_paxos.listeners.writes.node_tickets import WorkTicket, check_sources
+from trex_paxos.listeners.writes.parameters import CopyWanted, WorkAnswer, WorkReport
+from trex_paxos.listeners.writes.sender import no_lease
+from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.voters import do
 
 ASK_S: Final = 1.0
 """How long a voter waits for nodes that are behind, in seconds. Then the ring is read again."""
-PAUSE_S: Final = 0.1
-"""Seconds before the next voter is asked, unless the ring changes earlier."""
-
-Aside: TypeAlias = Callable[..., Awaitable[Any]]
-"""Calls a function with its arguments in a thread, so that the service still renews leases."""
-
-
-def ring_of(listener: Listener, name: str, access: ReadAccess) -> NodeRing:
-    """The ring of the node ``name``. Raises :class:`RefusedError` unless all of it is readable."""
-    ring = ring_name_of(listener.state.rings, name)
-    prefix, _ = ring_needs(listener, OfRing(ring=ring))
-    access.need(prefix, f"the whole ring of {name!r}")
-    return replica_of(listener).node_ring(ring)
 
 
 class WorkRequest:
-    """One request of the node that has ``ticket``, sent by ``caller``. Its methods raise
-    :class:`RefusedError`."""
+    """One request of ``node``, which has sent ``report`` with ``ticket``, and waits ``wait_s`` for
+    work. Its methods raise :class:`RefusedError`."""
 
     def __init__(
-        self,
-        sender: WriteSender,
-        aside: Aside,
-        caller: Grant | None,
-        access: ReadAccess,
-        ticket: WorkTicket,
-        wait_s: float,
+        self, node: NodeCaller, report: WorkReport, ticket: WorkTicket, wait_s: float
     ) -> None:
-        self._sender = sender
-        self._aside = aside
-        self._caller = caller
-        self._access = access
+        self._node = node
+        self._report = report
         self._ticket = ticket
-        self._name = ticket.name
         self._until_s = anyio.current_time() + wait_s
-        self._step_s = max(wait_s, REQUEST_S)
-        """The deadline of each step. A short wait for work must not make a step fail."""
+        # Its listener is never stuck unnoticed: each request begins by asking the voters.
+        self._fitness = Fitness(ttl_ms=0, watched=ticket.watched)
+        self._runner = Runner(informed=ticket.informed)
+        self._parts = self._fitness, self._runner, ticket.transfers
+        self._waits_for: dict[type[Part], str] = {Transfers: ticket.waits_for}
         self._delete = TokenRanges()
-        self._waits_for: list[str] = []
-        self._is_awaiting = False
-        """Whether this turn waits for the reports of listeners, which are no change of the ring."""
+        self._is_label_fresh = True
+        self._needs_program = False
 
-    async def answer(self) -> WorkAnswer:
-        """Take turns until the program has work or a new status, or the wait is over."""
-        ticket, watch = self._ticket, self._sender.watch
-        await self._reach(Level(read="linearizable"))
+    async def answer(self, copied: actions.Copied) -> WorkAnswer:
+        """Take the last copies. Then take turns until the program has work or a new status, or the
+        wait is over."""
+        node, ticket = self._node, self._ticket
+        await node.ask_voters()
+        view = await self._view()
+        check_sources(ticket, view)
+        me = self._process(view)
+        if offered := ticket.progress.offered:
+            await node.aside(ticket.transfers.done, me, actions.Copy(offered), copied, now_ms())
+            ticket.progress.offered = ()
         while True:
-            self._waits_for, self._is_awaiting = [], False
-            view = self._view()
-            has_worked = await self._run_plans(view)
-            has_worked |= await self._copy_or_delete(view)
-            status = status_of(view.members[self._name])
-            has_news = ticket.progress.offered or self._delete or status != ticket.status
-            if has_news or anyio.current_time() >= self._until_s:
-                ticket.status = status
-                answer: WorkAnswer = await self._aside(self._answer, view)
+            since_slot, waits = node.listener.applied, []
+            for part in self._parts:
+                view = await self._view()
+                waits.append(await self._turn(part, me, view))
+            self._is_label_fresh = False
+            is_over = anyio.current_time() >= self._until_s
+            has_news = self._needs_program or status_of(view.members[me.name]) != ticket.status
+            if me.fault and is_over:
+                why = f"{me.name} has not stepped down yet. Repeat the request. {self._why()}"
+                raise RefusedError(503, "unavailable", why)
+            if not me.fault and (has_news or is_over):
+                await self._show_failure(view)
+                answer: WorkAnswer = await node.aside(self._answer, view)
                 return answer
-            if not has_worked:
-                until_s = self._until_s
-                if self._is_awaiting:
-                    until_s = min(until_s, anyio.current_time() + PAUSE_S)
-                await watch.touched(view.slot, _concerns_nodes, until_s)
+            if all(waits):
+                await self._sleep(since_slot, [each.ms for each in waits if each and each.ms])
+
+    def _process(self, view: NodeRing) -> NodeProcess:
+        report = self._report
+        me = self._node.process(view, report.lease, report.label)
+        if me.carries_stamps:
+            me.show_label(report.label, report.lease)
+        if report.step_down:
+            me.give_up(report.step_down)
+        return me
+
+    async def _sleep(self, since_slot: int, pauses_ms: list[int]) -> None:
+        ends_s = [anyio.current_time() + each / 1000 for each in pauses_ms]
+        until_s = min([self._until_s, *ends_s])
+        await self._node.sender.watch.touched(since_slot, concerns_nodes, until_s)
+
+    def _why(self) -> str:
+        return ". ".join(filter(None, (*self._waits_for.values(), self._ticket.transfers.error)))
 
     def _answer(self, view: NodeRing) -> WorkAnswer:
-        copies = tuple(
-            CopyWanted(source, view.members[source].address, lease, _as_text(ranges))
-            for source, lease, ranges in map(msgspec.structs.astuple, self._ticket.progress.offered)
+        ticket = self._ticket
+        ticket.status = status = status_of(view.members[ticket.name])
+        ticket.watched, ticket.informed = self._fitness.watched, self._runner.informed
+        ticket.waits_for = self._waits_for[Transfers]
+        return WorkAnswer(
+            as_of=view.slot,
+            status=status,
+            copies=tuple(_wanted(view, each) for each in ticket.progress.offered),
+            delete=_as_text(self._delete),
+            waits_for=self._why(),
+            ticket=ticket_text(ticket),
+            # The node may answer through a listener that is behind. Its stamps must still show the
+            # view by which it deletes, or a reader with an older one would take a key for absent.
+            heard=view.stamp,
         )
-        status, waits_for = status_of(view.members[self._name]), ". ".join(self._waits_for)
-        delete = _as_text(self._delete)
-        return WorkAnswer(view.slot, status, copies, delete, waits_for, self._ticket.text())
 
-    def _view(self) -> NodeRing:
+    async def _show_failure(self, view: NodeRing) -> None:
+        """Show operators why the node fails to copy, or that it no longer does. That is only a
+        help, so the node goes on without it."""
+        key, why = failure_key(self._node.name), faults.shortened(self._ticket.transfers.error)
+        shown = view.config.get(key)
+        if why.encode() != (b"" if shown is None else shown.raw):
+            with suppress(RefusedError):
+                lease = self._ticket.lease
+                await self._node.send(do.put(key, why, lease=lease) if why else do.delete(key))
+
+    async def _view(self) -> NodeRing:
         """The ring now, in which the node is held over HTTP on the lease of the ticket."""
-        listener, name, lease = self._sender.watch.listener, self._name, self._ticket.lease
-        view = ring_of(listener, name, self._access)
-        row = view.members.get(name)
-        if lease not in listener.state.leases:
+        node, name, lease = self._node, self._node.name, self._ticket.lease
+        view = node.view()
+        if lease not in node.listener.state.leases:
             raise no_lease(lease)
-        if row is None:
+        if node.is_held(view, lease):
+            return view
+        fault = faults.fault_of(view, name)
+        is_removed = name not in view.members and fault is None
+        was_held = self._ticket.status or (fault is not None and fault.lease == lease)
+        if was_held and not is_removed:
+            # It was taken out. So a program has one way to go down, and its renewals show it too.
+            with suppress(RefusedError):
+                await node.send(LeaseRevoke(lease))
+            why = f"{name} was taken down" if fault is None else faults.in_words(name, fault)
+            raise RefusedError(404, "lease_not_found", f"{why}. Hold it again, with a new lease")
+        if name not in view.members:
             why = f"There is no node {name!r}. A plan has removed it, or it was never held"
             raise RefusedError(404, "not_found", why)
-        if row.node is None or row.node.listens or row.lease != lease:
-            why = (
-                f"{name!r} is not held over HTTP on lease {lease}. Hold it first: PUT /v1/nodes/ID"
-            )
-            raise RefusedError(409, "not_held", why)
-        return view
+        why = f"{name!r} is not held over HTTP on lease {lease}. Hold it first: PUT /v1/nodes/ID"
+        raise RefusedError(409, "not_held", why)
 
-    async def _reach(self, level: Level) -> None:
-        await self._sender.watch.reach(level, anyio.current_time() + self._step_s)
+    # --- actions ----------------------------------------------------------------------------
 
-    async def _send(self, command: Command) -> int:
-        """Send ``command``, and wait until the listener has its slot, which it returns."""
-        receipt = await self._sender.send(Order(command), self._caller, self._step_s, has_key=False)
-        if receipt.status != 200:
-            failure = msgspec.json.decode(receipt.body, type=Failure)
-            raise RefusedError(receipt.status, failure.error, failure.message)
-        await self._reach(Level(at_least=receipt.slot))
-        return receipt.slot
+    async def _turn(self, part: Part, me: NodeProcess, view: NodeRing) -> actions.Wait | None:
+        """Carry out the next action of ``part``. Returns it if it is a wait."""
+        began_ms = now_ms()
+        action: actions.Action = await self._node.aside(part.next, me, view, began_ms)
+        is_pausing = began_ms < part.paused_at_ms + part.pause_ms
+        if not is_pausing:
+            self._waits_for[type(part)] = ""
+        match action:
+            case actions.Wait():
+                if action.why:
+                    self._waits_for[type(part)] = action.why
+                return action
+            case actions.Copy():
+                self._ticket.progress.offered, self._needs_program = action.copies, True
+            case actions.Delete():
+                self._delete, self._needs_program = action.ranges, True
+                # The ticket that says so comes back only when the program has deleted.
+                await self._node.aside(part.done, me, action, None, now_ms())
+            case actions.LoadLabel() if not self._is_label_fresh:
+                self._needs_program = True  # its next request has the label as it is then
+            case actions.LoadLabel():
+                part.done(me, action, self._report.label, now_ms())
+            case actions.AskApplied():
+                part.done(me, action, await self._behind(part, action), now_ms())
+            case actions.Send():
+                part.done(me, action, await self._send(part, action), now_ms())
+            case _:
+                raise AssertionError(f"a node over HTTP cannot carry out {action}")
+        return None
 
-    async def _have_applied(self, slot: int, members: Iterable[Member]) -> bool:
-        """Whether all ``members`` that listen have applied ``slot``. They must be of a view that
-        has that slot."""
+    async def _behind(self, part: Part, question: actions.AskApplied) -> tuple[str, ...]:
         wait_s = min(ASK_S, max(0.0, self._until_s - anyio.current_time()))
-        if behind := await self._sender.behind(slot, members, wait_s):
-            self._waits_for.append(f"Waiting for {named(behind)} to apply slot {slot}")
-            self._is_awaiting = True
-        return not behind
+        behind = await self._node.sender.behind(question.slot, question.members, wait_s)
+        if behind:
+            why = f"Waiting for {named(behind)} to apply slot {question.slot}"
+            self._waits_for[type(part)] = why
+        return behind
 
-    # --- turns: each returns whether it has taken a step --------------------------------------
-
-    async def _run_plans(self, view: NodeRing) -> bool:
-        if view.runner != self._name:
-            return False
-        step = await self._aside(steps.next_step, view, time.time_ns() // 1_000_000)
-        if step is None:
-            return False
-        if step.after_slot and not await self._have_applied(step.after_slot, step.awaited):
-            return False
+    async def _send(self, part: Part, step: actions.Send) -> actions.Sent | actions.Failed:
         try:
-            await self._send(step.txn)
-        except RefusedError as error:  # the node's own return must go on without it
-            self._waits_for.append(f"The next step of the ring's plans has failed: {error}")
-            return False
-        return True
-
-    async def _copy_or_delete(self, view: NodeRing) -> bool:
-        ticket = self._ticket
-        if view.started is not None:
-            ticket.deleted = b""  # a plan that is cancelled leaves writes behind
-        task: CopyTask | None = await self._aside(copying.task_of, view, self._name)
-        if task is None:
-            ticket.progress = CopyProgress()
-            await self._aside(self._find_deletable, view)
-            return False
-        if task.ticket != ticket.progress.task:
-            ticket.progress = CopyProgress(await self._begin(task))
-            return True
-        progress = ticket.progress
-        if not progress.is_seen:
-            progress.is_seen = await self._have_applied(task.ticket[0], view.own_members)
-            return progress.is_seen
-        if progress.made:
-            return await self._confirm(view, progress)
-        return await self._copy(view, task, progress)
-
-    async def _begin(self, task: CopyTask) -> tuple[int, int]:
-        """The ticket under which the node copies for ``task``. For a plan it begins an epoch, even
-        if ``task.needs_epoch`` is False: a request that the program has given up may have begun the
-        last one while the program was still deleting."""
-        if task.plan is None:
-            return task.ticket
-        return await self._send(copying.new_epoch(task.member)), task.plan.slot
-
-    async def _copy(self, view: NodeRing, task: CopyTask, progress: CopyProgress) -> bool:
-        have = await self._aside(TokenRanges, progress.have)
-        copies, obstacle = await self._aside(
-            copying.copies_of, view, task, have, dict.fromkeys(progress.failed, 1)
-        )
-        progress.offered = tuple(
-            SourceCopy(name, view.members[name].lease, tuple(ranges))
-            for name, ranges in copies.items()
-        )
-        if obstacle is not None:
-            self._waits_for.append(obstacle.why)
-        if copies or obstacle is not None:
-            return False
-        await self._send(copying.report_of(task))
-        return True
-
-    async def _confirm(self, view: NodeRing, progress: CopyProgress) -> bool:
-        """Count the copies whose sources have outlived them. Else a process that was just started
-        with an empty disk could have answered at the address of one. A source that listens shows it
-        by applying a probe. Any other has compared the lease in the program's request."""
-        sources = [view.members[each.source] for each in _of_live(view, progress.made)]
-        if any(row.node and row.node.listens for row in sources):
-            put = do.put(probe_key(self._name), "", lease=self._ticket.lease)
-            if not progress.probe_slot:
-                progress.probe_slot = await self._send(put)
-                return True
-            if not await self._have_applied(progress.probe_slot, sources):
-                return False
-            await self._send(Txn((), (do.delete_all(put.key),)))
-        proven = _of_live(self._view(), progress.made)  # a successor may have applied the probe
-        progress.have += tuple(pair for each in proven for pair in each.ranges)
-        progress.made = ()
-        return True
-
-    def _find_deletable(self, view: NodeRing) -> None:
-        # It is not known since when the node has owned these ranges, so any return holds it up.
-        ranges = copying.deletable(view, self._name, view.slot)
-        if ranges is not None and (digest := digest_of(ranges)) != self._ticket.deleted:
-            self._delete, self._ticket.deleted = ranges, digest
+            return await self._node.send(step.txn)
+        except RefusedError as error:
+            if part is self._ticket.transfers:
+                raise
+            # The node's own return must go on without this step.
+            what = "next step of the ring's plans" if part is self._runner else "node's own step"
+            self._waits_for[type(part)] = f"The {what} has failed: {error}"
+            return actions.Failed(str(error))
 
 
-def _of_live(view: NodeRing, copies: Iterable[SourceCopy]) -> list[SourceCopy]:
-    """Those of ``copies`` whose sources are still on the same lease."""
-    rows = ((each, view.members.get(each.source)) for each in copies)
-    return [each for each, row in rows if row is not None and row.lease == each.lease]
-
-
-def _concerns_nodes(change: Change) -> bool:
-    is_of_ring = change.key.startswith((PLAN_PREFIX, FETCHED_PREFIX, SETTING_PREFIX))
-    return is_of_ring or changes_node(change)
+def _wanted(view: NodeRing, copy: actions.SourceCopy) -> CopyWanted:
+    address = view.members[copy.source].address
+    return CopyWanted(copy.source, address, copy.lease, _as_text(copy.ranges), copy.stamp)
 
 
 def _as_text(ranges: Iterable[tuple[int, int]]) -> tuple[tuple[str, str], ...]:

@@ -18,8 +18,6 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberRangeCompare,
     MemberUpdate,
-    NodeHold,
-    NodesCompare,
     Operation,
     Reason,
     RejectedResult,
@@ -28,7 +26,7 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     text_bytes,
 )
-from trex_paxos.listeners.http.parameters import SLOT_MAX
+from trex_paxos.listeners.http.parameters import json_of
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.writes.parameters import (
     AnyWrite,
@@ -39,11 +37,9 @@ from trex_paxos.listeners.writes.parameters import (
     LeaseWrite,
     MemberFields,
     MemberWrite,
-    NodeFields,
     OnceHeaders,
     ValueWrite,
     WriteAnswer,
-    json_of,
 )
 from trex_paxos.runtime.http.errors import Failure, RefusedError
 from trex_paxos.voters import do, when
@@ -101,7 +97,7 @@ def put_key(about: ValueWrite, headers: IfHeaders, body: bytes) -> Order:
 
     The body is the value, whatever its `Content-Type`.
     """
-    _check_name("key", about.key, KEY_BYTES_MAX)
+    check_name("key", about.key, KEY_BYTES_MAX)
     write = do.put(about.key, body, lease=about.lease)
     return _if(headers, ConfigRangeCompare, about.key, write) or Order(write)
 
@@ -117,7 +113,7 @@ def put_member(about: FieldsWrite, headers: IfHeaders, body: bytes) -> Order:
 
     A member that exists stays in the ring, and keeps its `joined_slot`.
     """
-    _check_name("id", about.id, NAME_BYTES_MAX)
+    check_name("id", about.id, NAME_BYTES_MAX)
     new = json_of(body, MemberFields)
     if about.lease and new.lease and about.lease != new.lease:
         raise RefusedError(400, "invalid", "The parameter and the body name two leases. Give one")
@@ -134,16 +130,6 @@ def delete_member(about: MemberWrite, headers: IfHeaders, _body: bytes) -> Order
     """Remove a member."""
     write = do.leave(about.id)
     return _if(headers, MemberRangeCompare, about.id, write) or Order(write)
-
-
-def hold_node(name: str, new: NodeFields) -> Order:
-    """Put a node on a lease, unless it is on that lease already."""
-    _check_name("id", name, NAME_BYTES_MAX)
-    listens = False  # so nobody waits for it, and each check of its program asks the voters
-    fields = new.address, new.zone, new.weight, new.attributes, new.disk
-    hold = NodeHold(name, new.lease, new.has_data, listens, *fields)
-    is_held = when.member(name, lease=new.lease), NodesCompare((name,), SLOT_MAX)
-    return Order(Txn(is_held, (), (hold,)))
 
 
 def txn(_about: AnyWrite, _headers: OnceHeaders, body: bytes) -> Order:
@@ -175,7 +161,8 @@ def revoke(about: LeaseWrite, _headers: OnceHeaders, _body: bytes) -> Order:
     return Order(do.revoke(about.lease))
 
 
-def _check_name(what: str, name: str, bytes_max: int) -> None:
+def check_name(what: str, name: str, bytes_max: int) -> None:
+    """Raise :class:`RefusedError` if ``name`` is too long."""
     if text_bytes(name) > bytes_max:
         raise RefusedError(400, "invalid", f"The {what} has over {bytes_max} bytes. Shorten it")
 

@@ -17,7 +17,6 @@ from trex_paxos.core.metadata.commands import MemberState
 from trex_paxos.core.metadata.nodes.status import NodeStatus
 from trex_paxos.listeners.http.parameters import SLOT_IN_TAG, SLOT_MAX, Level, Slot, converted
 from trex_paxos.listeners.http.responses import AsOf, Token
-from trex_paxos.runtime.files import check_depth
 from trex_paxos.runtime.http.errors import Failure, RefusedError
 
 REQUEST_S: Final = 7
@@ -28,6 +27,10 @@ _T = TypeVar("_T", bound=msgspec.Struct)
 
 LeaseId = Annotated[int, Meta(ge=1, le=SLOT_MAX, description="The id of the lease.")]
 OnLease = Annotated[Slot, Meta(description="It is removed when this lease ends; 0: never.")]
+Heard = Annotated[
+    Slot, Meta(description="The process keeps the greatest such number in memory, from 0 on.")
+]
+StoredLabel = Annotated[str, Meta(max_length=8192)]
 
 
 class AnyWrite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -145,13 +148,18 @@ class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NodeFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A node on a `lease` that this process has just granted. `has_data` says whether the program
-    still has every write that it stored as this node. It does not count if the node has since run
-    on another `disk`, which is a random id that the program keeps with its data. `zone` and
-    `weight` count only for a new node. Without `attributes`, one that returns keeps its own."""
+    """A node on a `lease` that this process has just granted. `label` is the text that is stored
+    with its data; "" if there is none. Send `restored` if the data was put back from a copy. `zone`
+    and `weight` count only for a new node. Without `attributes`, one that returns keeps its own.
+
+    A program without stamps sends `has_data` in place of `label`: whether it still has every write
+    that it stored as this node. That does not count if the node has since run on another `disk`,
+    which is a random id that the program keeps with its data."""
 
     lease: LeaseId
-    has_data: bool
+    label: StoredLabel | None = None
+    restored: bool = False
+    has_data: bool | None = None
     disk: str = ""
     address: Annotated[str, Meta(min_length=1)] | None = None
     zone: Annotated[str, Meta(min_length=1)] | None = None
@@ -159,28 +167,49 @@ class NodeFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     attributes: dict[str, str] | None = None
 
 
+class HoldAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The node is held since `slot` at the latest. Store the `label` durably with the data."""
+
+    slot: int
+    label: str = ""
+
+
+class CopyResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The copy from the node `id` has failed with `error`, or all its ranges are stored durably,
+    and its answer had this `stamp`."""
+
+    id: str
+    stamp: str = ""
+    error: str = ""
+
+
 class WorkReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The node's `lease`, the `ticket` of the last answer, and the ids of the sources in that
-    answer from which all ranges are `copied` and stored durably."""
+    """The node's `lease`, the `label` that is with its data now, the `ticket` of the last answer,
+    and the `answers` to its copies. With a reason in `step_down`, the node goes down. A program
+    without stamps has no label, and lists the ids of the sources from which it has `copied`."""
 
     lease: LeaseId
+    label: StoredLabel = ""
     ticket: str = ""
+    answers: Annotated[tuple[CopyResult, ...], Meta(max_length=limits.MEMBERS_MAX)] = ()
+    step_down: str = ""
     copied: Annotated[tuple[str, ...], Meta(max_length=limits.MEMBERS_MAX)] = ()
 
 
 class CopyWanted(msgspec.Struct, frozen=True):
-    """Copy the `ranges` from the node `id`, and name its `lease` in the request. Each range is a
-    first and a last token."""
+    """Copy the `ranges` from the node `id`, and send it the `stamp`. If that is empty, name its
+    `lease` in the request. Each range is a first and a last token."""
 
     id: str
     address: str | None
     lease: int
     ranges: tuple[tuple[Token, Token], ...]
+    stamp: str
 
 
 class WorkAnswer(msgspec.Struct, frozen=True):
-    """What a node does next: it makes the `copies`, or deletes the ranges in `delete`, and then
-    sends the `ticket` back. `waits_for` tells people why nothing goes on."""
+    """What a node does next: it takes note of `heard`, makes the `copies` or deletes the ranges in
+    `delete`, and then sends the `ticket` back. `waits_for` tells people why nothing goes on."""
 
     as_of: AsOf
     status: NodeStatus
@@ -188,6 +217,39 @@ class WorkAnswer(msgspec.Struct, frozen=True):
     delete: tuple[tuple[Token, Token], ...]
     waits_for: str
     ticket: str
+    heard: Heard
+
+
+class BeginReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `lease` of this process, and the `stamp` of the request that it has got. For a request
+    without a stamp: the `named_lease` in it, and for a read also its `read_key`."""
+
+    lease: LeaseId
+    stamp: str = ""
+    named_lease: Slot = 0
+    read_key: str | None = None
+
+
+class BeginAnswer(msgspec.Struct, frozen=True):
+    """Take note of `heard`, and then read, or store a write with `version`."""
+
+    heard: Heard
+    version: str
+    ticket: str
+
+
+class EndReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `ticket` of the begin. `label` and `heard` are taken after storing or reading."""
+
+    ticket: str
+    label: StoredLabel
+    heard: Heard
+
+
+class EndAnswer(msgspec.Struct, frozen=True):
+    """Answer the request, with this `stamp`."""
+
+    stamp: str
 
 
 class LeaseWanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -229,13 +291,3 @@ def headers_of(request: Request, kind: type[_T]) -> _T:
             "characters of ASCII"
         )
         raise RefusedError(400, "invalid", why) from error
-
-
-def json_of(body: bytes, kind: type[_T]) -> _T:
-    """Decode a body. An empty one has no fields. Raises :class:`RefusedError`."""
-    try:
-        text = body.decode("utf-8-sig")
-        check_depth(text)
-        return msgspec.json.decode(text or "{}", type=kind)
-    except (ValueError, RecursionError) as error:
-        raise RefusedError(400, "invalid", f"the body: {error}") from error

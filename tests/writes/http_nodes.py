@@ -1,4 +1,4 @@
-"""A small store that uses only the routes, as docs/guides/ring-over-http.md describes them.
+"""A small store without stamps that uses only the routes, as a program of 0.3.0 does.
 
 Its nodes call each other in memory, and keep their data in the disks of ``tests.node.stores``. So
 they can share a ring with nodes of ``open_node``.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
+from contextlib import suppress
 from urllib.parse import quote
 
 import anyio
@@ -22,6 +23,15 @@ _versions = itertools.count(1_000_000)
 def is_in(key, ranges):
     token = int.from_bytes(hashlib.blake2b(b"trex key\0" + key.encode()).digest()[:8], "big")
     return any(int(first) <= token <= int(last) for first, last in ranges)
+
+
+def rows_in(disk, ranges):
+    return {key: row for key, row in disk.items() if is_in(key, ranges)}
+
+
+def keep_newer(disk, rows):
+    for key, row in rows.items():
+        disk[key] = max(row, disk.get(key, row))
 
 
 def epochs(contacts):
@@ -51,10 +61,8 @@ class HttpNode:
         self.last, self.copied = answer.json, []
         disk = self.store.disks[self.name]
         for source in self.last["copies"]:
-            if self.store.answers(source):
-                for key, row in self.store.disks[source["id"]].items():
-                    if is_in(key, source["ranges"]):
-                        disk[key] = max(row, disk.get(key, row))
+            with suppress(ConnectionError):
+                keep_newer(disk, await self.store.copy(source))
                 self.copied.append(source["id"])
         for key in [key for key in disk if is_in(key, self.last["delete"])]:
             del disk[key]
@@ -130,6 +138,11 @@ class HttpStore:
         if node := self.nodes.get(contact["id"]):
             return node.lease == contact["lease"]
         return contact["id"].partition("/")[2] in self.stores.nodes
+
+    async def copy(self, source):
+        if not self.answers(source):
+            raise ConnectionError
+        return rows_in(self.disks[source["id"]], source["ranges"])
 
     async def look(self, key):
         answer = await self.web.get(f"ring/nodes?ring={self.stores.name}&key={key}")

@@ -1,4 +1,4 @@
-"""The guide's store in one ring with nodes that use only HTTP."""
+"""The guide's store of 0.3.0 in one ring with nodes that use only HTTP, and carry no stamps."""
 
 from __future__ import annotations
 
@@ -10,13 +10,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from tests.conftest import ROOT
 from tests.e2e.harness import Child
 from tests.node.stores import KEYS, open_stores
+from tests.releases import FOURTH, check_out
 from tests.writes.http_nodes import HttpNode, HttpStore, is_in
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
-PROGRAM = ROOT / "examples" / "ring_store.py"
 
 
 @contextmanager
@@ -44,6 +43,7 @@ def answering_copies(store):
 
 async def test_the_guides_store_does_not_copy_from_a_restarted_node(cluster, web, tmp_path):
     keys = sorted(KEYS[:20])  # as many as the program prints
+    program = check_out(FOURTH, tmp_path / "release") / "examples" / "ring_store.py"
     async with open_stores(cluster, "mixed") as stores:
         store = HttpStore(stores, web)
         with answering_copies(store) as address:
@@ -54,7 +54,7 @@ async def test_the_guides_store_does_not_copy_from_a_restarted_node(cluster, web
             store.nodes[name], store.disks[name] = HttpNode(store, name, web), {}
             assert (await store.nodes[name].hold(has_data=False)).error == (409, "exists")
             environment = {"TREX_CONFIG": str(cluster.config_path)}
-            command = [sys.executable, PROGRAM, stores.id("c"), "0"]
+            command = [sys.executable, program, stores.id("c"), "0"]
             child = Child("c", command, tmp_path / "c.log", environment)
             try:
                 await store.until(lambda: not child.running or " serves " in child.output)

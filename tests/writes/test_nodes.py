@@ -1,9 +1,11 @@
-"""Nodes of a store that use only HTTP."""
+"""Nodes of a store that use only HTTP, and carry no stamps."""
 
 from __future__ import annotations
 
+import base64
 import itertools
 
+import msgspec
 import pytest
 
 from tests.node.stores import KEYS, open_stores
@@ -281,6 +283,29 @@ async def test_nothing_is_deleted_while_a_return_may_be_copying_it(store):
     assert not (await node.turns_until(is_current))["delete"]
     await other.turns_until(is_current)
     assert (await node.turn())["delete"] and not (await node.turn())["delete"]
+
+
+async def test_a_ticket_of_0_3_0_counts_as_none(store):
+    node = await returning(store)
+    copies = (await node.turns_until(has_copies))["copies"]
+    everything = [[0, (1 << 64) - 1]]
+    progress = {
+        "task": [(await store.row("c"))["node"]["epoch"], 0],
+        "is_seen": True,
+        "offered": [[each["id"], each["lease"], everything] for each in copies],
+        "have": everything,
+        "failed": [copies[0]["id"]],
+    }
+    old = {"name": node.name, "lease": node.lease, "status": "returning", "progress": progress}
+    node.last["ticket"] = base64.b64encode(msgspec.msgpack.encode(old)).decode()
+    again = await node.turns_until(lambda answer: has_copies(answer) or is_current(answer))
+    assert again["copies"] == copies
+
+
+async def test_data_that_the_ring_does_not_know_is_refused(store, stores, web):
+    await store.serve("a")
+    refused = await HttpNode(store, stores.id("b"), web).hold(has_data=True, disk="of-staging")
+    assert refused.error == INVALID and "no member" in refused.json["message"]
 
 
 # --- bad input ---------------------------------------------------------------------------------

@@ -48,7 +48,7 @@ def check(port: int) -> None:
     schema = schemathesis.openapi.from_url(f"http://127.0.0.1:{port}/v1/openapi.json")
     operations = [found.ok() for found in schema.get_all_operations()]
     writes = [each for each in operations if each.method != "get" and each.path != "/v1/sql"]
-    assert len(writes) == 10
+    assert len(writes) == 13
     statuses = [status for each in writes for mode in GenerationMode for status in ask(each, mode)]
     assert len(statuses) > 60 and set(statuses) >= {200, 400, 404}
     then = [{"put": {"key": "a", "value": "1"}}, {"get": {"key": "a"}}, {"get": {"key": "none"}}]

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from tests.e2e.docs.test_http_manual import BIN, DEADLINE_S, bare
+from tests.e2e.docs.test_http_manual import BIN, DEADLINE_S
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.e2e
 GUIDE = README.parent / "docs" / "guides" / "ring-over-http.md"
 
 
-def test_two_nodes_join_and_one_goes_down_and_returns(tmp_path):
+def test_two_nodes_join_take_a_write_and_one_returns_with_an_empty_disk(tmp_path):
     issue, start, *rest = blocks("sh", GUIDE)
     with LocalCluster(tmp_path / "rex", 1) as cluster:
         cluster.start_voters()
@@ -30,6 +30,5 @@ def test_two_nodes_join_and_one_goes_down_and_returns(tmp_path):
             listener.wait_for_line("listener.http.ready", DEADLINE_S)
             printed = run_block("\n".join(rest), tmp_path, **environment)
             assert [each.state for each in client.members(ring="store")] == ["up", "up"]
-    lines = [bare(line) for line in re.sub(r'\{"slot":\d+\}', "", printed).splitlines()]
-    shown = bare("\n".join(blocks("json", GUIDE))).splitlines()
-    assert lines[-len(shown) :] == shown, printed
+    shown = "\n".join(blocks("text", GUIDE)).split()
+    assert printed.splitlines()[-len(shown) :] == shown, printed

@@ -221,7 +221,11 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
         for path, methods in (await here.web.ask("/v1/openapi.json")).json["paths"].items():
             for method, described in methods.items():
                 needed = [each for each in described["parameters"] if each["required"]]
-                query = "&".join(f"{each['name']}=a" for each in needed if each["in"] == "query")
+                query = "&".join(
+                    f"{each['name']}={each['schema'].get('enum', ['a'])[0]}"
+                    for each in needed
+                    if each["in"] == "query"
+                )
                 if path == "/v1/changes":
                     body, status = str(await followed(here.web, "since=0", 0)).encode(), 200
                 else:

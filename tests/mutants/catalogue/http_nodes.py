@@ -4,37 +4,62 @@
 from tests.mutants.tree import one
 
 KEYS = "listeners/http/key_nodes.py"
+STEPS = "listeners/http/ring_steps.py"
+ANSWERS = "listeners/writes/node_answers.py"
+CALLER = "listeners/writes/node_caller.py"
+HOLD = "listeners/writes/node_hold.py"
 ROUTES = "listeners/writes/node_routes.py"
 TICKETS = "listeners/writes/node_tickets.py"
 WORK = "listeners/writes/node_work.py"
 STALE = "a_report_of_an_earlier_life_or_of_another_node_does_not_count"
-OUTLIVED = "a_source_with_a_listener_must_show_that_it_outlived_the_copy"
 VOTERS = "nothing_is_answered_without_the_voters"
 SIGHT = "a_caller_must_be_able_to_read_the_whole_ring"
+OLDER_VIEW = "a_copy_stops_a_writer_with_an_older_view"
+NO_STAMP = "a_request_without_a_stamp_asks_the_voters"
+GONE = "a_node_whose_data_is_gone_answers_nothing_and_copies_again"
+FAILS = "an_owner_that_fails_is_taken_out_and_returns"
 
-_EDITS = (
+_WITHOUT_STAMPS = (
     ("old-readers", "who is current is linearizable", KEYS, "await watch.reach(about, anyio.current_time() + about.wait_s)", "pass", VOTERS),
     ("too-few", "a write needs enough current owners", KEYS, "enough=not too_few", "enough=True", "after_a_power_failure_only_those_that_were_current_last_are_sources"),
     ("no-epoch", "a writer is named with its epoch", KEYS, "state_of_node(member).epoch)", "0)", "a_write_is_not_acknowledged_if_an_owner_has_begun_a_return_since"),
-    ("key-sight", "the nodes of a key need the right to read the ring", KEYS, "ReadAccess(request.scope).need(*ring_needs(listener, ring))", "pass", SIGHT),
+    ("key-sight", "the nodes of a key need the right to read the ring", KEYS, "access.need(*ring_needs(listener, ring))", "pass", SIGHT),
     ("any-caller", "work needs the right to write the node", ROUTES, 'self._sender.check(Txn((), (NodeUpdate(about.id, "current"),)), caller)', "pass", "a_caller_that_may_not_write_a_node_neither_holds_nor_reports"),
-    ("data-founds", "a node with data founds no ring", ROUTES, "if new.has_data and", "if False and", "a_hold_may_be_repeated_but_takes_no_other_lease_or_member"),
+    ("unknown-data", "data that the ring does not know is refused", HOLD, "new.has_data is not False and not", "new.has_data is None and not", "data_that_the_ring_does_not_know_is_refused"),
     ("any-ticket", "a ticket is of one node and lease", TICKETS, "(ticket.name, ticket.lease) != (name, report.lease)", "False", STALE),
-    ("all-copied", "only reported copies count", TICKETS, " if each.source in copied)", ")", "a_copy_that_is_not_reported_is_asked_of_another_source"),
-    ("old-work", "work is decided from a linearizable view", WORK, 'await self._reach(Level(read="linearizable"))', "pass", VOTERS),
-    ("work-sight", "work needs the right to read the ring", WORK, 'access.need(prefix, f"the whole ring of {name!r}")', "pass", SIGHT),
-    ("any-lease", "only the node's lease reports", WORK, " or row.lease != lease:", ":", STALE),
-    ("for-a-listener", "nobody reports for a node with a listener", WORK, " or row.node.listens or ", " or ", "nobody_reports_over_http_for_a_node_with_a_listener"),
-    ("own-rights", "a step has the caller's rights", WORK, "Order(command), self._caller,", "Order(command), None,", "a_plan_is_run_with_the_rights_of_the_caller"),
-    ("unseen-epoch", "a copy begins after all have seen its epoch", WORK, "if not progress.is_seen:", "if False:", "no_copy_begins_before_the_nodes_with_a_listener_know_of_it"),
-    ("same-epoch", "a copy for a plan has an epoch of its own", WORK, "if task.plan is None:", "if not task.needs_epoch:", "a_copy_for_a_plan_counts_only_in_an_epoch_that_its_own_request_began"),
-    ("restarted-source", "a copy from a restarted source does not count", WORK, " and row.lease == each.lease]", "]", "a_copy_does_not_count_if_its_source_has_been_restarted"),
-    ("no-probe", "a source with a listener applies a probe", WORK, "if any(row.node and row.node.listens for row in sources):", "if False:", OUTLIVED),
-    ("successor-probe", "the probe of a successor proves nothing", WORK, "_of_live(self._view(), ", "_of_live(view, ", OUTLIVED),
-    ("early-delete", "nothing is deleted during a return", WORK, "self._name, view.slot)", "self._name, 0)", "nothing_is_deleted_while_a_return_may_be_copying_it"),
+    ("all-copied", "only reported copies count", TICKETS, 'dict.fromkeys(report.copied, "")', 'dict.fromkeys(offered, "")', "a_copy_that_is_not_reported_is_asked_of_another_source"),
+    ("old-work", "work is decided from a linearizable view", WORK, "await node.ask_voters()", "pass", VOTERS),
+    ("work-sight", "work needs the right to read the ring", CALLER, 'self._access.need(prefix, f"the whole ring of {self.name!r}")', "pass", SIGHT),
+    ("any-lease", "only the node's lease reports", CALLER, " and row.lease == lease", "", STALE),
+    ("for-a-listener", "nobody reports for a node with a listener", CALLER, "not row.node.listens and ", "", "nobody_reports_over_http_for_a_node_with_a_listener"),
+    ("own-rights", "a step has the caller's rights", CALLER, "order, self._grant,", "order, None,", "a_plan_is_run_with_the_rights_of_the_caller"),
+    ("unseen-epoch", "a copy begins after all have seen its epoch", WORK, "        return behind\n", "        return ()\n", "no_copy_begins_before_the_nodes_with_a_listener_know_of_it"),
+)  # fmt: skip
+
+_WITH_STAMPS = (
+    ("unheard-request", "the process is told the stamp of a request", ANSWERS, "BeginAnswer(me.heard,", "BeginAnswer(0,", OLDER_VIEW),
+    ("unheard-answer", "an answer has what the process has heard", ANSWERS, "me.heard = report.heard", "pass", OLDER_VIEW),
+    ("unheard-voters", "without a stamp, the process is told that of the voters", ANSWERS, "BeginAnswer(view.stamp,", "BeginAnswer(0,", OLDER_VIEW),
+    ("unheard-deletion", "the process is told the view by which it deletes", WORK, "heard=view.stamp,", "heard=0,", "a_node_that_deletes_has_heard_of_the_view_that_lets_it"),
+    ("sure", "a node over HTTP is never sure of its lease", ANSWERS, "report.stamp, NO_SURE_LEASE)", "report.stamp, me.lease)", "a_read_is_never_sure_and_a_request_is_for_one_process"),
+    ("old-begin", "a request without a stamp asks the voters", ANSWERS, "    await node.ask_voters()\n    view, ticket", "    view, ticket", NO_STAMP),
+    ("named-lease", "a request without a stamp names the lease", ANSWERS, "if report.named_lease != me.lease:", "if False:", NO_STAMP),
+    ("read-epoch", "a read without a stamp ends in its epoch", ANSWERS, "state_of_node(view.members[me.name]).epoch", "0", NO_STAMP),
+    ("no-complaint", "a complaint is passed on", ANSWERS, "if is_of_ring and is_new:", "if False:", FAILS),
+    ("lease-lives", "the lease of a node that is taken out ends", WORK, "await node.send(LeaseRevoke(lease))", "pass", FAILS),
+    ("any-label", "an answer needs the label of the node's disk", CALLER, "return disk == view.disk_of(self.name)", "return True", GONE),
+    ("unlabelled-work", "a node without its label goes down", WORK, "me.show_label(report.label, report.lease)", "pass", GONE),
+    ("second-label", "a repeated hold gives no label for lost data", HOLD, "if is_first_epoch and (", "if True or (", GONE),
+    ("old-label", "a deletion needs a fresh label", WORK, "            self._is_label_fresh = False\n", "", "nothing_is_deleted_by_a_label_from_before_a_wait"),
+    ("restored", "restored data does not count", HOLD, " and not new.restored", "", "a_hold_judges_the_label"),
+    ("level", "a label needs its feature level", HOLD, "if new.label is not None and (level", "if False and (level", "a_hold_judges_the_label"),
+    ("no-version", "a write is told the stored versions", STEPS, "result.stamp, _now_ms(), version)", "result.stamp, _now_ms())", "a_write_is_newer_than_one_that_has_failed"),
+    ("silent-voters", "voters that do not answer confirm nothing", STEPS, "machine.failed(barrier.id, str(error),", 'machine.answered(barrier.id, "",', "one_ring_has_programs_with_and_without_stamps"),
+    ("other-key", "a ticket is of one key", STEPS, "(ticket.ring, machine.key,", "(ticket.ring, key,", "bad_tickets_are_refused"),
 )  # fmt: skip
 
 MUTANTS = tuple(
-    one(f"http-node-{name}", rule, file, old, new, f"writes/test_nodes.py::test_{test}")
-    for name, rule, file, old, new, test in _EDITS
+    one(f"http-node-{name}", rule, file, old, new, f"writes/{tests}.py::test_{test}")
+    for tests, edits in (("test_nodes", _WITHOUT_STAMPS), ("test_stamped_nodes", _WITH_STAMPS))
+    for name, rule, file, old, new, test in edits
 )

@@ -1,0 +1,130 @@
+"""How a node over HTTP answers another: one request before it touches its data, and one after.
+
+Its process keeps the newest stamp that it has heard of (rule 10), because it may change listeners.
+It has no clock that TRex knows, so it is never sure of its lease, and its reads are confirmed.
+Only a request without a stamp needs the voters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import msgspec
+from anyio.abc import TaskGroup
+
+from trex_paxos.core.metadata.nodes.status import state_of_node
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
+from trex_paxos.core.node.reporting import step_for
+from trex_paxos.core.node.stamps import Complaint
+from trex_paxos.listeners.http.tickets import bad_ticket, ticket_in, ticket_text
+from trex_paxos.listeners.listener import ListenerStoppedError
+from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
+from trex_paxos.listeners.writes.parameters import BeginAnswer, BeginReport, EndAnswer, EndReport
+from trex_paxos.runtime.http.errors import RefusedError
+
+NO_SURE_LEASE: Final = 0
+
+
+class AnswerTicket(msgspec.Struct, omit_defaults=True):
+    """A request that the node ``name`` has begun to answer on ``lease``."""
+
+    name: str
+    lease: int
+    begun: Begun | None = None
+    """None if it has no stamp."""
+    read: tuple[int, int] | None = None
+    """For a read without a stamp: the token of its key, and the node's epoch."""
+
+
+class NodeAnswers:
+    """Begins and ends the answers of nodes, and passes complaints on in ``tasks``. Its methods
+    raise :class:`RefusedError`."""
+
+    def __init__(self, tasks: TaskGroup) -> None:
+        self._tasks = tasks
+        self._reporting: set[str] = set()
+        """The nodes of which a complaint is on its way. Writers repeat theirs."""
+
+    async def begin(self, node: NodeCaller, report: BeginReport) -> BeginAnswer:
+        """Begin to answer a request."""
+        await node.sender.watch.ready()
+        if not report.stamp and report.named_lease:
+            return await _begin_without_stamp(node, report)
+        view = node.view()
+        with _refusing():
+            me = _process(node, view, report.lease)
+            begun = me.begin(view, report.stamp, NO_SURE_LEASE)
+        for complaint in me.complaints.values():
+            is_of_ring = ring_name_of(view.specs, complaint.node) == view.name
+            is_new = complaint.node in view.members and complaint.node not in self._reporting
+            if is_of_ring and is_new:
+                self._reporting.add(complaint.node)
+                self._tasks.start_soon(self._pass_on, node, complaint)
+        ticket = ticket_text(AnswerTicket(node.name, report.lease, begun))
+        return BeginAnswer(me.heard, begun.request.version, ticket)
+
+    async def end(self, node: NodeCaller, report: EndReport) -> EndAnswer:
+        """End an answer."""
+        ticket = ticket_in(report.ticket, AnswerTicket)
+        if ticket.name != node.name:
+            raise bad_ticket("The ticket is of another node")
+        await node.sender.watch.ready()
+        if ticket.read is not None:
+            await node.ask_voters()
+        view = node.view()
+        with _refusing():
+            me = _process(node, view, ticket.lease, report.label)
+            me.heard = report.heard
+            if ticket.begun is not None:
+                return EndAnswer(me.end(view, ticket.begun, report.label))
+            me.end_reading(BegunRead(ticket.lease, me.deletions, asks_voters=False), report.label)
+            # In the same epoch it cannot have given the key away, deleted it, and got it back.
+            if ticket.read is not None and _read(me, view, ticket.read[0]) != ticket.read:
+                raise RefusalError(f"{me.name} has begun to copy during this read. Ask again")
+        return EndAnswer("")
+
+    async def _pass_on(self, node: NodeCaller, complaint: Complaint) -> None:
+        try:
+            with suppress(RefusedError, ListenerStoppedError):
+                if step := await node.aside(step_for, node.view(), complaint, now_ms()):
+                    await node.send(step.txn)
+        finally:
+            self._reporting.discard(complaint.node)
+
+
+async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAnswer:
+    """The sender cannot tell its view, nor wait for this node to see it. So the voters tell it."""
+    await node.ask_voters()
+    view, ticket = node.view(), AnswerTicket(node.name, report.lease)
+    with _refusing():
+        me = _process(node, view, report.lease)
+        if report.named_lease != me.lease:
+            raise RefusalError(f"{me.name} is no longer on the lease that the request names")
+        if report.read_key is not None:
+            ticket.read = _read(me, view, key_token(report.read_key))
+    return BeginAnswer(view.stamp, "", ticket_text(ticket))
+
+
+def _read(me: NodeProcess, view: NodeRing, token: int) -> tuple[int, int]:
+    """``AnswerTicket.read``, by a ``view`` for which the voters have just vouched."""
+    me.begin_reading(view, token, sure_lease=me.lease)
+    return token, state_of_node(view.members[me.name]).epoch
+
+
+def _process(node: NodeCaller, view: NodeRing, lease: int, label: str = "") -> NodeProcess:
+    if not node.is_held(view, lease) or not view.carries_stamps(view.members[node.name]):
+        raise RefusalError(f"{node.name} is not held over HTTP with a label on lease {lease}")
+    return node.process(view, lease, label)
+
+
+@contextmanager
+def _refusing() -> Iterator[None]:
+    try:
+        yield
+    except RefusalError as error:
+        raise RefusedError(409, "refused", str(error)) from None

@@ -1,0 +1,95 @@
+"""Putting a node on the lease that its program has granted: one attempt of ``Holding``."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from trex_paxos.core.levels import STAMPS_LEVEL
+from trex_paxos.core.metadata.commands import NAME_BYTES_MAX, NodeHold, Reason
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key
+from trex_paxos.core.node.actions import AskVoters, Grant, LoadLabel, Refuse, Send, Wait
+from trex_paxos.core.node.holding import Holding
+from trex_paxos.core.node.labels import Label
+from trex_paxos.listeners.listener import replica_of
+from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
+from trex_paxos.listeners.writes.orders import check_name
+from trex_paxos.listeners.writes.parameters import HoldAnswer, NodeFields
+from trex_paxos.runtime.http.errors import RETRY_AFTER_S, RefusedError
+
+ATTEMPTS_MAX: Final = 3
+"""An attempt fails if the node's row or its report changes meanwhile."""
+
+
+async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
+    """Hold the node, unless it is on that lease already. Raises :class:`RefusedError`."""
+    _check(node.name, new)
+    await node.ask_voters()
+    if new.label is not None and (level := node.listener.state.level) < STAMPS_LEVEL:
+        why = (
+            f"Nodes with labels need feature level {STAMPS_LEVEL}, and the cluster is at {level}. "
+            "Upgrade all voters and listeners (`trex upgrade` lists them), then run "
+            "`trex upgrade raise`"
+        )
+        raise RefusedError(409, Reason.LEVEL, why)
+    for _ in range(ATTEMPTS_MAX):
+        view = node.view()
+        row = view.members.get(node.name)
+        if row is not None and row.node is not None and row.lease == new.lease:
+            return HoldAnswer(view.slot, _label_to_store(node, view, new))
+        step = await node.aside(_decided, node, view, new)
+        if (sent := await node.send(step.txn)).held:
+            return HoldAnswer(sent.slot, _label_to_store(node, node.view(), new))
+    raise _not_now(f"{node.name!r} keeps changing. Give each process an id of its own")
+
+
+def _check(name: str, new: NodeFields) -> None:
+    check_name("id", name, NAME_BYTES_MAX)
+    if new.label is None and (new.has_data is None or new.restored):
+        why = 'A hold needs `label`: the text that is stored with the data, or "" if there is none'
+        raise RefusedError(400, "invalid", why)
+    if new.label is not None and (new.has_data is not None or new.disk):
+        why = "The label takes the place of has_data and disk. Leave them out"
+        raise RefusedError(400, "invalid", why)
+
+
+def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
+    """The step that holds the node. What ``Holding`` asks for before that has been done."""
+    me = node.new_process(carries_stamps=new.label is not None)
+    has_data = new.has_data is not False and not new.restored
+    listens = False  # so nobody waits for it, and it relies on no lease
+    fields = new.address, new.zone, new.weight, new.attributes, new.disk
+    holding = Holding(NodeHold(node.name, 0, has_data, listens, *fields))
+    outcomes = {AskVoters: None, LoadLabel: new.label, Grant: new.lease}
+    while isinstance(action := holding.next(me, view, now_ms()), AskVoters | LoadLabel | Grant):
+        holding.done(me, action, outcomes[type(action)], now_ms())
+    if isinstance(action, Refuse):
+        status = 400 if action.reason == Reason.INVALID else 409
+        raise RefusedError(status, action.reason, action.why)
+    if isinstance(action, Wait):
+        raise _not_now(action.why, action.ms or 0)
+    assert isinstance(action, Send)
+    return action
+
+
+def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:
+    """The label of the disk on which the node is held; "" for a program without labels."""
+    if new.label is None:
+        return ""
+    name = node.name
+    if node.is_held(view, new.lease) and view.carries_stamps(row := view.members[name]):
+        if node.is_its_label(view, new.label):
+            return new.label
+        # Later, a new label would pass off an empty disk as the one that has got the data.
+        is_first_epoch = state_of_node(row).epoch == view.config[holder_key(name)].slot
+        if is_first_epoch and (status_of(row) == "joining" or not state_of_node(row).has_data):
+            cluster = replica_of(node.listener).cluster_id.hex()
+            return Label(cluster, view.name, name, view.disk_of(name), view.slot).text
+    raise _not_now(f"Lease {new.lease} was used for another disk or process. Grant a new one")
+
+
+def _not_now(why: str, wait_ms: int = 0) -> RefusedError:
+    """Programs of 0.3.0 try again only after this code, so it also stands for a pause."""
+    wait_s = max(RETRY_AFTER_S, math.ceil(wait_ms / 1000))
+    return RefusedError(409, Reason.EXISTS, why, {"retry-after": str(wait_s)})
