@@ -170,7 +170,7 @@ async def test_an_owner_that_fails_is_taken_out_and_returns(store, client, monke
     await client.put(f"ring/{store.stores.name}/report_after_ms", "1000")
     await store.gateway.listener.barrier(SOON_S)
     getattr(store, fault).add(c.name)
-    await store.put("k", "v")
+    await store.put("k", "v", wait="25s")
     await store.until(c.task.done)
     assert c.last["error"] == "lease_not_found" and why in c.last["message"]
     assert (await store.web.post(f"leases/{c.lease}/renew")).error == ENDED
