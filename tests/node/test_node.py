@@ -15,7 +15,7 @@ from trex_paxos.node import NotAcknowledged, NotCurrent
 from trex_paxos.node.lease import NodeLease
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected
-from trex_paxos.voters.client import node_plans
+from trex_paxos.voters.client import may_stop
 
 pytestmark = pytest.mark.anyio
 
@@ -163,7 +163,7 @@ async def test_a_write_needs_enough_current_owners(stores):
 @pytest.mark.slow
 async def test_a_node_that_has_died_does_not_let_another_stop(stores, monkeypatch):
     """Its lease has not ended, so the log still shows it as current."""
-    monkeypatch.setattr(node_plans, "RUNNING_S", 1.0)
+    monkeypatch.setattr(may_stop, "RUNNING_S", 1.0)
     await stores.serve(*"abc")
     stores.nodes["a"].listener._reports.end()
     assert stores.id("a") in await stores.client.plans.why_not_stop(stores.id("b"))

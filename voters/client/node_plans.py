@@ -17,14 +17,13 @@ from msgspec.structs import replace
 from trex_paxos.core.metadata.commands import Member, NodesCompare, NodeUpdate, Txn
 from trex_paxos.core.metadata.nodes import faults, health, steps
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing, named
-from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, probe_key
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.plans import Plan, PlanError, member_after
 from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
-from trex_paxos.voters import do
 from trex_paxos.voters.client.plan_steps import RingView, look, now_ms, refused
-from trex_paxos.voters.client.wait_applied import ask_applied, wait_applied
+from trex_paxos.voters.client.wait_applied import ask_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 if TYPE_CHECKING:
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 0.5
 """While a client waits for nodes, it reads their ring at this interval."""
-RUNNING_S: Final = 5.0
-"""How long a node may take to show that it is running."""
 
 
 async def has_held(client: Client, txn: Txn, deadline_s: float | None = None) -> bool:
@@ -209,27 +206,3 @@ def _ended(view: NodeRing, plan: Plan) -> Plan:
 
 def _placed(member: Member) -> tuple[object, ...]:
     return member.zone, member.weight, member.tokens
-
-
-async def why_not_stop(client: Client, names: Collection[str], deadline_s: float | None) -> str:
-    """See :meth:`Plans.why_not_stop`."""
-    first = min(names)
-    view = await look(client, first, deadline_s)
-    if unknown := sorted(set(names) - view.members.keys()):
-        why = f"The ring of {first} has no member {named(unknown)}. `trex members` lists them"
-        raise Rejected("not_found", why)
-    if why := health.why_not_stop(view.nodes, names):
-        return why
-    # A node that has just died still counts as current, until its lease ends.
-    silent: tuple[str, ...] = ()
-    others = view.nodes.relied_on(names)
-    if view.has_nodes:
-        slot = (await client.put(probe_key(first), "", deadline_s=deadline_s)).slot
-        await client.txn(then=[do.delete_all(probe_key(first))], deadline_s=deadline_s)
-        try:
-            await wait_applied(client, slot, deadline_s=RUNNING_S, ring=view.name, only=others)
-        except Behind as error:
-            silent = error.members
-    nodes = (await look(client, first, deadline_s, view)).nodes
-    unasked = nodes.relied_on(names) - others
-    return health.why_not_stop(nodes, names, {*silent, *unasked})

@@ -21,7 +21,7 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client import holds, node_plans
+from trex_paxos.voters.client import holds, may_stop, node_plans
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
 from trex_paxos.voters.client.plan_steps import (
     Edit,
@@ -228,7 +228,7 @@ class Plans:
         running."""
         if not members:
             raise Rejected("invalid", "Name the members that you want to stop")
-        return await node_plans.why_not_stop(self._client, members, deadline_s)
+        return await may_stop.why_not_stop(self._client, members, deadline_s)
 
     async def hold_out(
         self,

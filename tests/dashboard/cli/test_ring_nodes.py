@@ -26,7 +26,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.cli.commands import watch
 from trex_paxos.dashboard.health import probes
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.client import node_plans
+from trex_paxos.voters.client import may_stop
 
 pytestmark = pytest.mark.slow
 DOCS = Path(__file__).parents[3] / "docs"
@@ -40,7 +40,7 @@ def portal(monkeypatch):
     monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
     monkeypatch.setattr(probes, "RINGS_S", SOON_S)
     monkeypatch.setattr(probes, "STATUS_S", SOON_S)
-    monkeypatch.setattr(node_plans, "RUNNING_S", SOON_S)
+    monkeypatch.setattr(may_stop, "RUNNING_S", SOON_S)
     with anyio.from_thread.start_blocking_portal() as portal:
         yield portal
 
