@@ -34,9 +34,15 @@ from trex_paxos.core.node.actions import (
     Sent,
     Wait,
 )
-from trex_paxos.core.node.labels import Label, UnknownDataError, check_claimed_data, labelled_disk
+from trex_paxos.core.node.labels import (
+    Label,
+    UnknownDataError,
+    check_claimed_data,
+    is_outdated,
+    labelled_disk,
+)
 from trex_paxos.core.node.part import Part, spread
-from trex_paxos.core.node.process import OTHER_LABEL, NodeProcess
+from trex_paxos.core.node.process import DATA_GONE, OTHER_LABEL, NodeProcess
 
 LABEL_MS: Final = 2000
 """The interval at which an idle node looks whether its label is still there."""
@@ -196,7 +202,8 @@ class Holding(Part):
             self.hold = replace(self.hold, has_data=False)
         else:
             hold = replace(self.hold, lease=self.lease, has_data=True, disk=disk)
-            me.label = self.label or ""
+            if self.label and not is_outdated(view, me.name, self.label):
+                me.label = self.label
         if self.has_joined and own is not None:  # its attributes may be newer
             hold = replace(hold, attributes=None)
         self.sent = hold
@@ -222,9 +229,11 @@ class Holding(Part):
 
     def _take_label(self, me: NodeProcess, text: str, now_ms: int) -> None:
         if self.is_held and not me.label:
-            self.may_label = text in ("", self.label, self.new_label)
+            assert self.sent is not None
+            is_same = text in (self.label, self.new_label)
+            self.may_label = is_same if text else not self.sent.has_data
             if not self.may_label:
-                me.give_up(OTHER_LABEL)
+                me.give_up(OTHER_LABEL if text else DATA_GONE)
         self.label, self.labelled_ms = text, now_ms
         me.show_label(text, self.lease)
 

@@ -1,7 +1,7 @@
 """The label of a node's disk, and which data a ring takes in (rule 15).
 
-A label is written once, when the log has recorded its disk, and never changes. So a label that is
-missing or different always means that the data is.
+A label is written when the log has recorded its disk, and never changes while its node answers. So
+a label that is missing or different always means that the data is.
 """
 
 from __future__ import annotations
@@ -68,15 +68,20 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
         return disk
     if (holder := _other_node_with(view, name, disk)) is not None:
         if not _is_renamed(view, holder, name):
-            command = f"trex ring replace {typed(holder.id)} {typed(name)}"
-            rename = f"stop it, run `{command}`, and start {name} again"
-            raise UnknownDataError(f"{_of_another_node(name, holder.id)}. To rename it, {rename}")
+            raise UnknownDataError(_of_another_node(name, holder, may_rename=True))
         return disk
     if view.disk_of(name) == disk:  # its join was cut short
         return disk
     if why := _why_unknown(view, cluster, name, label):
         raise UnknownDataError(why)
     return disk  # an earlier disk of this node, which the log knows to be out of date
+
+
+def is_outdated(view: NodeRing, name: str, text: str) -> bool:
+    """Whether the known label ``text`` must be written again, with the same disk. After a renaming
+    or a second attempt to join, it could later be taken for the label of a removed node."""
+    label, own = label_in(text), view.members.get(name)
+    return label is not None and (label.node != name or own is None or own.state == "joining")
 
 
 def _why_unknown(view: NodeRing, cluster: bytes, name: str, label: Label | None) -> str:
@@ -98,7 +103,7 @@ def _why_unknown(view: NodeRing, cluster: bytes, name: str, label: Label | None)
             f"{_UNTOUCHED}. Start it under that name. {_OR_EMPTY}"
         )
     if label.node != name and label.node in view.members:
-        return _of_another_node(name, label.node)
+        return _of_another_node(name, view.members[label.node])
     if label.node != name or own is None or label.slot < own.joined_slot:
         return (
             f"{has} the data of {label.node!r}, which was removed from the ring. Other nodes have "
@@ -114,7 +119,7 @@ def check_claimed_data(view: NodeRing, name: str, disk: str) -> None:
     if own is not None and disk in ("", state_of_node(own).disk):
         return
     if (holder := _other_node_with(view, name, disk)) is not None:
-        raise UnknownDataError(_of_another_node(name, holder.id))
+        raise UnknownDataError(_of_another_node(name, holder))
     if own is not None:
         return
     if view.layout.ring.members:
@@ -140,8 +145,18 @@ def _is_renamed(view: NodeRing, holder: Member, name: str) -> bool:
     return any((plan.member, plan.successor) == (holder.id, name) for plan in view.plans)
 
 
-def _of_another_node(name: str, holder: str) -> str:
+def _of_another_node(name: str, holder: Member, *, may_rename: bool = False) -> str:
+    has = f"The disk of {name} has the data of the node {holder.id!r}"
+    if holder.lease:
+        return (
+            f"{has}, which is live, so both may be using one disk. {_UNTOUCHED}. Keep that data, "
+            f"and give {name} a disk of its own"
+        )
+    why = f"{has}. {_UNTOUCHED}. Start it under that name. {_OR_EMPTY}"
+    if not may_rename:
+        return why
+    command = f"trex ring replace {typed(holder.id)} {typed(name)}"
     return (
-        f"The disk of {name} has the data of the node {holder!r}. {_UNTOUCHED}. Start it under "
-        f"that name. {_OR_EMPTY}"
+        f"{why}. To rename it, run `{command}`, and start {name} again. If no other node has that "
+        "data, add --accept-loss: what is on this disk stays"
     )
