@@ -83,6 +83,7 @@ def _help(world: World) -> None:
     for member in view.nodes:
         if member.state == "joining" and not view.plans and world.disks[member.id].heir:
             world.running[member.id].stop()  # its renaming was cancelled
+            world.disks[member.id] = world.new_disk()
             return
     if consent := node_plans.consent(view, ()):
         assert world.may_need_consent, f"{consent[0]} cannot go on, although no data was lost"

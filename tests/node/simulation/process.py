@@ -163,6 +163,7 @@ class Process(Gateway):
         world, me, machine = self.world, self.me, self.machine
         if part is machine.holding:
             world.judge.shown[me.lease] = self._shown
+            world.refused.pop(self.name, None)
         if part is machine.fitness and (me.fault or (me.stuck_ms and not me.carries_stamps)):
             self._own_choices.append(txn)
         is_by_report = part in (machine.fitness, machine.reporting) and txn not in self._own_choices
@@ -251,9 +252,10 @@ class Process(Gateway):
             self.world.voters.applied[self.lease.id] = self.listener.view.slot
 
     async def _watch_stream(self) -> None:
+        needs = self.world.voters, ("stream", self.name)
         while True:
             await sleep(STREAM_MS)
-            is_following = ("stream", self.name) not in self.world.tasks.paused
+            is_following = self.world.tasks.paused.isdisjoint(needs)
             self.me.note_stream(STREAM_MS, is_following=is_following, sure_lease=self.sure_lease)
             if self.me.stuck_ms:
                 self.listener.wake()

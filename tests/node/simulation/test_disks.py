@@ -22,6 +22,16 @@ from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.node.holding import LABEL_MS
 
 
+def rename(world, name, heir):
+    """Ask for that plan, and move the disk. Returns the disk."""
+    stop(world, name)
+    disk = world.disks[heir] = world.disks.pop(name)
+    disk.heir = heir
+    world.ask(Plan("replace", "prepared", (), member=name, successor=heir))
+    world.settle()
+    return disk
+
+
 def is_refused(world, name):
     world.start(name)
     world.settle()
@@ -75,11 +85,7 @@ def test_an_operator_gives_a_node_a_new_name():
 
 def test_a_node_whose_renaming_is_cancelled_does_not_join_with_the_data_of_another():
     with store() as world:
-        stop(world, "c")
-        disk = world.disks["d"] = world.disks.pop("c")
-        disk.heir = "d"
-        world.ask(Plan("replace", "prepared", (), member="c", successor="d"))
-        world.settle()
+        disk = rename(world, "c", "d")
         hang(world, "copy")
         world.start("d")
         world.run_until(lambda: world.running["d"].me.copies)
@@ -107,6 +113,42 @@ def test_an_earlier_disk_is_no_source(is_restored):
         world.disks["b"], world.may_need_consent = earlier, True
         world.start("b")
         world.settle()
+        assert status(world, "b") == "returning"
+
+
+@pytest.mark.parametrize("way", ["second attempt", "renaming"])
+def test_an_earlier_disk_is_not_taken_for_that_of_a_removed_node(way):
+    with store() as world:
+        if way == "renaming":
+            rename(world, "c", "d")
+        else:
+            hang(world, "copy")
+            world.start("d")
+            world.run_until(lambda: world.running["d"].me.copies)
+            world.running["d"].stop()
+            release(world, "copy")
+        world.settle()
+        world.start("d")
+        reach(world, "d", "current")
+        for disk in (world.new_disk(), world.disks["d"]):
+            stop(world, "d")
+            world.disks["d"] = disk
+            assert not is_refused(world, "d")
+
+
+def test_a_disk_that_is_wiped_while_its_label_is_renewed_is_no_source():
+    with store(2, 1, 2) as world:
+        stop(world, "a")
+        disk = rename(world, "b", "d")
+        world.start("d")
+        world.run_until(lambda: world.running["d"].me.label)
+        world.running["d"].stop()
+        world.cancel(world.view.plans[0])
+        world.disks["b"], world.may_need_consent = world.disks.pop("d"), True
+        world.start("b")
+        world.run_until(lambda: world.running["b"].lease)
+        disk.wipe()
+        world.tasks.run(5000)
         assert status(world, "b") == "returning"
 
 

@@ -70,6 +70,51 @@ def test_a_stale_node_does_not_rise_when_another_goes_without_a_successor(replic
     assert "a" not in world.view.members
 
 
+@pytest.mark.parametrize("accepts_loss", [False, True])
+def test_a_plan_makes_no_source_of_a_gainer_that_is_down(accepts_loss):
+    with store(2, 1, 3) as world:
+        stop(world, "b")
+        stop(world, "c")
+        world.may_need_consent = accepts_loss
+        world.ask(Plan("leave", "prepared", (), member="a", accepts_loss=accepts_loss))
+        world.settle()
+        assert ("a" not in world.view.members) == accepts_loss
+
+
+def test_a_return_that_is_cut_short_makes_no_source():
+    with store(2, 1, 2) as world:
+        stop(world, "b")
+        world.write_all(world.gateway())
+        hang(world, "copy")
+        world.start("b")
+        reach(world, "b", "returning")
+        stop(world, "a")
+        stop(world, "b")
+
+
+def test_neither_the_copies_nor_the_late_report_of_an_earlier_return_count():
+    with store() as world:
+        stop(world, "c")
+        hang(world, "transfers")
+        world.start("c")
+        world.tasks.run(BRIEFLY_MS)
+        hang(world, "holding")
+        world.running["c"].lose_lease()
+        assert world.write_all(world.gateway()) == len(KEYS)
+        release(world, "holding")
+        reach(world, "c", "returning")
+
+
+def test_a_return_begins_again_when_a_plan_has_given_its_node_more_ranges():
+    with store(2, 1, 3) as world:
+        stop(world, "c")
+        hang(world, "transfers", "c")
+        world.start("c")
+        world.tasks.run(BRIEFLY_MS)
+        world.ask(A_LEAVES)
+        world.run_until(lambda: "a" not in world.view.members)
+
+
 def test_a_node_without_its_lease_neither_reads_nor_acknowledges():
     with store(3, 1, 3, "old") as world:
         stop(world, "b")
@@ -107,6 +152,16 @@ def test_a_node_that_has_not_heard_of_its_removal_serves_nothing_old(programs):
             assert write_by_hand(world, gone) == 0
 
 
+def test_a_returning_node_answers_no_read():
+    with store() as world:
+        stop(world, "c")
+        world.write_all(world.gateway())
+        hang(world, "copy")
+        world.start("c")
+        reach(world, "c", "returning")
+        assert read_here(world, world.running["c"]) == 0
+
+
 def test_a_plan_waits_for_a_node_that_loses_ranges_and_reads_by_its_lease():
     with store(nodes=4) as world:
         hang(world, "stream", "d")
@@ -117,12 +172,13 @@ def test_a_plan_waits_for_a_node_that_loses_ranges_and_reads_by_its_lease():
         assert read_here(world, world.running["d"]) > 0
 
 
-@each_program
-def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again(programs):
-    with store(programs=programs) as world:
+@pytest.mark.parametrize("way", ["stamps", "old", "by hand"])
+def test_an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again(way):
+    with store(programs="stamps" if way == "stamps" else "old") as world:
         hang(world, "before write", "ac")
         writer = world.running["a"]
-        writes = world.begin(writer, map(writer.write, KEYS))
+        write = writer.program.write_by_hand if way == "by hand" else writer.write
+        writes = world.begin(writer, map(write, KEYS))
         world.tasks.run(BRIEFLY_MS)
         world.tasks.paused.add(writer)  # it sees b only before and after its return
         hang(world, "stream", "a")
@@ -240,6 +296,27 @@ def test_a_gateway_asks_the_voters_while_an_owner_carries_no_stamps():
         assert world.write_all(gateway, BRIEFLY_MS) == 0
 
 
+def test_a_gateway_asks_the_voters_again_after_it_has_written_to_a_further_owner():
+    with store(3, 1, 3, "old") as world:
+        stop(world, "a")
+        stop(world, "c")
+        gateway = world.gateway()
+        hang(world, "stream", [gateway.name])
+        world.start("a")
+        reach(world, "a", "current")
+        hang(world, "write request", "a")
+        writes = world.begin(gateway, (gateway.write(key, 1000) for key in KEYS))
+        world.tasks.run(50)
+        release(world, "stream", [gateway.name])
+        world.tasks.run(50)
+        hang(world, "stream", [gateway.name])
+        stop(world, "b")
+        world.start("c")
+        reach(world, "c", "current")
+        release(world, "write request")
+        assert world.end(writes) == 0
+
+
 def test_a_node_with_stamps_asks_the_voters_for_a_write_without():
     with store(programs="mixed") as world:
         stop(world, "c")
@@ -247,3 +324,23 @@ def test_a_node_with_stamps_asks_the_voters_for_a_write_without():
         world.start("c")
         reach(world, "c", "current")
         assert write_by_hand(world, world.running["b"]) == 0
+
+
+def test_a_returning_owner_without_stamps_confirms_no_read():
+    with store(2, 1, 2, "mixed") as world:
+        stop(world, "a")
+        world.start("a", carries_stamps=False)
+        world.run_until(lambda: status(world, "a") == "current")
+        cut = cut_off(world, "b")
+        assert world.write_all(world.gateway()) == len(KEYS)
+        assert world.read_all(cut, BRIEFLY_MS) == 0
+
+
+def test_a_copy_without_a_stamp_waits_until_its_source_has_seen_the_epoch():
+    with store(2, 1, 2, "mixed") as world:
+        stop(world, "a")
+        gateway = deaf_gateway(world)
+        hang(world, "stream", "b")
+        world.start("a", carries_stamps=False)
+        world.tasks.run(BRIEFLY_MS)
+        assert world.write_all(gateway) == len(KEYS)

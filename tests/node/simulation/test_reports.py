@@ -182,6 +182,19 @@ def test_two_owners_that_are_held_out_at_once_do_not_both_go():
         assert world.write_all(world.gateway()) == len(KEYS)
 
 
+def test_a_node_on_probation_stays_if_another_of_its_ranges_needs_it():
+    with store(nodes=4) as world:
+        name, *_ = owners = world.view.layout.ring.replicas(KEY)
+        (other,) = world.running.keys() - owners
+        world.running[name].step_down()
+        reach(world, name, "down")
+        reach(world, name, "current")
+        stop(world, other)
+        world.full.add(name)
+        world.write_all(world.gateway(), IN_TIME_MS)
+        assert faults.fault_of(world.view, name).times == 2 and status(world, name) == "current"
+
+
 def test_a_step_down_does_not_hold_after_min_current_has_risen():
     with store(2, 1, 2) as world:
         hang(world, "fitness")
@@ -207,8 +220,8 @@ def test_a_step_down_does_not_hold_after_a_plan_has_changed_the_owners():
         hang(world, "fitness")
         world.hold_out("a")
         world.tasks.run(50)
-        world.ask(Plan("move", "prepared", (), tokens=(15,), member="c"))
-        world.run_until(lambda: world.view.members["c"].tokens == (15,))
+        world.ask(Plan("move", "prepared", (), tokens=(15, 30), member="c"))
+        world.run_until(lambda: world.view.members["c"].tokens == (15, 30))
         release(world, "fitness")
         world.settle()
         assert status(world, "a") == "current"
@@ -219,10 +232,11 @@ def test_a_node_that_is_held_out_keeps_its_ranges_and_stays_out_until_it_is_let_
         world.set("remove_after_s", 1)
         world.hold_out("c")
         reach(world, "c", "down")
+        row = world.view.members["c"]
         world.running["c"].kill()
         world.start("c")
         world.tasks.run(10_000)
-        assert "c" in world.view.members and status(world, "c") == "down"
+        assert world.view.members.get("c") == row
         world.let_in("c")
         world.run_until(lambda: status(world, "c") == "current", BRIEFLY_MS)
 
@@ -271,3 +285,14 @@ def test_a_node_that_has_lost_its_data_goes_down_even_if_it_is_needed(is_stuck):
         world.running["b"].lose_data()
         assert read_here(world, world.running["b"]) == 0
         reach(world, "b", "down")
+
+
+@pytest.mark.parametrize("programs", ["stamps", "old"])
+def test_a_node_that_has_lost_its_data_is_no_source(programs):
+    with store(2, 1, 2, programs) as world:
+        stop(world, "b")
+        world.may_need_consent = True
+        world.running["a"].lose_data()
+        reach(world, "a", "returning")
+        world.settle()
+        assert status(world, "a") == "returning"

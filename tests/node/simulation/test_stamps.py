@@ -90,8 +90,8 @@ def test_a_read_is_confirmed_by_all_live_owners_and_not_by_the_current_ones():
 
 def test_a_read_is_confirmed_by_all_live_owners_and_not_by_a_majority():
     with store(min_current=1, confirming="nodes") as world:
-        cut = cut_off(world, "a")
         hang(world, "stream", "b")
+        cut = cut_off(world, "a")
         cut_off(world, "b")
         assert world.write_all(world.gateway()) == len(KEYS)
         world.network.cuts.add(("a", "c"))
@@ -108,6 +108,15 @@ def test_too_few_current_owners_confirm_no_read():
         world.settle()
         assert world.write_all(world.gateway()) == len(KEYS)
         assert world.read_all(cut, BRIEFLY_MS) == 0
+
+
+def test_a_node_that_has_deleted_a_range_answers_with_the_stamp_of_its_view():
+    with store(1, 1, 1, confirming="nodes") as world:
+        world.start("b")
+        world.run_until(lambda: world.seen["copied"])
+        gateway = deaf_gateway(world)
+        world.run_until(lambda: world.seen["deleted"])
+        assert world.read_all(gateway, BRIEFLY_MS) < len(KEYS)
 
 
 def test_a_request_for_an_earlier_process_is_refused():
@@ -135,7 +144,7 @@ def test_the_store_serves_while_the_voters_are_away_and_nobody_copies_afterwards
         senders, slot = (world.gateway(), world.running["a"]), world.view.slot
         world.voters.go_away()
         world.tasks.run(10 * TTL_MS)
-        assert not any(each.sure_lease for each in world.running.values())
+        assert not any(each.sure_lease or each.me.stuck_ms for each in world.running.values())
         for sender in senders:
             assert world.write_all(sender, BRIEFLY_MS) == len(KEYS)
             assert world.read_all(sender, BRIEFLY_MS) == len(KEYS)
@@ -185,11 +194,32 @@ def test_a_write_from_an_old_view_is_newer_than_a_failed_one_at_a_returning_node
         hang(world, "copy request")
         world.start("c")
         reach(world, "c", "returning")
-        fail_to_write(world, world.gateway(), "c")
+        new = world.gateway()
+        hang(world, "write request", "ab")
+        assert not write(world, new)
+        world.network.cuts |= {(new.name, "a"), (new.name, "b")}
+        release(world, "write request")
         writes = world.begin(old, [old.write(KEY)])
         world.tasks.run(BRIEFLY_MS)
         release(world, "stream", [old.name])
         assert world.end(writes)
+
+
+def test_a_write_from_before_a_plan_is_not_overruled_by_failed_ones_at_a_gainer():
+    with store(1, 1, 1) as world:
+        hang(world, "runner")
+        hang(world, "transfers")
+        world.start("b")
+        reach(world, "b", "joining")
+        old, new = deaf_gateway(world), world.gateway()
+        release(world, "runner")
+        world.run_until(lambda: world.view.started)
+        world.tasks.run(20)
+        world.full.add("a")
+        for _ in range(3):
+            assert world.write_all(new, BRIEFLY_MS) == 0
+        world.full.clear()
+        assert world.write_all(old, BRIEFLY_MS) == 0
 
 
 def test_owners_that_were_asked_before_a_return_are_asked_again_for_their_versions():

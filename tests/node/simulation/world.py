@@ -97,6 +97,10 @@ class World:
             carries_stamps = has_label or self.chance.random() < 0.4
         elif carries_stamps is None:
             carries_stamps = self.programs == "stamps"
+        row = self.view.members.get(name)
+        if row is not None and row.state != "joining" and not self.disks[name].was_current:
+            # Without a label, a program that has died as it became current claims no data.
+            self.may_need_consent |= self.programs != "stamps"
         self.refused.pop(name, None)
         self.running[name] = Process(self, name, carries_stamps=carries_stamps)
 

@@ -1,31 +1,29 @@
 """Mutants of the rules for the nodes of a store, by the numbers in ``nodes/__init__.py``.
 
-A change to a node's steps gives each seed another history. If a mutant then survives, plant it and
-run ``python -m tests.node.simulation``, which names the first seed that kills it.
+A change to a node's steps gives each seed another history. So ``SEEDS`` runs all until one fails.
+If a mutant then survives, plant it, run ``python -m tests.node.simulation``, and give the history
+that kills it a test of its own in ``tests/node/simulation/``.
 """
 
 from tests.mutants.tree import one
 
 NODES = "trex_core/metadata/nodes/"
 COPYING = NODES + "copying.py"
-POSITION = "src/trex_paxos/node/position.py"
+PROCESS = "trex_core/node/process.py"
 RESTORING = NODES + "restoring.py"
 SETTINGS = NODES + "settings.py"
 STATUS = NODES + "status.py"
 STEPS = NODES + "steps.py"
+TRANSFERS = "trex_core/node/transfers.py"
 TRANSITIONS = NODES + "transitions.py"
 VIEW = NODES + "view.py"
-WORK = "src/trex_paxos/node/work.py"
+WRITING = "trex_core/node/writing.py"
 
-STORY = "node/test_simulation.py::test_"
+SEEDS = "node/test_simulation.py::test_no_write_is_lost_and_all_become_current"
+STORY = "node/simulation/test_leases_and_plans.py::test_"
 ROWS = "core/metadata/nodes/test_node_rows.py::test_"
 COPIES = "core/metadata/nodes/test_node_copying.py::test_"
 PLANS = "core/metadata/nodes/test_node_steps.py::test_"
-
-
-def seed(number: int) -> str:
-    return f"{STORY}no_write_is_lost_and_all_become_current[{number}]"
-
 
 MUTANTS = (
     # --- rule 1
@@ -35,7 +33,7 @@ MUTANTS = (
         STATUS,
         'if node is None or member.state == "joining":',
         "if True:",
-        seed(0),
+        STORY + "a_returning_node_answers_no_read",
     ),
     one(
         "nodes-moved-without-plan",
@@ -68,7 +66,7 @@ MUTANTS = (
         VIEW,
         "row.node and row.lease])",
         'row.node and row.lease and row.state != "down"])',
-        seed(3),
+        SEEDS,
     ),
     one(
         "nodes-write-skips-gainers",
@@ -76,15 +74,15 @@ MUTANTS = (
         VIEW,
         "        if self.future is not None:\n",
         "        if False:\n",
-        seed(1),
+        SEEDS,
     ),
     one(
         "nodes-write-not-at-all",
         "all writers have an acknowledged write",
-        POSITION,
+        PROCESS,
         "if missing else",
         "if missing[1:] else",
-        seed(2),
+        SEEDS,
     ),
     one(
         "nodes-write-too-few",
@@ -92,15 +90,15 @@ MUTANTS = (
         VIEW,
         "if count >= self.min_current:",
         "if count >= self.min_current - 1:",
-        seed(1),
+        SEEDS,
     ),
     one(
         "nodes-write-without-lease",
         "a writer surely holds its lease",
-        POSITION,
-        "return NO_LEASE if self.row_in(view) is None else why",
-        "return why",
-        seed(8),
+        WRITING,
+        "why = why if me.is_awaited(view, sure_lease) else NO_LEASE",
+        "pass",
+        STORY + "a_node_without_its_lease_neither_reads_nor_acknowledges",
     ),
     one(
         "nodes-write-in-old-epoch",
@@ -111,20 +109,28 @@ MUTANTS = (
         STORY + "an_owner_that_has_lost_a_write_before_its_acknowledgment_gets_it_again",
     ),
     one(
+        "nodes-agreed-without-lease",
+        "a program that sends its writes itself surely holds its lease",
+        PROCESS,
+        "if not self.is_awaited(view, sure_lease):\n            return NO_LEASE",
+        "if False:\n            return NO_LEASE",
+        STORY + "a_node_without_its_lease_neither_reads_nor_acknowledges",
+    ),
+    one(
         "nodes-lease-not-held",
         "a lease counts only while its holder's clock says so",
-        POSITION,
-        " or not lease.held:",
-        ":",
-        seed(18),
+        PROCESS,
+        " and row.lease == sure_lease",
+        "",
+        STORY + "a_node_without_its_lease_neither_reads_nor_acknowledges",
     ),
     one(
         "nodes-view-of-older-lease",
         "a view counts only if it shows the present lease",
-        POSITION,
-        " or row.lease != lease.id",
-        "",
-        seed(2),
+        PROCESS,
+        " and row.lease == self.lease else",
+        " else",
+        SEEDS,
     ),
     one(
         "nodes-lease-revoked",
@@ -154,43 +160,43 @@ MUTANTS = (
     one(
         "nodes-read-at-any-node",
         "only a current owner answers a read",
-        POSITION,
-        "if not is_reader:",
-        "if False:",
-        seed(0),
+        PROCESS,
+        "self.name not in view.layout.ring.replicas_at(token) or ",
+        "",
+        SEEDS,
     ),
     one(
         "nodes-read-at-returning",
         "a returning owner answers no read",
-        POSITION,
-        "for each in view.readers(key))",
-        "for each in view.writers(key))",
-        seed(1),
+        PROCESS,
+        " or not view.is_current(self.name):",
+        ":",
+        STORY + "a_returning_node_answers_no_read",
     ),
     one(
         "nodes-read-without-lease",
         "a reader surely holds its lease",
-        POSITION,
-        "        if self.row_in(view) is None:\n",
-        "        if False:\n",
-        STORY + "a_node_without_its_lease_neither_reads_nor_acknowledges",
+        PROCESS,
+        'if not self.is_awaited(view, sure_lease):\n            return f"',
+        'if self.row_in(view) is None:\n            return f"',
+        STORY + "a_node_that_is_down_and_does_not_know_it_serves_nothing_old",
     ),
     one(
         "nodes-read-during-deletion",
         "a read fails if a deletion began during it",
-        POSITION,
-        "if self.deletions != deletions:",
+        PROCESS,
+        "if begun.deletions != self.deletions:",
         "if False:",
-        STORY + "a_read_that_began_before_a_deletion_is_refused",
+        STORY + "a_read_that_began_before_a_deletion_returns_nothing_that_is_deleted",
     ),
     # --- rule 4
     one(
         "nodes-copy-at-once",
-        "a copy begins after all live nodes have seen the epoch",
-        WORK,
-        "await wait_applied(self._client, task.ticket[0], ring=view.name)",
-        "pass",
-        seed(35),
+        "a copy begins after the nodes without stamps have seen the epoch",
+        TRANSFERS,
+        "question(task.ticket[0], awaited, me.name)",
+        "question(task.ticket[0], (), me.name)",
+        STORY + "a_copy_waits_only_for_the_nodes_without_stamps",
     ),
     one(
         "nodes-return-in-old-epoch",
@@ -203,18 +209,18 @@ MUTANTS = (
     one(
         "nodes-fetch-in-old-epoch",
         "a fetch for a plan begins an epoch",
-        COPYING,
-        "return epoch < plan_slot",
-        "return False",
-        seed(26),
+        TRANSFERS,
+        "if task.plan is not None:",
+        "if False:",
+        SEEDS,
     ),
     one(
         "nodes-copies-of-old-epoch",
         "a copy counts only in its epoch",
-        WORK,
-        "self._ticket, self._have = task.ticket, TokenRanges()",
-        "self._ticket = task.ticket",
-        seed(1),
+        TRANSFERS,
+        "self.progress = Progress(task.ticket)",
+        "self.progress.task = task.ticket",
+        STORY + "neither_the_copies_nor_the_late_report_of_an_earlier_return_count",
     ),
     one(
         "nodes-late-report",
@@ -222,7 +228,7 @@ MUTANTS = (
         COPYING,
         "return Txn((same,), (NodeUpdate",
         "return Txn((), (NodeUpdate",
-        seed(17),
+        STORY + "neither_the_copies_nor_the_late_report_of_an_earlier_return_count",
     ),
     one(
         "nodes-report-of-old-epoch",
@@ -238,7 +244,7 @@ MUTANTS = (
         STATUS,
         'if member.state == "up":  # a return',
         "if True:  # a return",
-        seed(5),
+        STORY + "a_return_that_is_cut_short_makes_no_source",
     ),
     one(
         "nodes-finish-unfetched",
@@ -246,7 +252,7 @@ MUTANTS = (
         STEPS,
         " and not fetching(view, plan):",
         ":",
-        seed(0),
+        SEEDS,
     ),
     one(
         "nodes-finish-from-old-view",
@@ -262,22 +268,22 @@ MUTANTS = (
         STEPS,
         '"new_epoch") for name in returning)',
         '"new_epoch") for name in ())',
-        seed(17),
+        STORY + "a_return_begins_again_when_a_plan_has_given_its_node_more_ranges",
     ),
     one(
         "nodes-source-not-confirmed",
         "a copy counts only if its source has outlived it",
-        WORK,
-        "await self._confirm([source.id for source, _ in done])",
-        "pass",
+        TRANSFERS,
+        "if not is_probed and any(",
+        "if False and any(",
         STORY + "a_copy_from_a_new_process_with_an_empty_disk_does_not_count",
     ),
     one(
         "nodes-source-gone",
         "a copy from a source that went down does not count",
-        WORK,
-        " if position.is_live(source) for pair",
-        " for pair",
+        TRANSFERS,
+        "made = _of_live(view, progress.made)",
+        "made = progress.made",
         STORY + "a_copy_from_a_new_process_with_an_empty_disk_does_not_count",
     ),
     one(
@@ -286,7 +292,7 @@ MUTANTS = (
         COPYING,
         "if view.started is not None or not view.is_current(name):",
         "if not view.is_current(name):",
-        seed(3),
+        SEEDS,
     ),
     one(
         "nodes-deletes-under-return",
@@ -303,7 +309,7 @@ MUTANTS = (
         VIEW,
         "[: self.min_current]",
         "[: self.min_current + 1]",
-        seed(3),
+        SEEDS,
     ),
     one(
         "nodes-one-source",
@@ -319,7 +325,7 @@ MUTANTS = (
         COPYING,
         "(each.replicas) if row.lease]",
         '(each.replicas) if row.state == "up"]',
-        seed(5),
+        SEEDS,
     ),
     one(
         "nodes-own-source",
@@ -335,7 +341,7 @@ MUTANTS = (
         VIEW,
         " and state_of_node(row).has_data]",
         "]",
-        seed(2),
+        SEEDS,
     ),
     one(
         "nodes-empty-loses-rank",
@@ -343,7 +349,7 @@ MUTANTS = (
         VIEW,
         "map(_rank, rows), reverse",
         "(_rank(row) for row in rows if row.node.has_data), reverse",
-        seed(10),
+        SEEDS,
     ),
     one(
         "nodes-old-disk",
@@ -359,7 +365,7 @@ MUTANTS = (
         TRANSITIONS,
         "node.has_data and hold.has_data",
         "hold.has_data",
-        seed(2),
+        SEEDS,
     ),
     one(
         "nodes-min-current-rises",
@@ -376,7 +382,7 @@ MUTANTS = (
         COPYING,
         "lacking.append(each.replicas)",
         "pass",
-        seed(2),
+        SEEDS,
     ),
     one(
         "nodes-loss-unasked",
@@ -384,7 +390,7 @@ MUTANTS = (
         COPYING,
         "elif may_lose:",
         "elif True:",
-        seed(2),
+        SEEDS,
     ),
     one(
         "nodes-new-ring-waits",
@@ -392,7 +398,7 @@ MUTANTS = (
         COPYING,
         "lacking = []",
         'lacking = []\n    if not view.layout.ring.members:\n        return {}, Obstacle((), "")',
-        seed(0),
+        STORY + "a_returning_node_answers_no_read",
     ),
     one(
         "nodes-consent-lasts",
@@ -466,7 +472,7 @@ MUTANTS = (
         STEPS,
         "return no_source(view, needed) or _too_few(view, plan)",
         "return no_source(view, needed)",
-        seed(8),
+        STORY + "a_plan_makes_no_source_of_a_gainer_that_is_down",
     ),
     one(
         "nodes-stale-rises",
@@ -474,16 +480,16 @@ MUTANTS = (
         STEPS,
         "sorted(_stale(view, plan))",
         "()",
-        seed(18),
+        STORY + "a_plan_makes_no_source_of_a_gainer_that_is_down",
     ),
     # --- rule 9
     one(
         "nodes-loser-reads",
         "a node that loses a key asks the voters before a read",
         VIEW,
-        "return self.future is not None and member not in self.future.replicas(key)",
+        "return self.future is not None and member not in self.future.replicas_at(token)",
         "return False",
-        STORY + "a_node_that_has_not_heard_of_its_removal_neither_reads_nor_acknowledges",
+        STORY + "a_node_that_has_not_heard_of_its_removal_serves_nothing_old",
     ),
     one(
         "nodes-leaver-writes",
@@ -491,14 +497,14 @@ MUTANTS = (
         VIEW,
         "return self.started is not None and member in self.started.leavers",
         "return False",
-        STORY + "a_node_that_has_not_heard_of_its_removal_neither_reads_nor_acknowledges",
+        STORY + "a_node_that_has_not_heard_of_its_removal_serves_nothing_old",
     ),
     one(
         "nodes-finish-unseen",
-        "a plan finishes only after all live nodes have seen it",
+        "a plan finishes only after the nodes that lose ranges have seen it",
         STEPS,
-        "PlanStep(_finish(view, plan), plan.slot)",
-        "PlanStep(_finish(view, plan))",
-        PLANS + "all_that_wait_join_by_one_plan_once_they_have_fetched",
+        "plan.slot, _awaited(view, plan))",
+        "plan.slot, ())",
+        STORY + "a_plan_waits_for_a_node_that_loses_ranges_and_reads_by_its_lease",
     ),
 )
