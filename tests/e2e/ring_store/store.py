@@ -5,12 +5,13 @@ from __future__ import annotations
 import itertools
 import random
 import re
+import signal
 import sqlite3
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 
 from anyio.from_thread import start_blocking_portal
@@ -44,6 +45,16 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """
 """Runs a program whose connections to the voters pass through relays. Other ports in its cluster
 file would not do, since a client learns the voters' addresses from the log."""
+
+
+def edited(program, edits, path):
+    """Write ``program`` to ``path``, with each old text in ``edits`` replaced by the new one."""
+    text = program.read_text()
+    for old, new in edits.items():
+        assert text.count(old) == 1, old
+        text = text.replace(old, new)
+    path.write_text(text)
+    return path
 
 
 @asynccontextmanager
@@ -84,17 +95,19 @@ class Network:
 class Store:
     """The nodes, what an operator does to them, and the checks of their files."""
 
-    def __init__(self, cluster, client, network, ports, program, seed):
+    def __init__(self, cluster, client, network, ports, program, release, seed):
         self.cluster = cluster
         self.client = client
         self.network = network
         self.rng = random.Random(seed)
-        self.ledger = StoreLedger()
+        self.ledger = StoreLedger(self._is_stored)
         self.balancer = Balancer()
         self.ports = {}
         """Of the nodes that are meant to be in the ring, by name."""
+        self.program = program
+        self.release = release
+        """The environment of the version of TRex that voters and nodes start with from now on."""
         self._all_ports = ports
-        self._program = program
         self._numbers = itertools.count(1)
 
     def new_node(self, zone):
@@ -118,6 +131,10 @@ class Store:
     def process(self, name):
         return self.cluster.children[name]
 
+    def start_voter(self, voter):
+        words = ("trex_paxos.voters", "run", "--id", str(voter))
+        return self.cluster.start(f"voter-{voter}", *words, extra=self.release)
+
     def start(self, *names, options=()):
         for name in names:
             port = self.ports[name]
@@ -126,12 +143,33 @@ class Store:
                 if b" serves on port " in line:
                     self.balancer.add(port)
 
-            command = [*self.network.python, self._program, name, str(port)]
+            command = [*self.network.python, self.program, name, str(port)]
             command += ["--zone", self.zone_of(name), "--file", self.file(name)]
             command += ["--ttl-ms", str(TTL_MS), *options]
             log = self.cluster.directory / "logs" / f"{name}.log"
-            environment = {"TREX_CONFIG": str(self.network.cluster_file)}
+            environment = {"TREX_CONFIG": str(self.network.cluster_file)} | self.release
             self.cluster.children[name] = Child(name, command, log, environment, on_line=on_line)
+
+    def stop(self, *names):
+        for name in names:
+            self.process(name).send(signal.SIGTERM)
+        for name in names:
+            assert self.process(name).wait(SOON_S) == 0, self.process(name).output
+
+    def restart(self, name, options=()):
+        """Only ``why_not_stop`` says when the node may stop."""
+        self.process(name).wait_for_line(" serves on port ", SOON_S)
+        self.balancer.drain(self.ports[name])
+        ends_s = time.monotonic() + SOON_S
+        while why := self.client.plans.why_not_stop(name):
+            assert time.monotonic() < ends_s, why
+            self.ledger.wait_for_more(1)
+        self.stop(name)
+        self.start(name, options=options)
+
+    def erase(self, name):
+        for path in self.cluster.directory.glob(f"{self.file(name).name}*"):
+            path.unlink()
 
     def forget(self, name):
         """Note that a plan has removed ``name``."""
@@ -176,6 +214,27 @@ class Store:
                 key: int(value) for key, value in database.execute("SELECT key, value FROM data")
             }
 
+    def _is_stored(self, key, value):
+        """A file that is locked or gone does not count."""
+        query = "SELECT 1 FROM data WHERE key = ? AND CAST(value AS INTEGER) = ?"
+        for name in list(self.ports):
+            with suppress(sqlite3.Error):
+                uri = f"{self.file(name).as_uri()}?mode=ro"
+                with closing(sqlite3.connect(uri, timeout=0, uri=True)) as database:
+                    if database.execute(query, (key, value)).fetchall():
+                        return True
+        return False
+
+    @contextmanager
+    def without_failures(self):
+        """A block in which no request may fail. What was held up before it is not counted."""
+        ledger = self.ledger
+        with self.balancer.paused():
+            writes, reads = len(ledger.failed_writes), len(ledger.failed_reads)
+        yield
+        with self.balancer.paused():
+            assert ledger.failed_writes[writes:] + ledger.failed_reads[reads:] == []
+
     def check(self):
         """Wait until all nodes are current. Each owner must then have each acknowledged write."""
         self.wait_whole()
@@ -190,7 +249,7 @@ class Store:
             lost += [
                 f"{name} has {files[name].get(key)} for {key}, after write {value}"
                 for name in filter(view.is_current, owners)
-                if files[name].get(key, 0) < value
+                if not self.ledger.allows(key, files[name].get(key), value)
             ]
         assert not lost, f"{len(lost)} acknowledged writes are missing: {lost[:5]}"
         assert not self.ledger.wrong_reads, f"stale reads: {self.ledger.wrong_reads[:5]}"
@@ -215,18 +274,20 @@ class Store:
 
 
 @contextmanager
-def running_store(directory, seed, program=PROGRAM):
-    """Nine nodes in three zones, under writes and reads."""
+def running_store(directory, seed, program=PROGRAM, *, release=None, per_zone=3):
+    """Nodes in three zones, under writes and reads. ``release`` is the environment of an earlier
+    version of TRex."""
     with ExitStack() as stack:
         users = stack.enter_context(ThreadPoolExecutor(USERS))  # they end once the nodes are gone
         ports = stack.enter_context(closing(PortBlock())).ports
         cluster = stack.enter_context(LocalCluster(directory, 3))
         network = Network(cluster, stack)
-        cluster.start_voters()
         client = stack.enter_context(connect_blocking(cluster.config_path, deadline_s=SOON_S))
+        store = Store(cluster, client, network, ports, program, release or {}, seed)
+        for voter in cluster.voter_ids:
+            store.start_voter(voter)
         client.rings.create(RING, prefix=f"{RING}-", replicas=3, spread="balanced")
-        store = Store(cluster, client, network, ports, program, seed)
-        store.start(*[store.new_node(zone) for zone in ZONES * 3])
+        store.start(*[store.new_node(zone) for zone in ZONES * per_zone])
         store.wait_whole()
         store.write_probes()
         stop = threading.Event()

@@ -6,7 +6,7 @@ begins and ends with all nodes running, and then every owner's file is compared 
 
 from __future__ import annotations
 
-import signal
+import resource
 import sqlite3
 import time
 from contextlib import closing
@@ -15,30 +15,21 @@ import pytest
 
 from tests.e2e.harness import kill_all
 from tests.e2e.ring_store.ledger import SOON_S
-from tests.e2e.ring_store.store import PROBES, PROGRAM, USERS, ZONES, running_store
+from tests.e2e.ring_store.store import PROBES, PROGRAM, TTL_MS, USERS, ZONES, edited, running_store
+from trex_paxos.core.metadata.nodes.faults import fault_of
 
 SOAK_S = 600
+READS_ITS_OWN_FILE = """
+    if args.name in (each.id for each in node.readers(key)):
+        return sql("SELECT max(value) FROM data WHERE key = ?", key)[0][0]
+    return node.read("""
 
 
 def rolling_restart(store):
-    """Only ``why_not_stop`` says when the next node may stop."""
-    store.ledger.wait_for_more(USERS)
-    for port in store.ports.values():  # what an earlier fault has held up is not counted
-        store.balancer.drain(port)
-        store.balancer.add(port)
-    failed = len(store.ledger.failed_writes)
-    for name in store.rng.sample(list(store.ports), len(store.ports)):
-        store.process(name).wait_for_line(" serves on port ", SOON_S)
-        store.balancer.drain(store.ports[name])
-        ends_s = time.monotonic() + SOON_S
-        while why := store.client.plans.why_not_stop(name):
-            assert time.monotonic() < ends_s, why
-            store.ledger.wait_for_more(1)
-        store.process(name).send(signal.SIGTERM)
-        assert store.process(name).wait(SOON_S) == 0, store.process(name).output
-        store.start(name)
-    store.wait_whole()
-    assert store.ledger.failed_writes[failed:] == []
+    with store.without_failures():
+        for name in store.rng.sample(list(store.ports), len(store.ports)):
+            store.restart(name)
+        store.wait_whole()
 
 
 def _die_and_return(store, names):
@@ -73,11 +64,46 @@ def cut_from_the_voters(store):
         store.wait_status("down", *store.ports)
 
 
+def _serve_for_a_lease(store):
+    ends_s = time.monotonic() + TTL_MS / 1000
+    while time.monotonic() < ends_s:
+        store.ledger.wait_for_more(USERS)
+
+
+def voters_away(store):
+    """For longer than a lease. A node that copies afterwards would do that in a new epoch."""
+
+    def epochs():
+        return {each.id: (each.lease, each.node.epoch) for each in store.view().nodes}
+
+    with store.without_failures():
+        before = epochs()
+        kill_all([store.cluster.voter(voter) for voter in store.cluster.voter_ids])
+        _serve_for_a_lease(store)
+        store.ledger.wait_for_more(4 * USERS)  # no node is sure of its lease any more
+        store.cluster.start_voters()
+        assert epochs() == before
+        _serve_for_a_lease(store)  # by then the new leader has ended each lease that is not renewed
+        assert epochs() == before
+
+
+def full_disk(store):
+    """The node keeps its lease, and can read its file. It returns by itself when there is space."""
+    key = store.rng.choice(PROBES)
+    name, writer, _ = store.view().layout.ring.replicas(key)
+    pid = store.process(name).pid
+    with store.without_failures():
+        limits = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (0, limits[1]))
+        store.ledger.write(store.ports[writer], key)
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)
+    assert "disk I/O error" in fault_of(store.view(), name).why
+
+
 def power_failure(store):
     """One node has missed writes before. The others may start before it or after it."""
     stale = store.any_node()
-    store.process(stale).send(signal.SIGTERM)
-    store.process(stale).wait(SOON_S)
+    store.stop(stale)
     store.wait_status("down", stale)
     store.write_probes(without=[stale])
     kill_all([child for child in store.cluster.children.values() if child.running])
@@ -89,8 +115,7 @@ def empty_disk(store):
     """The new process has the address of the old one, which still counts as current."""
     name = store.any_node()
     store.process(name).kill()
-    for path in store.cluster.directory.glob(f"{store.file(name).name}*"):
-        path.unlink()
+    store.erase(name)
     store.start(name)
 
 
@@ -104,8 +129,7 @@ def restored_disk(store):
     store.write_probes()
     kill_all([store.process(each) for each in store.ports])
     store.wait_status("down", *store.ports)
-    for path in store.cluster.directory.glob(f"{store.file(name).name}*"):
-        path.unlink()
+    store.erase(name)
     copy.rename(store.file(name))
     store.start(name, options=["--restored"])
     store.start(*(each for each in store.ports if each != name))
@@ -136,6 +160,8 @@ def replacement(store):
 
 
 MOVE_NOTHING = (
+    voters_away,
+    full_disk,
     rolling_restart,
     kill_9,
     pause_past_the_lease,
@@ -180,16 +206,13 @@ def test_ten_minutes_of_faults_in_random_order(tmp_path, request):
 @pytest.mark.parametrize(
     ("right", "wrong", "fault", "noticed"),
     [
-        ('store(call(source, "copy", list(ranges)))', "pass", kill_9, "writes are missing"),
-        ("with node.reading(body):", "if True:", pause_past_the_lease, "stale reads"),
+        ('"copy", list(ranges)', '"copy", []', kill_9, "writes are missing"),
+        ("    return node.read(", READS_ITS_OWN_FILE, pause_past_the_lease, "stale reads"),
     ],
-    ids=["a copy that does nothing", "a read that is not checked"],
+    ids=["a copy that gets nothing", "a read that is not checked"],
 )
 def test_a_broken_store_is_noticed(tmp_path, right, wrong, fault, noticed):
-    text = PROGRAM.read_text()
-    assert text.count(right) == 1
-    program = tmp_path / "broken.py"
-    program.write_text(text.replace(right, wrong))
+    program = edited(PROGRAM, {right: wrong}, tmp_path / "broken.py")
 
     def run():
         with running_store(tmp_path, 0, program) as store:
