@@ -64,9 +64,10 @@ class Fleet:
         self._count += count
         return [f"{RING}-{zone}-{number}" for number in range(self._count - count, self._count)]
 
-    def start(self, names: Sequence[str], *, has_data: bool = False) -> Child:
+    def start(self, names: Sequence[str]) -> Child:
         """Start one process with the nodes ``names``, which are of one zone."""
-        arguments = json.dumps([names, zone_of(names), self.ttl_ms, self._every_s, has_data])
+        folder = str(self.cluster.directory)
+        arguments = json.dumps([names, zone_of(names), self.ttl_ms, self._every_s, folder])
         program = "from benchmarks.nodes.host import main; main()"
         child = self.cluster.children[names[0]] = Child(
             names[0],

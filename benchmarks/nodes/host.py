@@ -6,26 +6,60 @@ its attribute ``mark``. This imports no more than a user's program would, since 
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import json
 import random
 import signal
+import socket
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
 
 import anyio
 
+from tests.stream_server import StreamServer
 from trex_paxos import open_node
-from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.node import Node, TokenRanges
+from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges
 from trex_paxos.voters import TrexError
 
 START_S = 300.0
 
 
-async def copy_nothing(_source: Member, _ranges: TokenRanges) -> None:
-    """The ``copy`` of a store without keys."""
+async def copy_nothing(source: Peer, _ranges: TokenRanges) -> None:
+    """The ``copy`` of a store without keys. It only carries the stamps, as a line each way."""
+    reader, writer = await asyncio.open_connection(*(source.address or "").split(":"))
+    with closing(writer):
+        writer.write(f"{source.stamp}\n".encode())
+        source.answered(await reader.readline())
+
+
+async def answer_copy(
+    node: Node, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """The other end of :func:`copy_nothing`."""
+    with closing(writer), suppress(NotCurrent, OSError):
+        async with node.answering(await reader.readline()) as request:
+            pass
+        writer.write(f"{request.answer_stamp}\n".encode())
+
+
+class Disk:
+    """The disk of the node ``name``: a file in ``folder`` that has only its label."""
+
+    def __init__(self, folder: Path, name: str) -> None:
+        self._file = folder / f"{name}.label"
+        self._file.touch()
+
+    async def load_label(self) -> str:
+        """As ``open_node`` needs it."""
+        return self._file.read_text()
+
+    async def save_label(self, text: str) -> None:
+        """As ``open_node`` needs it. No machine loses power here, so it does not sync."""
+        self._file.write_text(text)
 
 
 async def print_changes(node: Node) -> None:
@@ -59,20 +93,24 @@ async def report_load(node: Node, every_s: float) -> None:
         due_s += every_s
 
 
-async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, has_data: bool) -> None:
+async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder: str) -> None:
     """Run the nodes ``names`` until the process is killed."""
     waiting = set(names)
 
     async def run(name: str) -> None:
+        disk, port = Disk(Path(folder), name), socket.create_server(("127.0.0.1", 0))
         async with (
             open_node(
                 name,
                 copy=copy_nothing,
-                has_data=has_data,
+                load_label=disk.load_label,
+                save_label=disk.save_label,
+                address=f"127.0.0.1:{port.getsockname()[1]}",
                 zone=zone,
                 ttl_ms=ttl_ms,
                 deadline_s=START_S,
             ) as node,
+            StreamServer(partial(answer_copy, node), sock=port),
             anyio.create_task_group() as tasks,
         ):
             if name == names[0]:

@@ -23,7 +23,7 @@ from benchmarks.nodes.fleet import (
     wait_serving,
     zone_of,
 )
-from benchmarks.nodes.host import copy_nothing
+from benchmarks.nodes.host import Disk, copy_nothing
 from trex_paxos import open_node, open_node_blocking
 from trex_paxos.dashboard.local import Child
 from trex_paxos.listeners import BlockingListener
@@ -61,7 +61,7 @@ def die_and_return(fleet: Fleet, rounds: int) -> list[str]:
     deaths, starts, imports = [fleet.kill([child])], [], []  # just after a renewal: the worst case
     for _ in range(rounds):
         watch = Stopwatch(())
-        child = fleet.start(names, has_data=True)
+        child = fleet.start(names)
         watch.add([child])
         imports.append(watch.until("^imported$"))
         starts.append(watch.until("^serves$"))
@@ -87,7 +87,7 @@ def zone_down_and_back(fleet: Fleet) -> None:
     aim_s = fleet.ttl_ms / 1000 + DEATH_S
     show("zone down", nodes=len(everyone), seconds=down_s, **against(down_s, aim_s))
     watch = Stopwatch(fleet.names)
-    started = [fleet.start(names, has_data=True) for names in zone.values()]
+    started = [fleet.start(names) for names in zone.values()]
     seconds = watch.until(*in_status(everyone, "current"))
     show("zone back", nodes=len(everyone), seconds=seconds)
     wait_serving(started)
@@ -123,23 +123,25 @@ def look_up_us(writers: Callable[[str], object]) -> float:
 
 
 def look_ups(fleet: Fleet, name: str) -> None:
-    """Be the node ``name`` in this process, first with asyncio and then with threads."""
-    path = fleet.cluster.config_path
-    given = {"has_data": True, "zone": zone_of([name]), "cluster": path}
+    """Be the node ``name`` in this process, first with asyncio and then with threads. Nobody copies
+    meanwhile, so it need not answer."""
+    path, disk = fleet.cluster.config_path, Disk(fleet.cluster.directory, name)
+    functions = {"copy": copy_nothing, "load_label": disk.load_label, "save_label": disk.save_label}
 
     async def with_asyncio() -> None:
-        async with open_node(name, copy=copy_nothing, **given) as node:
+        async with open_node(name, cluster=path, **functions) as node:
             await node.wait_current(deadline_s=SOON_S)
-            compare("look-up", node.writers, partial(node.listener.writers, ring=RING))
+            compare("look-up", node.writers, partial(node.listener.owners, ring=RING))
 
     anyio.run(with_asyncio)
+    blocking = {key: partial(anyio.run, function) for key, function in functions.items()}
     with (
-        open_node_blocking(name, copy=lambda *_: None, **given) as node,
+        open_node_blocking(name, cluster=path, **blocking) as node,
         BlockingListener(path, name="reader") as listener,
     ):
         node.wait_current(deadline_s=SOON_S)
         listener.wait_ready(SOON_S)
-        compare("blocking look-up", node.writers, partial(listener.writers, ring=RING))
+        compare("blocking look-up", node.writers, partial(listener.owners, ring=RING))
 
 
 def measure(asked: argparse.Namespace) -> None:
@@ -148,7 +150,7 @@ def measure(asked: argparse.Namespace) -> None:
         found_ring(fleet, asked.nodes, asked.processes)
         spare = die_and_return(fleet, asked.rounds)
         look_ups(fleet, spare[0])
-        wait_serving([fleet.start(spare, has_data=True)])
+        wait_serving([fleet.start(spare)])
         zone_down_and_back(fleet)
         join_at_once(fleet, asked.joins)
         show("ring", ttl_ms=asked.ttl_ms, every_s=asked.every, leases_lost=fleet.leases_lost())
