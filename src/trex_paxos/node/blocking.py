@@ -146,9 +146,8 @@ def _in_thread(name: str, function: Callable[..., object]) -> Callable[..., Awai
     """``function``, with a new thread for each call."""
     if iscoroutinefunction(function):
         raise TypeError(not_async(name))
-    if not callable(function):
-        raise TypeError(f"{name} must be a function, not {function!r:.100}")
-    return lambda *arguments: call_aside(partial(plain(name, function), *arguments))
+    checked = plain(name, function)
+    return lambda *arguments: call_aside(partial(checked, *arguments))
 
 
 def open_node_blocking(
@@ -178,9 +177,9 @@ def open_node_blocking(
         open_node,
         name,
         copy=_in_thread("copy", copy),
-        load_label=load_label and _in_thread("load_label", load_label),
-        save_label=save_label and _in_thread("save_label", save_label),
-        delete=delete and _in_thread("delete", delete),
+        load_label=None if load_label is None else _in_thread("load_label", load_label),
+        save_label=None if save_label is None else _in_thread("save_label", save_label),
+        delete=None if delete is None else _in_thread("delete", delete),
         restored=restored,
         confirm_reads=confirm_reads,
         address=address,

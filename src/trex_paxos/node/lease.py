@@ -46,6 +46,10 @@ class NodeLease:
         self._kept = AsyncExitStack()
         self._note: FailureNote | None = None
         self._was_held = False
+        self._action: Action | None = None
+        """What ``holding`` has decided last."""
+        self._announced = False, False
+        """Whether the node had started, and was removed, when the watchers were last woken."""
         self._failure: Exception | None = None
         """The last error on the way to a lease."""
         self._is_refused = False
@@ -74,6 +78,10 @@ class NodeLease:
     async def follow(self, view: NodeRing, action: Action) -> None:
         """Take note of what ``holding`` has just decided from ``view``."""
         holding, position = self._holding, self._position
+        self._action = action
+        if self._announced != (holding.has_started, position.me.is_removed):
+            self._announced = holding.has_started, position.me.is_removed
+            position.wake()  # it may decide these without an action, whose outcome would wake them
         if self._was_held and not holding.is_held:
             why = "its lease has ended, or it was taken out of the writes"
             log(logging.WARNING, "client.member.lost", position.name, why=why)
@@ -130,6 +138,12 @@ class NodeLease:
         if not self._is_refused and (other := holding.predecessor) is not None:
             return Rejected(Reason.EXISTS, why_taken(other), other.updated_slot)
         why = f"{position.name} has not got its lease within {deadline_s:g} s. Try `trex doctor`"
+        if isinstance(self._action, LoadLabel | SaveLabel):
+            function = "load_label" if isinstance(self._action, LoadLabel) else "save_label"
+            why = (
+                f"{position.name} has not started within {deadline_s:g} s, because its {function} "
+                "has not returned. Check its disk"
+            )
         return self._failure or DeadlineError(why)
 
     async def leave(self, deadline_s: float) -> None:

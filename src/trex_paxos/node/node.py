@@ -182,9 +182,9 @@ async def open_node(
     carries_stamps = _has_label(load_label, save_label, has_data, disk)
     calls = StoreCalls(
         copy=awaited("copy", copy),
-        delete=delete and awaited("delete", delete),
-        load_label=load_label and awaited("load_label", load_label),
-        save_label=save_label and awaited("save_label", save_label),
+        delete=None if delete is None else awaited("delete", delete),
+        load_label=None if load_label is None else awaited("load_label", load_label),
+        save_label=None if save_label is None else awaited("save_label", save_label),
     )
     given = None if attributes is None else dict(attributes)
     has_all = has_data is not False and not restored
@@ -216,6 +216,8 @@ async def open_node(
                     if failure is None:
                         yield Node(client, position, calls)
                         leave_s = client.driver.deadline_s
+                        # Until then it must step down if it is reported, or writes would wait too.
+                        await position.until(lambda: not me.is_deleting)
                     tasks.cancel_scope.cancel()
             finally:
                 with anyio.CancelScope(shield=True):

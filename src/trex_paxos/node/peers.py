@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final, cast
@@ -26,7 +27,7 @@ class Peer(NodeMember, frozen=True, array_like=True, tag=41):
 
     def answered(self, stamp: str | bytes | None) -> None:
         """Pass on the stamp of the node's answer. A request whose answer has none has failed."""
-        self._answers.append(text_of(stamp, "a stamp"))
+        self._answers.append(text_of(stamp, "A stamp"))
 
 
 class PeerRequest:
@@ -80,20 +81,27 @@ def text_of(given: object, what: str) -> str:
 
 def awaited(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
     """``function``, which must be asynchronous. Else its work would hold up the lease."""
-    if not callable(function):
-        raise TypeError(f"{name} must be a function, not {function!r:.100}")
+    _check_function(name, function)
 
     async def call(*arguments: object) -> object:
         result = function(*arguments)
         if not isawaitable(result):
             raise MisuseError(f"{name} must be `async def`. For threads, use the blocking form")
-        return await result
+        try:
+            return await result
+        except asyncio.CancelledError as error:
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
+            # Else it would cancel the whole task group: the request, or even the node.
+            raise RuntimeError(f"{name} has awaited something that was cancelled") from error
 
     return call
 
 
 def plain(name: str, function: Callable[..., object]) -> Callable[..., Any]:
     """``function``, which must do its work at once, and not only make a coroutine."""
+    _check_function(name, function)
 
     def call(*arguments: object) -> object:
         result = function(*arguments)
@@ -103,6 +111,11 @@ def plain(name: str, function: Callable[..., object]) -> Callable[..., Any]:
         return result
 
     return call
+
+
+def _check_function(name: str, function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"{name} must be a function, not {function!r:.100}")
 
 
 def not_async(name: str) -> str:

@@ -54,7 +54,7 @@ class RingPosition:
         """None for a gateway."""
         self.lease: HeldLease | None = None
         self._watchers: dict[Callable[[], object], bool] = {}
-        """Each with whether it waits for a slot."""
+        """Each with whether it waits for a slot. Other threads change it, so loop over a copy."""
 
     def _newest_view(self) -> NodeRing:
         ring = self._ring
@@ -78,7 +78,7 @@ class RingPosition:
         with suppress(KeyError):  # a gateway's ring was deleted. Its nodes no longer answer
             self.view = self._newest_view()
         if self.view is not before:
-            for wake, waits_for_slot in tuple(self._watchers.items()):
+            for wake, waits_for_slot in self._watchers.copy().items():
                 if plans_changed or waits_for_slot:
                     wake()
 
@@ -114,7 +114,7 @@ class RingPosition:
 
     def wake(self) -> None:
         """Tell the watchers that this process has changed. Call it on the event loop."""
-        for wake in tuple(self._watchers):
+        for wake in self._watchers.copy():
             wake()
 
     async def sleep(self, woken: asyncio.Event, ms: int | None, slot: int = 0) -> None:

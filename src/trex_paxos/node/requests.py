@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 import secrets
 import threading
 import time
@@ -133,21 +134,30 @@ class Request:
 
 def _version_in(result: object) -> str:
     """What ``version_of`` has returned, as a version; "" for none. A number is the version of a
-    program without stamps, and counts as older than all of TRex's."""
-    version = "" if isinstance(result, int) else text_of(result, "The result of version_of")
+    program without stamps, and counts as older than all of TRex's. Some databases return it as
+    text."""
+    if isinstance(result, int) and not isinstance(result, bool):
+        return ""
+    version = text_of(result, "The result of version_of")
+    if version.isdecimal():
+        return ""
     if version and not is_version(version):
         raise MisuseError(
             f"version_of has returned {result!r:.100}, which is no version that TRex has given. "
-            "Return the stored version unchanged, or None if the key has none"
+            "Return the stored version unchanged, or None if the key has none from TRex"
         )
     return version
 
 
-def _fields(position: RingPosition, key: str | bytes, deadline_s: float) -> dict[str, Any]:
+def _fields(position: RingPosition, key: object, deadline_s: object) -> dict[str, Any]:
+    if not isinstance(key, str | bytes | bytearray | memoryview):
+        raise TypeError(f"key must be str or bytes, not {key!r:.100}")
+    if not isinstance(deadline_s, int | float) or math.isnan(deadline_s):
+        raise TypeError(f"deadline_s must be a number of seconds, not {deadline_s!r:.100}")
     return {
         "cluster": position.cluster,
         "sender": position.name,
-        "key": key.encode() if isinstance(key, str) else key,
+        "key": key.encode() if isinstance(key, str) else bytes(key),
         "id": secrets.token_hex(8),
         "ends_ms": _now_ms() + int(1000 * min(deadline_s, DEADLINE_S_MAX)),
         "carries_stamps": position.carries_stamps,
