@@ -34,6 +34,8 @@ TOTALS = {
     "dashboard.sqltext": "a line that is no query is none",
     "watch.failure": "what is no error of a listener is an empty one",
     "listeners.source": "whatever comes is counted",
+    "node.report": "a report that cannot be read still counts as one",
+    "node.version": "a text that is no version counts as none",
 }
 """Those whose answer to bad input is no exception that the table of outcomes could show."""
 
@@ -105,6 +107,8 @@ KNOWN = {
     "voters/shards/groups.py": None,  # the result of a request, from a voter by TLS
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
+    "trex_core/metadata/nodes/faults.py": "node.report",
+    "trex_core/node/stamps.py": "node.request",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
     "trex_core/wire/messages.py": "messages.",
@@ -148,9 +152,8 @@ KNOWN = {
     "dashboard/keyfiles/etcd/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
     "listeners/writes/calls.py": None,  # the result of a request, from a voter by TLS
-    "listeners/writes/parameters.py": "http.member",
-    "listeners/writes/node_tickets.py": "http.ticket",
-    "listeners/writes/node_work.py": None,  # an error that its own service has encoded
+    "listeners/http/tickets.py": "http.ticket",
+    "listeners/writes/node_caller.py": None,  # an error that its own service has encoded
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",

@@ -18,9 +18,11 @@ class NodeLog(Log):
     """The current nodes ``names``, with one token each at equal distances. So the ranges of "abcd"
     have the owners abc, bcd, cda and dab. ``zones`` has a letter for each node."""
 
+    level = c.NODES_LEVEL
+
     def __init__(self, names: str = "abcd", zones: str = "", **settings: object) -> None:
         super().__init__()
-        self.must(c.LevelRaise(c.NODES_LEVEL))
+        self.must(c.LevelRaise(self.level))
         for setting, value in {"spread": "none", **settings}.items():
             self.must(c.ConfigPut(f"ring/{setting}", str(value)))
         for at, name in enumerate(names):

@@ -8,7 +8,7 @@ from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, layout
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.view import KeptViews, named
+from trex_paxos.core.metadata.nodes.view import KeptViews, concerns_nodes, named
 from trex_paxos.core.metadata.places import RingPlace
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.metadata.ring import TOKEN_MAX, key_token
@@ -21,8 +21,8 @@ def ids(rows):
     return "".join(row.id for row in rows)
 
 
-def copies(log, name, have=(), failed=()):
-    return copying.copies_of(log.view, log.task(name), TokenRanges(have), failed)
+def copies(log, name, have=(), **failures):
+    return copying.copies_of(log.view, log.task(name), TokenRanges(have), failures)
 
 
 def test_token_ranges_are_merged_and_know_their_keys():
@@ -63,11 +63,11 @@ def test_a_started_plan_adds_writers_and_tells_who_loses():
     log = NodeLog()
     key = log.key_of("abc")
     log.ask("leave", "a")
-    assert not log.view.is_losing("a", key) and not log.view.is_leaving("a")
+    assert not log.view.is_losing("a", key_token(key)) and not log.view.is_leaving("a")
     log.step()
     view = log.view
     assert (ids(view.writers(key)), ids(view.readers(key))) == ("abcd", "abc")
-    assert view.is_losing("a", key) and not view.is_losing("b", key)
+    assert view.is_losing("a", key_token(key)) and not view.is_losing("b", key_token(key))
     assert view.is_leaving("a") and not view.is_leaving("b")
 
 
@@ -94,6 +94,23 @@ def test_views_share_a_layout_until_a_place_changes():
     assert later.layout is first.layout and not later.is_current("a")
     assert list(kept._views) == [""]
     assert kept.of(NodeLog("ab").state, "", NodeLog("ab").view.layout.ring, ()).layout.ring != ring
+
+
+def test_the_stamp_of_a_view_is_the_last_slot_that_concerns_nodes():
+    log = NodeLog()
+    kept = KeptViews(log.state.slot)
+
+    def is_stamped(command):
+        slot = log.must(command)
+        if any(map(concerns_nodes, log.changes)):
+            kept.note(slot)
+        return kept.of(log.state, "", ring_of(log.state), ()).stamp == slot
+
+    for key in ("ring-plans/x", "ring-fetched/x", "ring/min_current"):
+        assert is_stamped(c.ConfigPut(key, "1"))
+    assert is_stamped(c.LeaseExpire(log.state.members["a"].lease))
+    assert not is_stamped(c.ConfigPut("other", "1"))
+    assert not is_stamped(c.MemberUpdate("b", attributes={"load": "7"}))
 
 
 def test_a_layout_keeps_a_limited_number_of_outcomes(monkeypatch):
@@ -134,10 +151,11 @@ def test_a_node_copies_what_it_lacks_and_tries_other_sources():
     assert log.task("a") is None
     log.expire("a")
     log.start("a")
-    assert not log.task("a").needs_epoch
+    assert log.task("a").ticket == (log.state.slot, 0)
     have = [(QUARTER, TOKEN_MAX)]
     assert copies(log, "a", have) == ({"b": TokenRanges(have).rest()}, None)
-    assert copies(log, "a", have, failed="b") == ({"c": TokenRanges(have).rest()}, None)
+    assert copies(log, "a", have, b=1) == ({"c": TokenRanges(have).rest()}, None)
+    assert copies(log, "a", have, b=1, c=2) == ({"b": TokenRanges(have).rest()}, None)
 
 
 def test_with_consent_a_node_saves_what_is_left():
@@ -161,9 +179,9 @@ def test_a_report_counts_only_in_its_epoch_and_on_its_lease():
     log = NodeLog()
     log.begin("leave", "a")
     early = log.task("d")
-    assert early.needs_epoch and log.task("a") is None
+    assert early.plan == log.view.started and log.task("a") is None
     log.must(copying.new_epoch(early.member))
-    assert not log.task("d").needs_epoch and not log.do(copying.report_of(early)).held
+    assert log.task("d").ticket > early.ticket and not log.do(copying.report_of(early)).held
     log.report("d")
     assert log.task("d") is None
     log.expire("d")

@@ -1,0 +1,99 @@
+"""Until when a client relies on a lease: the margin, and the revival of a node's lease."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from tests.voters.held_clock import HeldClock
+from trex_paxos.core.cluster import TimingConfig
+from trex_paxos.testing import open_cluster
+from trex_paxos.voters import Fenced, Unavailable
+from trex_paxos.voters.client.leases import LeaseKeeper
+
+pytestmark = pytest.mark.anyio
+TTL_MS = 60_000
+
+
+class Voters:
+    """The driver of a keeper. The voters have the leases ``alive``; with None they are silent."""
+
+    def __init__(self):
+        self.cluster = SimpleNamespace(cluster_id_bytes=b"cluster", timing=TimingConfig())
+        self.alive, self.deadlines_s, self.losses = (7, 8), [], 0
+
+    async def renew(self, _leases, deadline_s):
+        self.deadlines_s.append(deadline_s)
+        await anyio.lowlevel.checkpoint()
+        if self.alive is None:
+            raise Unavailable("no answer")
+        return self.alive
+
+    def lose(self):
+        self.losses += 1
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    return HeldClock(monkeypatch)
+
+
+@pytest.mark.parametrize(("ttl_ms", "margin_s"), [(1000, 0.5), (3000, 0.5), (60_000, 10)])
+async def test_the_margin_is_a_sixth_of_a_lease_and_at_least_the_drift(clock, ttl_ms, margin_s):
+    async with LeaseKeeper(Voters()).keep(7, ttl_ms, clock.now_s) as held:
+        clock.now_s += ttl_ms / 1000 - margin_s - 0.001
+        assert held.held
+        clock.now_s += 0.002
+        assert not held.held and held.lost.is_set()
+
+
+async def test_only_a_lease_with_on_revival_outlasts_a_silence(clock):
+    voters, revivals = Voters(), []
+    keeper = LeaseKeeper(voters)
+    async with (
+        keeper.keep(7, TTL_MS, clock.now_s, on_revival=lambda: revivals.append(node.held)) as node,
+        keeper.keep(8, TTL_MS, clock.now_s) as other,
+    ):
+        await keeper._renew(clock.now_s)
+        voters.alive = None
+        clock.now_s += TTL_MS
+        await keeper._renew(keeper.drop_overdue())
+        assert not node.held and not node.lost.is_set() and not revivals
+        with pytest.raises(Fenced):
+            node.ensure()
+        assert voters.deadlines_s[-1] == TTL_MS / 3000, "a renewal still has time for an answer"
+        voters.alive = (7, 8)
+        await keeper._renew(clock.now_s)
+        assert node.held and revivals == [True]
+        assert not other.held and other.lost.is_set() and voters.losses == 1
+
+
+async def test_a_lease_that_the_voters_have_ended_never_revives(clock):
+    voters = Voters()
+    keeper = LeaseKeeper(voters)
+    async with keeper.keep(7, TTL_MS, clock.now_s, on_revival=list) as node:
+        clock.now_s += TTL_MS
+        voters.alive = ()
+        await keeper._renew(clock.now_s)
+        assert node.lost.is_set() and not node.held and not keeper._held
+
+
+async def test_a_revival_counts_from_when_it_was_asked_for(clock):
+    keeper = LeaseKeeper(Voters())
+    async with keeper.keep(7, TTL_MS, clock.now_s, on_revival=lambda: None) as node:
+        asked_s = clock.now_s + TTL_MS
+        clock.now_s = asked_s + TTL_MS / 1000
+        await keeper._renew(asked_s)
+        assert not node.held and not node.lost.is_set()
+
+
+async def test_a_lock_is_lost_for_good_although_the_voters_still_have_its_lease(clock):
+    async with open_cluster(voters=1) as cluster:
+        client = await cluster.client()
+        with pytest.raises(Fenced):  # noqa: PT012 - the end of the block raises it
+            async with client.lock("l", ttl_ms=TTL_MS) as lock:
+                clock.now_s += TTL_MS / 1000 * 0.9
+                assert lock.lost.is_set()
+                assert await client.renew((lock._lease.id,)) and not lock.held
