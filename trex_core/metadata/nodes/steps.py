@@ -10,6 +10,7 @@ may take it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -42,6 +43,7 @@ from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key, named
 from trex_paxos.core.metadata.places import RingPlace, places_unchanged
 from trex_paxos.core.metadata.plans import (
+    FETCHED_PREFIX,
     PLAN_PREFIX,
     Plan,
     fetched_prefix,
@@ -53,6 +55,7 @@ from trex_paxos.core.metadata.rings.specs import spans_of
 
 JOINS_MAX: Final = 64
 """Maximum number of nodes that join by one plan. If one of them stops, all begin again."""
+_HELD: Final = "held"
 
 
 class PlanStep(msgspec.Struct, frozen=True):
@@ -80,10 +83,13 @@ def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
         for other in waiting(view):
             if obstacle_of(view, other) is None:
                 return PlanStep(_start(view, other, now_ms))
-    for member in view.nodes:
-        if _removal_due(view, member, now_ms):
-            asked = Plan("leave", "prepared", (), member=member.id, is_automatic=True)
-            return PlanStep(request(view, asked, now_ms))
+    after_s = remove_after_s_of(view.config, view.name)
+    if after_s is not None:
+        for member in view.nodes:
+            if status_of(member) == "down" and (
+                txn := _removal_step(view, member, after_s, now_ms)
+            ):
+                return PlanStep(txn)
     return None
 
 
@@ -218,24 +224,94 @@ def _is_node(view: NodeRing, name: str) -> bool:
 # --- removing dead nodes (rule 7) --------------------------------------------------------------
 
 
-def _may_remove(view: NodeRing, member: Member) -> bool:
-    """Whether the ring may remove ``member`` by itself. If many are down, the cause is rarely in
-    the nodes, and moving their data would overload the others."""
-    if status_of(member) != "down" or remove_after_s_of(view.config, view.name) is None:
-        return False
-    fault = fault_of(view, member.id)
-    if fault is not None and fault.is_held:
-        return False
+def why_not_removed(view: NodeRing, member: Member, now_ms: int) -> str:
+    """Why the ring does not begin to remove ``member``, although that has been down for
+    ``remove_after_s``. It is "" if nothing holds that back, or no removal is due."""
+    after_s = remove_after_s_of(view.config, view.name)
+    if after_s is None or status_of(member) != "down" or _is_planned(view, member.id):
+        return ""
+    if now_ms - state_of_node(member).since_ms < 1000 * after_s:
+        return ""
+    if why := _why_kept(view, member):
+        return why
+    for since_ms, event in (
+        (_ring_return_ms(view, member), "the return of the other nodes"),
+        (_let_in_ms(view, member.id, now_ms), "the end of its hold"),
+    ):
+        left_ms = since_ms + 1000 * after_s - now_ms
+        if left_ms > 0:
+            return f"Its time counts from {event}, so {math.ceil(left_ms / 1000)} s are left"
+    return ""
+
+
+def _why_kept(view: NodeRing, member: Member) -> str:
+    """Why the ring may not remove ``member``, however long that is down. If many are down, the
+    cause is rarely in the nodes, and moving their data would overload the others."""
+    if _is_held(view, member.id):
+        return "An operator holds it out"
     ring = view.layout.ring
     down = sum(each.state == "down" for each in view.nodes)
-    return 4 * down <= ring.members and ring.members > ring.settings.replication_factor
+    if 4 * down > ring.members:
+        return f"More than a quarter of the nodes are not current: {down} of {ring.members}"
+    if ring.members <= ring.settings.replication_factor:
+        return f"The ring needs all its {ring.members} nodes. Start another first"
+    return ""
 
 
-def _removal_due(view: NodeRing, member: Member, now_ms: int) -> bool:
-    after_s = remove_after_s_of(view.config, view.name)
-    if after_s is None or PLAN_PREFIX + member.id in view.config:
+def _may_remove(view: NodeRing, member: Member) -> bool:
+    if status_of(member) != "down" or remove_after_s_of(view.config, view.name) is None:
         return False
-    return now_ms - state_of_node(member).since_ms >= 1000 * after_s and _may_remove(view, member)
+    return not _why_kept(view, member)
+
+
+def _removal_step(view: NodeRing, member: Member, after_s: int, now_ms: int) -> Txn | None:
+    """What the runner does about ``member``, which is down."""
+    key, is_held = _hold_key(member.id), _is_held(view, member.id)
+    note = view.config.get(key)
+    if is_held != (note is not None and note.value == _HELD):
+        text = _HELD if is_held else str(now_ms)
+        return Txn((unchanged(view, member.id),), (ConfigPut(key, text),))
+    if now_ms - state_of_node(member).since_ms < 1000 * after_s or _is_planned(view, member.id):
+        return None
+    if why_not_removed(view, member, now_ms):
+        return None
+    return request(view, Plan("leave", "prepared", (), member=member.id, is_automatic=True), now_ms)
+
+
+def _is_planned(view: NodeRing, name: str) -> bool:
+    return PLAN_PREFIX + name in view.config or any(name in plan.leavers for plan in view.plans)
+
+
+def _is_held(view: NodeRing, name: str) -> bool:
+    fault = fault_of(view, name)
+    return fault is not None and fault.is_held
+
+
+def _ring_return_ms(view: NodeRing, member: Member) -> int:
+    """Since when three quarters of the nodes have been current, which they must be now. Nodes that
+    have joined after ``member`` went down are no sign of an outage."""
+    down_slot, count = state_of_node(member).since_slot, view.layout.ring.members
+    times = sorted(
+        0 if each.joined_slot > down_slot else state_of_node(each).since_ms
+        for each in view.nodes
+        if each.state == "up"
+    )
+    return max(times[: count - count // 4], default=0)
+
+
+def _hold_key(name: str) -> str:
+    """The runner's note that the node ``name`` is held out, or else when its last hold ended. The
+    hold itself leaves no trace."""
+    return f"{FETCHED_PREFIX}{name}@held"
+
+
+def _let_in_ms(view: NodeRing, name: str, now_ms: int) -> int:
+    note = view.config.get(_hold_key(name))
+    if note is None:
+        return 0
+    if note.value == _HELD:
+        return now_ms
+    return int(note.raw) if note.raw.isdigit() and len(note.raw) < 20 else 0
 
 
 # --- transactions ------------------------------------------------------------------------------
@@ -301,7 +377,8 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
         compare += (unchanged(view, plan.member),)
     then: list[Operation] = [MemberLeave(name) for name in plan.leavers]
     for name in plan.leavers:
-        then += (ConfigDeleteRange(key, key + "\0") for key in (holder_key(name), fault_key(name)))
+        keys = holder_key(name), fault_key(name), _hold_key(name)
+        then += (ConfigDeleteRange(key, key + "\0") for key in keys)
     for place in plan.places:
         zone, tokens = place.zone or "", place.tokens or ()
         then.append(MemberUpdate(place.id, zone=zone, weight=place.weight, tokens=tokens))
