@@ -23,7 +23,8 @@ SLOWER: Final = 3
 """An owner also gets this many times as long as the others took, so that a store that is slow
 everywhere reports nobody."""
 PROBATION_SHARE: Final = 8
-"""An owner on probation whose calls fail gets only this fraction of the ring's time."""
+"""An owner on probation that fails again gets only this fraction of the ring's time."""
+NO_ANSWER: Final = "it does not answer"
 COMPLAIN_MS: Final = 500
 """The interval at which a complaint is repeated."""
 
@@ -179,15 +180,20 @@ class Write(Calls):
         return max(attempt.waited_ms, shared_ms)
 
     def _patience_ms(self, view: NodeRing, member: Member) -> int:
-        """A node on probation that is only slow gets the whole time. It may be busy copying."""
+        """A node on probation that is only slow may be busy copying. So it gets the whole time,
+        unless it was reported for just that. Once its pauses are at their longest, it gets that
+        time again: else a store that always stalls while it copies could never return."""
         patience_ms = report_after_ms_of(view.config, view.name)
-        has_failed = self.owners[member.id].failures > 0
-        if has_failed and faults.is_on_probation(view, member):
+        fault = faults.fault_of(view, member.id)
+        if fault is None or not faults.is_on_probation(view, member):
+            return patience_ms
+        hangs_again = fault.why == NO_ANSWER and fault.times < len(faults.PAUSES_MS)
+        if hangs_again or self.owners[member.id].failures:
             return patience_ms // PROBATION_SHARE
         return patience_ms
 
     def _complaint(self, member: Member) -> Complaint:
-        why = self.owners[member.id].error or "it does not answer"
+        why = self.owners[member.id].error or NO_ANSWER
         return Complaint(member.id, member.lease, self.sender, faults.shortened(why))
 
 
