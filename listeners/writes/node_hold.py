@@ -5,8 +5,11 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.core.levels import STAMPS_LEVEL
-from trex_paxos.core.metadata.commands import NAME_BYTES_MAX, NodeHold, Reason
+from trex_paxos.core.metadata.commands import NAME_BYTES_MAX, Member, NodeHold, Reason, Txn
+from trex_paxos.core.metadata.nodes import notes
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key
 from trex_paxos.core.node.actions import AskVoters, Grant, LoadLabel, Refuse, Send, Wait
@@ -39,7 +42,7 @@ async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
         if row is not None and row.node is not None and row.lease == new.lease:
             return HoldAnswer(view.slot, _label_to_store(node, view, new))
         step = await node.aside(_decided, node, view, new)
-        if (sent := await node.send(step.txn)).held:
+        if (sent := await node.send(_with_zone_note(step.txn, row, new))).held:
             return HoldAnswer(sent.slot, _label_to_store(node, node.view(), new))
     raise _not_now(f"{node.name!r} keeps changing. Give each process an id of its own")
 
@@ -71,6 +74,12 @@ def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
         raise _not_now(action.why, action.ms or 0)
     assert isinstance(action, Send)
     return action
+
+
+def _with_zone_note(step: Txn, row: Member | None, new: NodeFields) -> Txn:
+    """Only a hold names the zone, so the requests for work cannot show it later."""
+    note = None if row is None else notes.zone_step(replace(row, lease=new.lease), new.zone)
+    return step if note is None else Txn(step.compare, (*step.then, note))
 
 
 def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:

@@ -12,7 +12,7 @@ from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.actions import Copied, SourceCopy
 from trex_paxos.core.node.runner import Informed
-from trex_paxos.core.node.transfers import Transfers
+from trex_paxos.core.node.showing import Transfers
 from trex_paxos.listeners.http.parameters import SLOT_MAX
 from trex_paxos.listeners.http.tickets import bad_ticket, ticket_in
 from trex_paxos.listeners.writes.parameters import WorkReport
@@ -39,6 +39,8 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
     """``Runner.informed``. The rest of that part is a pause, which a new request may end."""
     watched: tuple[int, int] = (0, 0)
     """``Fitness.watched``. The rest of that part is about a step down, which ends the lease."""
+    asked: int = 0
+    """``Showing.asked``. A program that sends it back has shown that it runs."""
 
 
 def ticket_of(name: str, report: WorkReport) -> WorkTicket:

@@ -23,7 +23,7 @@ from trex_paxos.core.node.fitness import Fitness
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
-from trex_paxos.core.node.transfers import Transfers
+from trex_paxos.core.node.showing import Showing, Transfers
 from trex_paxos.listeners.http.tickets import ticket_text
 from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
 from trex_paxos.listeners.writes.node_tickets import WorkTicket, check_sources
@@ -50,7 +50,11 @@ class WorkRequest:
         # Its listener is never stuck unnoticed: each request begins by asking the voters.
         self._fitness = Fitness(ttl_ms=0, watched=ticket.watched)
         self._runner = Runner(informed=ticket.informed)
-        self._parts = self._fitness, self._runner, ticket.transfers
+        # The program has got the ticket after that question, and has read its label since.
+        self._showing = Showing(
+            ticket.transfers, shows_copies_at_once=True, lease=ticket.lease, checked=ticket.asked
+        )
+        self._parts = self._fitness, self._runner, ticket.transfers, self._showing
         self._waits_for: dict[type[Part], str] = {Transfers: ticket.waits_for}
         self._delete = TokenRanges()
         self._is_label_fresh = True
@@ -172,6 +176,9 @@ class WorkRequest:
                 self._delete, self._needs_program = action.ranges, True
                 # The ticket that says so comes back only when the program has deleted.
                 await self._node.aside(part.done, me, action, None, now_ms())
+            case actions.LoadLabel() if part is self._showing:
+                # An open request shows nothing: its program may have died or be paused since.
+                self._ticket.asked, self._needs_program = self._showing.asked, True
             case actions.LoadLabel() if not self._is_label_fresh:
                 self._needs_program = True  # its next request has the label as it is then
             case actions.LoadLabel():

@@ -6,8 +6,9 @@ the next actions. Event loops, threads, the HTTP service and the simulation only
 - ``process`` is what one process knows of itself, and how it answers other nodes.
 - ``writing`` and ``reading`` are one write and one read, made of ``calls``. A gateway has only
   these.
-- The background work is in five parts, which run side by side, each with one action at a time:
+- The background work is in six parts, which run side by side, each with one action at a time:
   ``holding`` (its lease and its label), ``fitness`` (stepping down), ``transfers`` (copying and
-  deleting), ``reporting`` (other nodes that fail) and ``runner`` (plans).
+  deleting), ``reporting`` (other nodes that fail), ``runner`` (plans) and ``showing`` (notes for
+  operators).
 - ``stamps``, ``versions`` and ``labels`` are the three texts that a program carries or stores.
 """

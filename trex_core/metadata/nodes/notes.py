@@ -1,0 +1,103 @@
+"""The keys by which a node tells operators about itself. Each ends with the node's lease.
+
+No rule of a store depends on them. The only key here that another writes is the question of
+``may-stop``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import ConfigEntry, KeyPut, Member
+from trex_paxos.core.metadata.nodes.faults import shortened
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX
+
+SLOT_DIGITS_MAX: Final = 19
+
+
+class WaitNote(msgspec.Struct, frozen=True):
+    """``why`` a node has not got its ranges yet, and the first ``members`` that it waits for."""
+
+    why: str
+    members: tuple[str, ...]
+
+
+def _note_of(view: NodeRing, member: Member, key: str) -> ConfigEntry | None:
+    """A node that has stepped down may be on a new lease before its old notes are deleted."""
+    entry = view.config.get(key)
+    return entry if entry is not None and 0 < member.lease < entry.slot else None
+
+
+# --- showing that it works ---------------------------------------------------------------------
+
+
+def asked_key(name: str) -> str:
+    """Whoever writes this key asks the node ``name`` to show that it works."""
+    return f"{FETCHED_PREFIX}{name}@asked"
+
+
+def shown_key(name: str) -> str:
+    """The answer to :func:`asked_key`: the slot of a question after which the node has worked. So
+    it also answers all earlier questions, and nobody has to delete it."""
+    return f"{FETCHED_PREFIX}{name}@shown"
+
+
+def slot_shown(entry: ConfigEntry | None) -> int:
+    """The slot in the ``entry`` of a :func:`shown_key`; 0 if there is none."""
+    if entry is None or not entry.raw.isdigit() or len(entry.raw) > SLOT_DIGITS_MAX:
+        return 0
+    return int(entry.raw) if int(entry.raw) < entry.slot else 0
+
+
+def answers_questions(view: NodeRing, member: Member) -> bool:
+    """Whether ``member`` answers an :func:`asked_key`. Any other may run TRex 0.3.0, and shows that
+    it runs by its listener."""
+    return member.node is not None and (not member.node.listens or view.carries_stamps(member))
+
+
+# --- whom it waits for -------------------------------------------------------------------------
+
+
+def wait_key(name: str) -> str:
+    """The key of the :class:`WaitNote` of the node ``name``."""
+    return f"{FETCHED_PREFIX}{name}@wait"
+
+
+def wait_step(member: Member, note: WaitNote) -> KeyPut:
+    """The operation that shows ``note``."""
+    return KeyPut(wait_key(member.id), msgspec.json.encode(note).decode(), member.lease)
+
+
+def wait_of(view: NodeRing, member: Member) -> WaitNote | None:
+    """The note of the node ``member``, if it has one."""
+    entry = _note_of(view, member, wait_key(member.id))
+    try:
+        return None if entry is None else msgspec.json.decode(entry.raw, type=WaitNote)
+    except ValueError:  # any writer can put anything there
+        return None
+
+
+# --- where it runs -----------------------------------------------------------------------------
+
+
+def zone_key(name: str) -> str:
+    """The key with the zone in which the node ``name`` was started, if that is not its own."""
+    return f"{FETCHED_PREFIX}{name}@zone"
+
+
+def zone_step(member: Member, zone: str | None) -> KeyPut | None:
+    """The operation that shows that ``member`` was started in ``zone``; None if that is its own, or
+    its program names none."""
+    if not zone or zone == member.zone:
+        return None
+    return KeyPut(zone_key(member.id), zone, member.lease)
+
+
+def other_zone_of(view: NodeRing, member: Member) -> str:
+    """The zone in which the node ``member`` runs; "" if that is its own, or is not known."""
+    entry = _note_of(view, member, zone_key(member.id))
+    zone = "" if entry is None else entry.raw.decode(errors="replace")
+    return "" if zone == member.zone else shortened(zone)

@@ -1,0 +1,132 @@
+"""What a node shows operators: that it works, whom it waits for, and a zone that is not its own.
+
+``metadata.nodes.notes`` has the keys. Nothing else that a node does waits for this part.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trex_paxos.core.metadata.commands import ConfigDeleteRange, KeyPut, Member, Operation, Txn
+from trex_paxos.core.metadata.nodes import copying, notes
+from trex_paxos.core.metadata.nodes.notes import WaitNote
+from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
+from trex_paxos.core.node import transfers
+from trex_paxos.core.node.actions import (
+    Action,
+    AskApplied,
+    Copy,
+    LoadLabel,
+    Outcome,
+    Send,
+    Sent,
+    Wait,
+)
+from trex_paxos.core.node.part import Part
+from trex_paxos.core.node.process import NodeProcess
+
+LONG_MS: Final = 3000
+"""A wait is shown when it has lasted this long. So a usual return costs the voters no note."""
+LOOK_MS: Final = 1000
+"""While a node has ranges to copy, it looks at this interval whom it waits for."""
+
+
+class Transfers(transfers.Transfers):
+    """The part ``transfers``, which also remembers whom it waits for."""
+
+    awaited: WaitNote | None = None
+    awaited_since_ms: int = 0
+    is_copying: bool = False
+    """Whether :attr:`awaited` is about a copy."""
+
+    def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        """What to do now."""
+        action = super().next(me, view, now_ms)
+        is_pause = isinstance(action, Wait) and bool(action.ms)
+        if isinstance(action, Copy):
+            sources = tuple(each.source for each in action.copies)
+            self._await(f"Copying from {named(sources)}", sources, now_ms)
+            self.is_copying = True
+        elif not is_pause and (self.is_copying or not isinstance(action, AskApplied)):
+            self.awaited, self.is_copying = None, False
+        return action
+
+    def done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
+        """Take the ``outcome`` of the last ``action``."""
+        super().done(me, action, outcome, now_ms)
+        if isinstance(action, AskApplied) and isinstance(outcome, tuple) and outcome:
+            why = (
+                f"Waiting for {named(outcome)} to apply slot {action.slot}. A node that is paused "
+                "or cut off is waited for until its lease ends"
+            )
+            self._await(why, outcome, now_ms)
+
+    def _await(self, why: str, members: tuple[str, ...], now_ms: int) -> None:
+        note = WaitNote(why, members[:NAMES_SHOWN])
+        if note != self.awaited:
+            self.awaited, self.awaited_since_ms = note, now_ms
+
+
+class Showing(Part):
+    """Writes the notes of a node that has these ``transfers``, and was started in ``zone``. With
+    ``shows_copies_at_once`` it does not wait until a copy is long, since it does not run then."""
+
+    transfers: Transfers
+    zone: str | None = None
+    shows_copies_at_once: bool = False
+    lease: int = 0
+    asked: int = 0
+    """The slot of the question for which it has last asked for the label."""
+    checked: int = 0
+    """The slot of the last question after which its program has answered."""
+    is_zone_shown: bool = False
+
+    def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        row = me.row_in(view)
+        if row is None or not me.is_working or me.is_stepping_down:
+            return Wait()
+        if self.lease != me.lease:
+            self.lease, self.checked, self.is_zone_shown = me.lease, 0, False
+        return self._answer(view, row) or self._show_zone(row) or self._show_wait(view, row, now_ms)
+
+    def _answer(self, view: NodeRing, row: Member) -> Action | None:
+        question = view.config.get(notes.asked_key(row.id))
+        if question is None or not notes.answers_questions(view, row):
+            return None
+        key = notes.shown_key(row.id)
+        shown = notes.slot_shown(view.config.get(key))
+        if shown < self.checked <= question.slot:  # a newer question must not delay this answer
+            return _send(KeyPut(key, str(self.checked), row.lease))
+        if question.slot <= shown:
+            return None
+        self.asked = question.slot
+        return LoadLabel()
+
+    def _show_zone(self, row: Member) -> Send | None:
+        step = None if self.is_zone_shown else notes.zone_step(row, self.zone)
+        self.is_zone_shown = step is None  # a later move by an operator is no news
+        return None if step is None else _send(step)
+
+    def _show_wait(self, view: NodeRing, row: Member, now_ms: int) -> Action:
+        wanted, shown = self.transfers.awaited, notes.wait_of(view, row)
+        if wanted is None and shown is not None:
+            key = notes.wait_key(row.id)
+            return _send(ConfigDeleteRange(key, key + "\0"))
+        is_long = abs(now_ms - self.transfers.awaited_since_ms) >= LONG_MS
+        is_due = is_long or (self.shows_copies_at_once and self.transfers.is_copying)
+        if wanted is not None and wanted != shown and is_due:
+            return _send(notes.wait_step(row, wanted))
+        is_busy = wanted is not None or copying.task_of(view, row.id) is not None
+        return Wait(LOOK_MS if is_busy else None)
+
+    def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002
+        if isinstance(action, LoadLabel) and isinstance(outcome, str):
+            me.show_label(outcome, self.lease)
+            self.checked = self.asked
+        elif isinstance(action, Send) and isinstance(outcome, Sent):
+            step = action.txn.then[0]
+            self.is_zone_shown |= isinstance(step, KeyPut) and step.key == notes.zone_key(me.name)
+
+
+def _send(operation: Operation) -> Send:
+    return Send(Txn((), (operation,)))
