@@ -119,8 +119,9 @@ class Judge:
 
     def _take_disk(self, name: str, shown: Shown) -> None:
         self.known[name] = shown
-        disk = shown.disk
-        if disk.heir == name:
+        disk, plans = shown.disk, self._view.plans
+        is_replaced = any((each.member, each.successor) == (disk.node, name) for each in plans)
+        if disk.heir == name or is_replaced:
             disk.node, disk.heir, disk.removed_slot = name, disk.node, 0
 
     # --- slots ------------------------------------------------------------------------------

@@ -57,8 +57,8 @@ MUTANTS = (
         "disks-removed-node",
         "the label of a removed node is refused",
         STEPS,
-        "(holder_key(name), fault_key(name))",
-        "(fault_key(name),)",
+        "keys = holder_key(name), ",
+        "keys = ",
         DISKS + "the_disk_of_a_removed_node_is_refused",
     ),
     one(

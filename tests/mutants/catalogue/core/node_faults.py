@@ -198,8 +198,8 @@ MUTANTS = (
         "faults-held-removed",
         "a ring does not remove a node that is held out",
         STEPS,
-        "if fault is not None and fault.is_held:",
-        "if False:",
+        "return fault is not None and fault.is_held",
+        "return False",
         REPORTS + "a_node_that_is_held_out_keeps_its_ranges_and_stays_out_until_it_is_let_in",
     ),
     one(

@@ -68,8 +68,8 @@ MUTANTS = (
         "stamps-plan-unnoted",
         "a change of a plan gives a new stamp",
         VIEW,
-        "startswith((PLAN_PREFIX, FETCHED_PREFIX, SETTING_PREFIX))",
-        "startswith((FETCHED_PREFIX, SETTING_PREFIX))",
+        "startswith((PLAN_PREFIX, ",
+        "startswith((",
         STAMPED + "a_write_from_before_a_plan_is_not_overruled_by_failed_ones_at_a_gainer",
     ),
     # --- rule 11, for writes
