@@ -45,8 +45,9 @@ from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_nodes
-from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan, probe_key
 from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.replica import MachineReplica
@@ -138,6 +139,7 @@ EVIDENCE_FILE: Final = "contradiction.json"
 """The file that a listener writes to its directory when it stops because voters contradicted each
 other."""
 STORE_FILE: Final = "store.duckdb"
+PROBE_SUFFIX: Final = probe_key("").removeprefix(FETCHED_PREFIX)
 
 _SERVICE_LOG: Final = LOG.getChild("service")
 _SERVICE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
@@ -146,11 +148,6 @@ _SERVICE_LOG.addFilter(spell_out)  # the handlers of the user's program show no 
 def _log_service_warning(name: str, text: str) -> None:
     fields: dict[str, object] = {"name": name, "why": text}
     log_event(_SERVICE_LOG, logging.WARNING, "listener.service.warning", fields)
-
-
-def _has_nodes(change: Change, machine: MetadataMachine) -> bool:
-    """Whether there are nodes of a store, or were until ``change``."""
-    return change.kind == "member" or bool(machine.state.nodes)
 
 
 class _Jump(msgspec.Struct, frozen=True):
@@ -253,7 +250,12 @@ class ListenerReplica:
         )
         self.differences: Final = Differences(name, replica, states=service is not None)
         self._plans = KeptPlans()
-        self._views = KeptViews(self.state.slot)
+        self._views = KeptViews()
+        self._views.jump(self.state)
+        self.planned_slot = 0
+        """The last slot that may have changed a plan."""
+        self.probed_slot = 0
+        """The last slot that may have written a probe, which asks nodes to show that they run."""
         self._readiness = Readiness(handover.slot)
         self._arrived: deque[LearnerEvent | _Jump] = deque()
         """The results of the catch-up task, which only the main loop may apply."""
@@ -326,6 +328,10 @@ class ListenerReplica:
     def node_ring(self, name: str) -> NodeRing:
         """A ring of :attr:`state` with its nodes and their plans. Raises ``KeyError``."""
         return self._views.of(self.state, name, self.ring(name), self.plans)
+
+    def has_nodes_without_stamps(self, member: str) -> bool:
+        """Whether the ring of ``member`` has live nodes whose programs carry no stamps."""
+        return self._views.has_nodes_without_stamps(ring_name_of(self.state.rings, member))
 
     @property
     def seats(self) -> tuple[Seat, ...]:
@@ -541,13 +547,14 @@ class ListenerReplica:
                 changes, machine.changes = machine.changes, ()  # not every slot reaches the machine
                 if changes:
                     self.kept.add(SlotChanges(slot, changes, *replica.who_wrote(data)), len(data))
+                    of_nodes = []
                     for change in changes:
                         if concerns_nodes(change):
-                            self._views.note(slot)
-                            if change.key.startswith(PLAN_PREFIX) or _has_nodes(change, machine):
-                                self._sharing.plans_changed = True
+                            of_nodes.append(change)
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
+                    if of_nodes:
+                        self._note_nodes(machine.state, of_nodes)
                 elif not self.revisions_from[0] and machine.level >= ETCD_LEVEL:
                     self.revisions_from = slot, ()
                 if storage is not None:
@@ -562,6 +569,18 @@ class ListenerReplica:
             self._use_eras()
         if self._observer is not None:
             self._observer.delivered(run)
+
+    def _note_nodes(self, state: MetadataState, changes: list[Change]) -> None:
+        """Take the ``changes`` of the slot of ``state`` that concern nodes or plans."""
+        self._views.follow(state, changes)
+        for change in changes:
+            is_plan = change.key.startswith(PLAN_PREFIX)
+            if is_plan:
+                self.planned_slot = state.slot
+            elif change.new is not None and change.key.endswith(PROBE_SUFFIX):
+                self.probed_slot = state.slot
+            if is_plan or change.kind == "member" or state.nodes:
+                self._sharing.plans_changed = True
 
     def _use_eras(self) -> None:
         """From the next slot on, receive from, ask and trust the voters of the applied eras."""
@@ -607,7 +626,7 @@ class ListenerReplica:
             self._replica = MachineReplica[MetadataMachine](machine, chain)
             self._replica.resume(slot, chain, snapshot.genesis, snapshot.sessions, snapshot.eras)
             self.differences.use(self._replica)
-            self._views.note(machine.state.slot)
+            self._views.jump(machine.state)
             self.state = machine.state
             self.revisions_from = jump.state.revision, jump.state.deleted
             self._read_revoked(jump.state)
@@ -615,6 +634,7 @@ class ListenerReplica:
             self.source.begin(slot, chain)
             self.kept.add(Reset(before, slot, changes), 0)
             if self.state.nodes or jump.base.nodes:
+                self.planned_slot = self.probed_slot = self.state.slot
                 self._sharing.plans_changed = True
             self.kept.applied = slot
             self.counters["resets"] += 1

@@ -37,6 +37,8 @@ class Reports:
         self._lease = 0
         """The newest lease that this process has kept for the member ``name``. It stays when that
         lease has ended, so that voters can tell this process from its successor."""
+        self._seen_slot = replica.state.slot
+        """The slot after the last turn that has changed nodes or plans."""
         self._timer: asyncio.TimerHandle | None = None
         if replica.reports:
             replica.join(self, counts=False)
@@ -75,10 +77,22 @@ class Reports:
             return False
         return is_kept(self._replica.cluster_id, member.lease)
 
-    def moved(self, *, plans_changed: bool) -> None:  # noqa: ARG002 - the listener calls soon()
-        """Report early if the member is on a new lease of this process. This is checked after each
-        turn, because a client may begin to keep a lease after the slot that put the member on
-        it."""
+    def _is_awaited(self) -> bool:
+        """Whether somebody may wait until this listener has applied the newest changes of nodes and
+        plans. Among nodes with stamps, a return waits for nobody. A plan waits only for those that
+        lose ranges, and they call :meth:`soon` themselves."""
+        replica = self._replica
+        seen, self._seen_slot = self._seen_slot, replica.state.slot
+        if replica.probed_slot > seen or replica.has_nodes_without_stamps(self._name):
+            return True
+        return replica.planned_slot > seen and not self._is_node()
+
+    def moved(self, *, plans_changed: bool) -> None:
+        """Report early if that is awaited, or if the member is on a new lease of this process. This
+        is checked after each turn, because a client may begin to keep a lease after the slot that
+        put the member on it."""
+        if plans_changed and self._is_awaited():
+            self.soon()
         member = self._replica.state.members.get(self._name)
         if member is None or member.lease in (0, self._lease):
             return

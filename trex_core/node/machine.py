@@ -5,15 +5,16 @@ from __future__ import annotations
 from typing import Final
 
 from trex_paxos.core.metadata.commands import NodeHold
-from trex_paxos.core.metadata.nodes import copying, faults
-from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.nodes import copying, faults, notes
+from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key
+from trex_paxos.core.metadata.plans import fetched_key
 from trex_paxos.core.node.fitness import Fitness
 from trex_paxos.core.node.holding import Holding
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.reporting import Reporting
 from trex_paxos.core.node.runner import Runner
-from trex_paxos.core.node.transfers import Transfers
+from trex_paxos.core.node.showing import Showing, Transfers
 
 
 class NodeMachine:
@@ -30,11 +31,38 @@ class NodeMachine:
         self.transfers: Final = Transfers(deletes)
         self.reporting: Final = Reporting()
         self.runner: Final = Runner()
+        self.showing: Final = Showing(self.transfers, hold.zone)
 
     @property
     def parts(self) -> tuple[Part, ...]:
         """All parts."""
-        return self.holding, self.fitness, self.transfers, self.reporting, self.runner
+        return self.holding, self.fitness, self.transfers, self.reporting, self.runner, self.showing
+
+    def is_woken(self, before: NodeRing, view: NodeRing) -> bool:
+        """Whether a part that waits must look at ``view``, which follows ``before``. In a large
+        ring most changes are of other nodes, and a node at rest has no part in them."""
+        return not self._is_at_rest(view) or self._own(view) != self._own(before)
+
+    def _is_at_rest(self, view: NodeRing) -> bool:
+        """Whether nothing that a part may be waiting for depends on other nodes."""
+        me = self.me
+        if me.row_in(view) is None or view.runner == me.name:
+            return False
+        if faults.fault_key(me.name) in view.config:  # it steps down once others can stand in
+            return False
+        if self.transfers.progress.task != (0, 0):  # it may lack a source
+            return False
+        # A deletion waits for returns, but also for the end of a plan.
+        return not self.transfers.deletes or me.tidied is view.layout or view.started is not None
+
+    def _own(self, view: NodeRing) -> object:
+        """All that the parts of a node at rest read of ``view``."""
+        name = self.me.name
+        keys = [holder_key(name), faults.fault_key(name), notes.asked_key(name)]
+        if view.started is not None:
+            keys.append(fetched_key(view.started, name))
+        entries = [view.config.get(key) for key in keys]
+        return view.layout, view.plans, view.members.get(name), entries
 
     def preparation(self, view: NodeRing) -> object:
         """All that :meth:`prepare` depends on. While this is equal, it need not be repeated."""
@@ -42,14 +70,16 @@ class NodeMachine:
         plan_slot = 0 if view.started is None else view.started.slot
         return view.layout, plan_slot, row and row.state, self._needs_own_ranges(view)
 
-    def prepare(self, view: NodeRing) -> None:
+    def prepare(self, view: NodeRing) -> bool:
         """Let the layout of ``view`` compute and keep the ranges that the parts will ask for. That
-        takes up to a second, and any thread may do it."""
+        takes up to a second, and any thread may do it. Returns whether the started plan waits until
+        this node has reported its slot (rule 9)."""
         name = self.me.name
         if (row := view.members.get(name)) is not None and row.node and row.lease:
             copying.task_of(view, name)
         if self._needs_own_ranges(view):
             view.layout.ranges_of(name)
+        return view.loses_ranges(name)
 
     def _needs_own_ranges(self, view: NodeRing) -> bool:
         return self.transfers.deletes or faults.fault_key(self.me.name) in view.config

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import random
 import threading
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -31,13 +32,15 @@ LOG.addFilter(spell_out)
 RENEW_AT: Final = 1 / 3
 """The fraction of its time to live after which a lease is renewed."""
 RETRY_AT: Final = 1 / 12
-"""The fraction of its time to live after which a failed renewal is retried."""
+"""The fraction of its time to live after which a failed renewal is retried at the latest."""
 DRIFT: Final = 1 / 6
 """The margin is this fraction of the time to live, and at least the cluster's ``lease_drift_ms``.
 chrony may slew a clock by a twelfth, and may slow the holder's while it speeds up the leader's."""
 SLEPT_S: Final = 1.0
 """Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
 machine sleeps, so a longer timer would notice an expiry late."""
+
+_random = random.SystemRandom()
 
 
 class HeldLease:
@@ -95,6 +98,13 @@ class HeldLease:
                 "this one was forked from. Stop what it protects, then grant a new lease"
             )
         return self.id
+
+
+def _retry_s(lease: HeldLease) -> float:
+    """The longest pause after a failed renewal. It grows with the time since ``lease`` has lapsed,
+    but stays short enough for the whole time to live that a new leader gives it."""
+    ttl_s = lease.ttl_ms / 1000
+    return min(max(ttl_s * RETRY_AT, clock_s() - lease.sure_until_s), ttl_s * RENEW_AT)
 
 
 class LeaseKeeper:
@@ -207,7 +217,7 @@ class LeaseKeeper:
             alive = frozenset(await self._driver.renew(ids, max(0.0, patience_s)))
         except TrexError:
             for lease in asked:
-                lease.renew_at_s = clock_s() + lease.ttl_ms / 1000 * RETRY_AT
+                lease.renew_at_s = clock_s() + _retry_s(lease) * _random.uniform(0.5, 1.0)
             return
         self.drop_overdue()  # a lease that is lost never counts as held again
         for lease in asked:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 import logging
 import math
+import random
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -42,6 +43,9 @@ if TYPE_CHECKING:
 PAUSE_S_MIN: Final = 0.02
 """Seconds before the second attempt to join. Each further pause is twice as long."""
 PAUSE_S_MAX: Final = 0.5
+"""The first join is given up when its pause has reached this."""
+OUTAGE_S_MAX: Final = 2.0
+"""The longest pause, in seconds, between later attempts."""
 REFUSED_S: Final = 2.0
 """Seconds before the next attempt if the cluster has refused the certificate or the member."""
 EXPIRY_S: Final = 2.0
@@ -51,6 +55,13 @@ AGAIN_S_MAX: Final = 10.0
 
 Callback: TypeAlias = Callable[["Registration"], object]
 BlockingCallback: TypeAlias = Callable[["BlockingRegistration"], object]
+
+_random = random.SystemRandom()
+
+
+async def _pause(most_s: float) -> None:
+    """Sleep for half of ``most_s`` or longer, so that members that failed together retry apart."""
+    await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
 
 
 class Registration:
@@ -176,13 +187,13 @@ class Registrar:
                 loss, is_final = await self._be_member()
             except TrexError as error:
                 is_race = isinstance(error, _Overtaken)
-                if not self.has_joined.is_set() and (not is_race or pause_s == PAUSE_S_MAX):
+                if not self.has_joined.is_set() and (not is_race or pause_s >= PAUSE_S_MAX):
                     raise
                 if not is_race and type(error) is not type(self.registration.error):
                     self._report(logging.WARNING, "client.member.waiting", error)
                 is_refused = not is_race and isinstance(error, Rejected | Unauthorized)
-                await anyio.sleep(REFUSED_S if is_refused else pause_s)
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                await _pause(REFUSED_S if is_refused else pause_s)
+                pause_s = min(2 * pause_s, OUTAGE_S_MAX)
                 continue
             pause_s = PAUSE_S_MIN
             self.registration.losses += 1
@@ -229,7 +240,7 @@ class Registrar:
         failure = self.registration.failure = await self._call(self._on_joined)
         while failure is not None and self._is_joining:
             await note.write(error_text(failure))
-            await anyio.sleep(pause_s)
+            await _pause(pause_s)
             pause_s = min(2 * pause_s, AGAIN_S_MAX)
             failure = self.registration.failure = await self._call(self._on_joined)
         await note.clear()
@@ -297,14 +308,14 @@ class Registrar:
     async def _watch(self, held: HeldLease, version: int) -> tuple[str, bool] | None:
         """Wait until the member is no longer on ``held``. Returns as :meth:`_be_member`, or None if
         the lease is lost."""
-        client = self._client
+        client, pause_s = self._client, PAUSE_S_MAX
         while not held.lost.is_set():
             try:
                 await client.driver.changed("member", self._id, version, math.inf)
                 found = await client.member(self._id)
                 if found is not None and found.lease == held.id:
                     self._remember(found)
-                    version = found.updated_slot
+                    version, pause_s = found.updated_slot, PAUSE_S_MAX
                 elif await client.lease_info(held.id) is None:
                     self._keeper.lose(held)
                 elif found is not None:
@@ -312,7 +323,8 @@ class Registrar:
                 else:
                     return f"member {self._id!r} was removed, so it does not join again", True
             except TrexError:
-                await anyio.sleep(PAUSE_S_MAX)
+                await _pause(pause_s)
+                pause_s = min(2 * pause_s, OUTAGE_S_MAX)
         return None
 
     async def _call(self, callback: Callback | None) -> Exception | None:

@@ -55,6 +55,9 @@ class RingPosition:
         self.lease: HeldLease | None = None
         self._watchers: dict[Callable[[], object], bool] = {}
         """Each with whether it waits for a slot. Other threads change it, so loop over a copy."""
+        self.of_parts: Final[set[Callable[[], object]]] = set()
+        """The watchers that need a change of the nodes only if :attr:`wakes_parts` says so."""
+        self.wakes_parts: Callable[[NodeRing, NodeRing], bool] = lambda *_: True
 
     def _newest_view(self) -> NodeRing:
         ring = self._ring
@@ -77,10 +80,12 @@ class RingPosition:
         before = self.view
         with suppress(KeyError):  # a gateway's ring was deleted. Its nodes no longer answer
             self.view = self._newest_view()
-        if self.view is not before:
-            for wake, waits_for_slot in self._watchers.copy().items():
-                if plans_changed or waits_for_slot:
-                    wake()
+        if self.view is before:
+            return
+        wakes_parts = plans_changed and self.wakes_parts(before, self.view)
+        for wake, waits_for_slot in self._watchers.copy().items():
+            if waits_for_slot or (wakes_parts if wake in self.of_parts else plans_changed):
+                wake()
 
     def ended(self, failure: Exception | None) -> None:
         """Nothing is left to do: the end of the listener cancels its block."""

@@ -21,7 +21,9 @@ class Listener:
         self._views = KeptViews()
         self._watchers: dict[Signal, bool] = {}
         """Each with whether it waits for a slot."""
-        self._views.note(slot)
+        self.of_parts: set[Signal] = set()
+        self.wakes_parts: Callable[[NodeRing, NodeRing], bool] = lambda *_: True
+        self._views.jump(voters.slots[slot].state)
         self.view = self._view_of(slot)
 
     def _view_of(self, number: int) -> NodeRing:
@@ -46,15 +48,19 @@ class Listener:
 
     def _move_to(self, last: int) -> None:
         numbers = range(self.view.slot + 1, last + 1)
-        noted = [each for each in numbers if self._voters.slots[each].concerns_nodes]
+        slots = [self._voters.slots[each] for each in numbers]
+        has_changed = any(slot.concerns_nodes for slot in slots)
         if self._tasks.has_mishap():
             self._tasks.note("jumped to a snapshot", self._name, last)
-            noted = [last]
-        for number in noted:
-            self._views.note(number)
-        self.view = self._view_of(last)
+            self._views.jump(slots[-1].state)
+            has_changed = True
+        else:
+            for slot in slots:
+                self._views.follow(slot.state, slot.changes)
+        before, self.view = self.view, self._view_of(last)
+        wakes_parts = has_changed and self.wakes_parts(before, self.view)
         for signal, waits_for_slot in self._watchers.items():
-            if noted or waits_for_slot:
+            if waits_for_slot or (wakes_parts if signal in self.of_parts else has_changed):
                 signal.set()
 
     async def barrier(self) -> None:

@@ -58,6 +58,7 @@ class Process(Gateway):
         self._shown = Shown(disk, disk.wipes)
         self._own_choices: list[c.Txn] = []
         """The steps down that no report has caused."""
+        self.listener.wakes_parts = self.machine.is_woken
         for part in self.machine.parts:
             world.tasks.start(self._run(part), self)
         world.tasks.start(self._watch_stream(), self)
@@ -103,6 +104,7 @@ class Process(Gateway):
     async def _run(self, part: Part) -> None:
         listener, me, seconds = self.listener, self.me, Counter()
         with listener.watching() as woken:
+            listener.of_parts.add(woken)
             while True:
                 action = part.next(me, listener.view, self.now_ms)
                 if part is self.machine.holding:

@@ -34,6 +34,7 @@ class Slot(NamedTuple):
     ring: Ring
     plans: tuple[Plan, ...]
     concerns_nodes: bool
+    changes: tuple[c.Change, ...] = ()
 
 
 class Voters:
@@ -61,7 +62,7 @@ class Voters:
         state, changes = machine.state, machine.changes
         if not ring.members or any(place_of(each.old) != place_of(each.new) for each in changes):
             ring = ring_of(state)
-        slot = Slot(state, ring, self._plans.of(state), any(map(concerns_nodes, changes)))
+        slot = Slot(state, ring, self._plans.of(state), any(map(concerns_nodes, changes)), changes)
         self.slots.append(slot)
         self.view = self._views.of(state, "", ring, slot.plans)
         if slot.concerns_nodes:

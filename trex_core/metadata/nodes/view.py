@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
+from itertools import chain
 from typing import Final
 
 import msgspec
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
+from trex_paxos.core.metadata.nodes.census import Census, Group, carries_stamps, names_in
+from trex_paxos.core.metadata.nodes.census import holder_key as holder_key  # noqa: PLC0414
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.settings import min_current_of
 from trex_paxos.core.metadata.nodes.status import changes_node, state_of_node, status_of
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, Plan
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring, key_token
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring, key_token, moves
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ids_in, ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 
 NAMES_SHOWN: Final = 5
 """Maximum number of members that a message names. It counts the others."""
+NOTE_SUFFIXES: Final = ("@shown", "@wait", "@zone")
+"""The ends of the keys that nodes write only for operators. No node decides by them."""
+_OF_A_PLAN: Final = re.compile(r"(^|@)[0-9]+/")
 
 
 class NodeRing(msgspec.Struct, frozen=True, dict=True):
@@ -42,6 +49,19 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     stamp: int = 0
     """In a listener's view: a slot, at most ``slot``, after which no node and no plan has changed
     (rule 10)."""
+    kept_census: Census | None = None
+    """In a listener's view: the census of ``members``."""
+
+    @cached_property
+    def census(self) -> Census:
+        """The groups of its nodes. Only a view that is no listener's has to count them."""
+        if self.kept_census is not None:
+            return self.kept_census
+        names = ids_in(self.ids, self.specs, self.name)
+        return Census().counted(names, self.members, self.config, self.specs)
+
+    def _rows_in(self, group: Group) -> list[Member]:
+        return [self.members[name] for name in self.census.names(self.name, group)]
 
     @cached_property
     def own_members(self) -> list[Member]:
@@ -50,8 +70,24 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def nodes(self) -> list[Member]:
-        """Those of :attr:`own_members` that are nodes."""
+        """Those of :attr:`own_members` that are nodes. This visits all, so what a node does after
+        each change must not use it."""
         return [member for member in self.own_members if member.node]
+
+    @cached_property
+    def joining(self) -> list[Member]:
+        """The nodes that are joining, by id."""
+        return self._rows_in("joining")
+
+    @cached_property
+    def returning(self) -> list[Member]:
+        """The nodes that are returning, in the order in which they have begun."""
+        return self._rows_in("returning")
+
+    @cached_property
+    def down(self) -> list[Member]:
+        """The nodes that are down and not returning, by id."""
+        return self._rows_in("down")
 
     @cached_property
     def min_current(self) -> int:
@@ -72,11 +108,8 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     def runner(self) -> str | None:
         """The node that takes the plans through their steps: the one that has been live longest.
         Any client may do so as well, but hundreds would only get in each other's way."""
-        live = [each for each in self.nodes if each.lease]
-        first = min(
-            live, key=lambda each: (not state_of_node(each).listens, each.lease), default=None
-        )
-        return None if first is None else first.id
+        names = self.census.names
+        return next(chain(names(self.name, "listening"), names(self.name, "deaf")), None)
 
     def is_current(self, member: str) -> bool:
         """Whether ``member`` has every acknowledged write of its ranges."""
@@ -84,8 +117,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     def carries_stamps(self, member: Member) -> bool:
         """Whether the process that is the live node ``member`` carries stamps."""
-        entry = self.config.get(holder_key(member.id))
-        return entry is not None and entry.raw.startswith(b"%d " % member.lease)
+        return carries_stamps(self.config, member)
 
     def disk_of(self, name: str) -> str:
         """The disk of the last process with a label that was the node ``name``; "" if none was, or
@@ -96,7 +128,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def without_stamps(self) -> list[Member]:
         """The live nodes whose programs carry no stamps. Copies wait for them (rule 4)."""
-        return [each for each in self.nodes if each.lease and not self.carries_stamps(each)]
+        return self._rows_in("without stamps")
 
     # --- keys -------------------------------------------------------------------------------
 
@@ -138,6 +170,13 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
         have finished already, and then writes no longer come to it (rule 9)."""
         return self.future is not None and member not in self.future.replicas_at(token)
 
+    def loses_ranges(self, member: str) -> bool:
+        """Whether the started plan takes any range from ``member``. This visits only its own."""
+        if self.future is None:
+            return False
+        undone = moves(self.future, self.layout.ring, self.layout.ranges_of(member))
+        return any(member in move.gained for move in undone)
+
     def is_leaving(self, member: str) -> bool:
         """Whether the started plan removes ``member``. That plan may have finished already, and
         then nobody waits for it any more (rule 9)."""
@@ -164,12 +203,6 @@ def _rank(member: Member) -> float:
     """Until when a node was current. A node that has lost its data keeps its rank, or one that has
     missed writes would take its place."""
     return math.inf if status_of(member) == "current" else state_of_node(member).current_until
-
-
-def holder_key(name: str) -> str:
-    """The key that a process with stamps and a label writes as it becomes the node ``name``. It
-    outlasts a join that is cut short, but not the node's removal."""
-    return f"{FETCHED_PREFIX}{name}@holder"
 
 
 def holder_text(lease: int, disk: str) -> str:
@@ -203,21 +236,47 @@ def plans_of_nodes(plans: Iterable[Plan], specs: RingSpecs, ring: str) -> tuple[
 def concerns_nodes(change: Change) -> bool:
     """Whether ``change`` may alter what the nodes of a store decide from their view."""
     if change.kind == "config":
-        return change.key.startswith((PLAN_PREFIX, FETCHED_PREFIX, SETTING_PREFIX))
+        if change.key.startswith(FETCHED_PREFIX):
+            return not _is_note(change.key)
+        return change.key.startswith((PLAN_PREFIX, SETTING_PREFIX))
     return changes_node(change)
 
 
-class KeptViews:
-    """The views of the rings of a state that changes from ``slot`` on. They share what is slow to
-    compute."""
+def _is_note(key: str) -> bool:
+    """A report for a plan ends with the name of a node, which may itself end as a note does."""
+    return key.endswith(NOTE_SUFFIXES) and not _OF_A_PLAN.search(key.removeprefix(FETCHED_PREFIX))
 
-    def __init__(self, slot: int = 0) -> None:
-        self._stamp = slot
+
+class KeptViews:
+    """The views of the rings of a state that changes. They share what is slow to compute.
+
+    A listener calls :meth:`jump` first, and then :meth:`follow` for each slot. Only then do its
+    views have a stamp, and cost the same in any ring."""
+
+    def __init__(self) -> None:
+        self._newest: tuple[int, Census | None] = 0, None
+        """The stamp, and the census since then. Other threads read both at once."""
         self._views: dict[str, tuple[MetadataState, NodeRing]] = {}
 
-    def note(self, slot: int) -> None:
-        """Take note that ``slot`` concerns nodes, or that the state has jumped to it."""
-        self._stamp = slot
+    def jump(self, state: MetadataState) -> None:
+        """Take note of ``state``, without the changes that have led to it."""
+        self._count(Census(), state.nodes, state)
+
+    def follow(self, state: MetadataState, changes: Sequence[Change]) -> None:
+        """Take note of the ``changes`` of one slot, which have led to ``state``. A slot may be left
+        out if none of them :func:`concerns_nodes`."""
+        _, census = self._newest
+        assert census is not None, "a listener begins with a jump"
+        if any(map(concerns_nodes, changes)):
+            self._count(census, names_in(changes), state)
+
+    def _count(self, census: Census, names: Iterable[str], state: MetadataState) -> None:
+        self._newest = state.slot, census.counted(names, state.members, state.config, state.rings)
+
+    def has_nodes_without_stamps(self, ring: str) -> bool:
+        """Whether the newest view of ``ring`` would have some :attr:`NodeRing.without_stamps`."""
+        _, census = self._newest
+        return census is not None and any(census.names(ring, "without stamps"))
 
     def of(self, state: MetadataState, name: str, ring: Ring, plans: Iterable[Plan]) -> NodeRing:
         """The view of the ring ``name`` of ``state``, which has that ``ring`` and ``plans``."""
@@ -228,8 +287,10 @@ class KeptViews:
         layout = view.layout if view is not None and is_same else RingLayout(ring)
         own = plans_of_nodes(plans, state.rings, name)
         rows = state.members, state.ids, state.config
-        stamp = min(self._stamp, state.slot)  # another thread may see a state that is older
-        view = NodeRing(name, state.rings, state.slot, layout, *rows, own, stamp)
+        stamp, census = self._newest
+        if stamp > state.slot:  # another thread may see a state that is older
+            stamp, census = state.slot, None
+        view = NodeRing(name, state.rings, state.slot, layout, *rows, own, stamp, census)
         self._views[name] = state, view
         for gone in [each for each in self._views if each and each not in state.rings]:
             del self._views[gone]

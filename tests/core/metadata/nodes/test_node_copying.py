@@ -8,7 +8,7 @@ from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, layout
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.view import KeptViews, concerns_nodes, named
+from trex_paxos.core.metadata.nodes.view import KeptViews, named
 from trex_paxos.core.metadata.places import RingPlace
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.metadata.ring import TOKEN_MAX, key_token
@@ -98,18 +98,19 @@ def test_views_share_a_layout_until_a_place_changes():
 
 def test_the_stamp_of_a_view_is_the_last_slot_that_concerns_nodes():
     log = NodeLog()
-    kept = KeptViews(log.state.slot)
+    kept = KeptViews()
+    kept.jump(log.state)
 
     def is_stamped(command):
         slot = log.must(command)
-        if any(map(concerns_nodes, log.changes)):
-            kept.note(slot)
+        kept.follow(log.state, log.changes)
         return kept.of(log.state, "", ring_of(log.state), ()).stamp == slot
 
     for key in ("ring-plans/x", "ring-fetched/x", "ring/min_current"):
         assert is_stamped(c.ConfigPut(key, "1"))
     assert is_stamped(c.LeaseExpire(log.state.members["a"].lease))
     assert not is_stamped(c.ConfigPut("other", "1"))
+    assert not is_stamped(c.ConfigPut("ring-fetched/x@wait", "1"))
     assert not is_stamped(c.MemberUpdate("b", attributes={"load": "7"}))
 
 
