@@ -56,9 +56,9 @@ class StampLog(NodeLog):
     def fault(self, name):
         return faults.fault_of(self.view, name)
 
-    def on_probation(self, name):
+    def on_probation(self, name, **fields):
         """Let the node ``name`` be current again after a report."""
-        self.blame(name)
+        self.blame(name, **fields)
         self.expire(name)
         self.start(name)
         self.report(name)

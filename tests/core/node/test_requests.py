@@ -276,6 +276,16 @@ def test_an_owner_on_probation_gets_less_time_only_if_it_fails(fails):
     assert bool(write.complaints) == fails
 
 
+@pytest.mark.parametrize(("times", "is_short"), [(1, True), (3, True), (4, False)])
+def test_an_owner_that_hangs_again_gets_less_time_until_its_pauses_are_longest(times, is_short):
+    log = StampLog()
+    log.on_probation("c", why="it does not answer", times=times)
+    write = versioned(log)
+    write.answer("ab")
+    write.wait(PATIENCE_MS // 4)
+    assert bool(write.complaints) == is_short
+
+
 # --- reading
 
 
