@@ -17,6 +17,7 @@ from trex_paxos.node import NotAcknowledged, NotCurrent, Peer, TokenRanges
 parser = argparse.ArgumentParser(description="One node of a key-value store.")
 parser.add_argument("name")
 parser.add_argument("port", type=int)
+parser.add_argument("--host", default="127.0.0.1", help="the address at which others reach it")
 parser.add_argument("--zone")
 parser.add_argument("--file", default=":memory:", help="keep the data in this SQLite file")
 parser.add_argument("--restored", action="store_true", help="the file was put back from a copy")
@@ -100,13 +101,17 @@ def put(key: str, value: str) -> list[str]:
 
 
 class Handler(BaseHTTPRequestHandler):
-    """GET and PUT for users, and POST for other nodes."""
+    """GET and PUT for users, POST for other nodes, and the header Probe for health checks."""
 
     def _handle(self) -> None:
         path, body = self.path[1:], self.rfile.read(int(self.headers["Content-Length"] or 0))
         status, stamp = 200, ""
+        result: object
         try:
-            if self.command == "GET":
+            if probe := self.headers["Probe"]:  # not a path, since each path is a key
+                result = node.status
+                status = 200 if probe == "live" or result == "current" else 503
+            elif self.command == "GET":
                 result = get(path)
             elif self.command == "PUT":
                 result = put(path, body.decode())
@@ -128,11 +133,11 @@ sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version, value TEXT)
 sql("""CREATE TABLE IF NOT EXISTS label AS
     SELECT CAST(nullif(user_version, 0) AS TEXT) AS text FROM pragma_user_version""")
 ThreadingHTTPServer.request_queue_size = 128
-server = ThreadingHTTPServer(("127.0.0.1", args.port), Handler)
+server = ThreadingHTTPServer((args.host, args.port), Handler)
 with open_node_blocking(
     args.name,
-    address=f"127.0.0.1:{server.server_port}",
-    zone=args.zone,
+    address=f"{args.host}:{server.server_port}",
+    zone=args.zone or None,
     ttl_ms=args.ttl_ms,
     copy=copy,
     delete=delete,

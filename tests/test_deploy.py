@@ -99,7 +99,7 @@ def test_ci_tests_services_on_the_python_of_the_image_or_says_that_it_cannot(
 def test_images_have_the_version_of_the_source():
     named = {
         found
-        for path in (DEPLOY / "Containerfile", *(DEPLOY / "kubernetes").iterdir())
+        for path in (DEPLOY / "Containerfile", *DEPLOY.rglob("*.yaml"))
         for found in re.findall(r"trex:([0-9]+\.[0-9.]*[0-9])", path.read_text())
     }
     assert named == {VERSION}
