@@ -673,6 +673,13 @@ def _leases(evidence: Evidence) -> Iterator[Finding]:
             yield Finding("leases", "warn", f"voter {voter}", words, advice, "leases_late")
 
 
+def _load(evidence: Evidence) -> Iterator[Finding]:
+    for voter, status in evidence.statuses.items():
+        if found := status.overload:
+            words, advice = alarms.overload_words(found), alarms.overload_advice(found)
+            yield Finding("load", "warn", f"voter {voter}", words, advice, "voter_overloaded")
+
+
 def _disk_space(evidence: Evidence) -> Iterator[Finding]:
     facts = evidence.facts
     reported = {
@@ -886,6 +893,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _replicas,
     _service,
     _leases,
+    _load,
     _disk_space,
     _disk_speed,
     _journal,

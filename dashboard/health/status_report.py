@@ -119,6 +119,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     lines = [leads + writes]
     for voter, causes in _problems(found, judged).items():
         lines += [f"Voter {voter} {cause.words}. {cause.advice}" for cause in causes]
+    lines += _overloaded(found)
     lines += _machine(found)
     lines += [f"Warning from {voters}: {text}" for text, voters in service_warnings(found).items()]
     lines += _uncompared(found)
@@ -142,6 +143,13 @@ def coming(eras: Eras | None) -> Iterator[str]:
     if eras is not None and eras.coming is not None:
         voters = rules.listed(eras.coming.voters)
         yield f"The voters are being changed: from slot {eras.coming.first:,} on {voters} vote."
+
+
+def _overloaded(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    for voter, each in found.items():
+        if isinstance(each, Status) and (overload := each.overload):
+            words, advice = alarms.overload_words(overload), alarms.overload_advice(overload)
+            yield f"Voter {voter} {words}. {advice}"
 
 
 def _machine(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
@@ -228,6 +236,7 @@ def status_json(
                 "divergence": plain(each.divergence),
                 "compared": plain(each.compared),
                 "waits": plain(each.waits),
+                "overload": plain(each.overload),
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

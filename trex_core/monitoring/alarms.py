@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from trex_paxos.core.machine import METADATA, SERVICE_PREFIX
-from trex_paxos.core.wire.messages import Divergence
+from trex_paxos.core.wire.messages import Divergence, Overload
 
 _PAGE: Final = "See docs/troubleshooting.md, Replicas differ."
 LISTENER_ADVICE: Final = (
@@ -45,6 +45,9 @@ LATE_LEASE_ADVICE: Final = (
     "unable to renew. Check the load of its machine, and whether a client floods it. See "
     "docs/protocol.md, Leases."
 )
+OVERLOAD_S: Final = 60.0
+"""For how many seconds a voter reports an overload."""
+_NAME_BYTES_MAX: Final = 512
 _BACKUP: Final = (
     "First back up every side, before you restart or replace any voter: `trex snapshot save FILE "
     "--voter N` for each voter. If one cannot write a snapshot, stop it, and run `trex-voter "
@@ -59,6 +62,29 @@ def one_line(text: str, bytes_max: int) -> str:
     if len(data) <= bytes_max:
         return data.decode()
     return data[: bytes_max - len(_CUT.encode())].decode(errors="ignore") + _CUT
+
+
+def overload_words(found: Overload) -> str:
+    """That a voter is overloaded, and by whom."""
+    source = one_line(found.source, _NAME_BYTES_MAX)
+    return (
+        f"is overloaded by too many {one_line(found.kind, _NAME_BYTES_MAX)}, most of them of the "
+        f"certificate '{source}'. Requests refused or put off in the last minute: {found.count:,}"
+    )
+
+
+def overload_advice(found: Overload) -> str:
+    """What still works at an overloaded voter, and what to do."""
+    if found.kind == "connections":
+        return (
+            "Clients that are connected go on working, and an admin still gets in. Stop the "
+            "programs that hold connections without need, or let the voter open more files. See "
+            "docs/limits.md, Connections."
+        )
+    return (
+        "Renewals of leases go first, and other clients get their turns. Slow down or stop the "
+        "programs that use this certificate. See docs/limits.md, Overload."
+    )
 
 
 def divergence_words(found: Divergence) -> str:

@@ -1218,6 +1218,16 @@ class PeerView(msgspec.Struct, frozen=True, array_like=True):
     boot: int
 
 
+class Overload(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How often a voter has refused or put off work for lack of capacity in the last minute. Most
+    of it was of ``kind`` ("reads", "writes", "requests" or "connections"), and was caused by the
+    certificate with the name ``source``."""
+
+    count: Number
+    kind: str
+    source: str
+
+
 class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """One voter's own view, for ``trex status``.
 
@@ -1283,6 +1293,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """How many leases have lasted much longer than their time in the last 5 minutes, as it led."""
     level_pending: bool = False
     """Whether it has yet to reach the feature level with which the cluster begins."""
+    overload: Overload | None = None
+    """None if it is not overloaded, and from older versions."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

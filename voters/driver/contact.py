@@ -18,7 +18,13 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.voters.driver.connection_state import StateRecord
 from trex_paxos.voters.driver.deadlines import loop_time
-from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unauthorized, Unavailable
+from trex_paxos.voters.driver.errors import (
+    NoQuorum,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+    late_at_leader,
+)
 
 _READS: Final = (AppliedWait, LeaseQuery, LevelQuery, Query, SessionQuery, StatusRequest)
 """Requests that change nothing."""
@@ -68,7 +74,13 @@ class Contact:
         refused_at, why = self.turned_away
         if refused_at >= since:
             return revoked(why)
-        if self.has_leader or self.answered_at >= since:
+        if self.has_leader:
+            return late_at_leader(
+                f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
+                "proposed. Repeat it, or give it more time. `trex status` shows what holds up the "
+                "leader"
+            )
+        if self.answered_at >= since:
             return NoQuorum(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
                 "proposed. Repeat it when a majority of the voters is running (see `trex status`)"

@@ -10,6 +10,10 @@ from typing import Final
 
 import msgspec
 
+OUTAGE_PAUSE_S: Final = 1.0
+"""The longest pause before a retry, which is reached after about 6 s of failures."""
+OUTAGE_GROWTH: Final = 1.1
+
 
 def loop_time() -> float:
     """The time of the running event loop, in seconds."""
@@ -28,12 +32,19 @@ class Pacing(msgspec.Struct, frozen=True):
     pause_s_min: float
     """The first pause before a retry."""
     pause_s_max: float
-    """The longest pause before a retry."""
+    """Up to this, pauses grow quickly. They stay near it for as long as an election takes."""
     random: Random
 
     def jittered(self, pause_s: float) -> float:
         """A random time from half of ``pause_s`` to all of it, so that clients retry apart."""
         return pause_s * self.random.uniform(0.5, 1.0)
+
+    def grown(self, pause_s: float, factor: float = 2.0) -> float:
+        """The pause after ``pause_s``: ``factor`` times as long up to ``pause_s_max``, and then
+        slowly longer, so that the load falls in an outage."""
+        if pause_s < self.pause_s_max:
+            return min(self.pause_s_max, pause_s * factor)
+        return min(OUTAGE_PAUSE_S, pause_s * OUTAGE_GROWTH)
 
 
 class Deadlines:

@@ -4,15 +4,19 @@ A dead voter and a distant one look the same at first. So a client waits only ``
 attempt before it tries the next voter, but the attempt goes on, and is used when it succeeds. A
 dead voter therefore costs no more than ``silence_s``, and only the caller's deadline limits the
 time that a slow one may take.
+
+A TLS handshake is the most expensive thing that a client asks of a voter. So a further attempt at
+the same voter begins only after a growing, random pause.
 """
 
 from __future__ import annotations
 
+import random
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import anyio
 from anyio.abc import TaskGroup
@@ -20,6 +24,11 @@ from anyio.abc import TaskGroup
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
+from trex_paxos.voters.driver.deadlines import loop_time
+
+AGAIN_SILENCES_MAX: Final = 8
+"""The longest pause between two attempts at a voter that answers neither, in ``silence_s``."""
+_random = random.SystemRandom()
 
 Greet: TypeAlias = Callable[[VoterEntry], Awaitable[tuple[_Link, Status]]]
 """A function that connects to a voter and gets its status. Raises ``_LinkLost``."""
@@ -33,6 +42,11 @@ class Attempt:
     place: VoterEntry
     result: tuple[_Link, Status] | _LinkLost
     scope: anyio.CancelScope = field(default_factory=anyio.CancelScope)
+    began: float = 0.0
+    again_at: float = 0.0
+    """No further attempt at this place begins before this time, while this one runs."""
+    is_kept: bool = False
+    """Set this to leave the connection open after the ``with`` block, and close it yourself."""
 
     def __enter__(self) -> tuple[_Link, Status]:
         if isinstance(self.result, _LinkLost):
@@ -45,7 +59,8 @@ class Attempt:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self.close()
+        if not self.is_kept:
+            self.close()
 
     def close(self) -> None:
         """Close its connection, if it has one."""
@@ -69,18 +84,31 @@ class Dialer:
         """Try ``place``, and return the first attempt that ends. That may be an earlier one, for
         another place. After ``silence_s``, return a failed attempt for ``place``."""
         if not self._ended:
-            # The oldest may only be slow. A new one succeeds at once if the network was repaired.
-            for surplus in [each for each in self._running if each.place == place][1:]:
-                surplus.scope.cancel()
-            attempt = Attempt(place, _LinkLost("it was not tried"))
-            self._running.append(attempt)
-            self._group.start_soon(self._run, attempt)
-            self._wake = anyio.Event()
-            with anyio.move_on_after(self._silence_s):
-                await self._wake.wait()
+            self._begin(place)
+            await self.pause(self._silence_s)
         if self._ended:
             return self._ended.popleft()
         return Attempt(place, _LinkLost("it does not answer"))
+
+    async def pause(self, pause_s: float) -> None:
+        """Wait for ``pause_s``, or until an attempt has ended."""
+        if not self._ended:
+            self._wake = anyio.Event()
+            with anyio.move_on_after(pause_s):
+                await self._wake.wait()
+
+    def _begin(self, place: VoterEntry) -> None:
+        attempt = Attempt(place, _LinkLost("it was not tried"), began=loop_time())
+        if running := [each for each in self._running if each.place == place]:
+            if attempt.began < running[-1].again_at:
+                return
+            # The oldest may only be slow. A new one succeeds at once if the network was repaired.
+            for surplus in running[1:]:
+                surplus.scope.cancel()
+            pause_s = min(attempt.began - running[0].began, AGAIN_SILENCES_MAX * self._silence_s)
+            attempt.again_at = attempt.began + pause_s * _random.uniform(0.5, 1.0)
+        self._running.append(attempt)
+        self._group.start_soon(self._run, attempt)
 
     def cancel(self) -> None:
         """End all attempts that were not returned."""

@@ -2,7 +2,9 @@
 
 After connecting, the driver asks the voter for its status. A voter that does not lead names the
 leader, and the driver goes there. It tries the next voter when a connection is refused or lost. For
-``silence_s`` it ignores hints that point to a voter it has just lost.
+``silence_s`` it ignores hints that point to a voter it has just lost. Its connections to
+voters that do not lead stay open until the search ends, so a search of any length costs each voter
+one handshake.
 
 Once the program has read the state of the connection, the driver stays with the leader even while
 it has nothing to send, and checks every ``look_s`` that it still leads. Otherwise an idle client
@@ -16,6 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -28,7 +31,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.connection import _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
-from trex_paxos.voters.driver.dialer import Dialer
+from trex_paxos.voters.driver.dialer import Attempt, Dialer
 from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
 from trex_paxos.voters.driver.topology import Mismatch, Topology
@@ -38,6 +41,8 @@ REST_S_MIN: Final = 0.5
 The pause grows until the driver visits each voter once in ``look_s``."""
 ATTEMPT_S: Final = 60.0
 """The longest time for one attempt to connect, and again for the voter's first answer."""
+HINTS_MAX: Final = 2
+"""Hints in a row that are followed without a pause. During an election they may form a circle."""
 STRETCH_MAX: Final = 32
 """The largest factor by which the wait for a slow leader grows."""
 
@@ -66,6 +71,12 @@ class Dispatcher:
         self._pacing = pacing
         self._queue: deque[PendingRequest] = deque()
         self._connection: LeaderConnection | None = None
+        self._followers: dict[VoterEntry, _Link] = {}
+        """The open connections of the current search, to voters that did not lead."""
+        self._why_lost: dict[int, str] = {}
+        """Why each voter was last given up, since a leader was last found."""
+        self._pause_s = pacing.pause_s_min
+        """The next pause of the search."""
         self._wake = anyio.Event()
         self._cut_off = False
         """Whether the last connection has ended, and no voter has been asked since."""
@@ -108,26 +119,47 @@ class Dispatcher:
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
         link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
         connected = loop_time()
-        try:
-            status = await self._first_status(link)
-        except BaseException:
-            link.close()
-            raise
+        status = await self._status_or_close(link)
         # Each of the two takes a round trip or more, and a single pause stretches only one.
         link.round_trip_s = min(connected - began, loop_time() - connected)
         self._contact.round_trip_s = link.round_trip_s
         return link, status
 
+    async def _greet_again(self, place: VoterEntry) -> tuple[_Link, Status]:
+        """As :meth:`greet`, but over the search's connection to ``place``, if there is one."""
+        if (link := self._followers.pop(place, None)) is not None:
+            with suppress(_LinkLost):  # the voter may have been restarted
+                return link, await self._status_or_close(link)
+        return await self.greet(place)
+
+    async def _status_or_close(self, link: _Link) -> Status:
+        try:
+            return await self._first_status(link)
+        except BaseException:
+            link.close()
+            raise
+
+    def _keep(self, attempt: Attempt, link: _Link) -> None:
+        attempt.is_kept = self._followers.setdefault(attempt.place, link) is link
+
+    def _end_search(self) -> None:
+        while self._followers:
+            self._followers.popitem()[1].close()
+
     async def run(self) -> None:
         """Visit one voter after another until cancelled. Returns only in a forked process."""
-        async with anyio.create_task_group() as group:
-            await self._visit(Dialer(group, self.greet, self._pacing.silence_s))
-            group.cancel_scope.cancel()
+        try:
+            async with anyio.create_task_group() as group:
+                await self._visit(Dialer(group, self._greet_again, self._pacing.silence_s))
+                group.cancel_scope.cancel()
+        finally:
+            if not why_not_here("client", self._contact.process):
+                self._end_search()
 
     async def _visit(self, dialer: Dialer) -> None:
         pacing, topology, contact = self._pacing, self._topology, self._contact
         place = pacing.random.choice(topology.places)
-        pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
+        rest_s, hints = REST_S_MIN, 0
         while True:
             wanted = await self._wait_for_work()
             if why_not_here("client", contact.process):
@@ -138,13 +170,15 @@ class Dispatcher:
                 with attempt as (link, status):
                     if status.role == "leader":
                         dialer.cancel()
-                        pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
+                        self._end_search()
+                        self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
                         self.leader = voter
                         if wanted:
                             hint = await self._serve(link, place, topology.mismatch(status))
                     else:
                         hint = status.leader
-                        contact.trouble = f"voter {voter} ({status.role}) knows no leader"
+                        self._keep(attempt, link)
+                        self._note_follower(voter, status)
             except _TurnedAway as refusal:
                 self._lost(place, str(refusal))
                 contact.turned_away = (loop_time(), str(refusal))
@@ -152,17 +186,31 @@ class Dispatcher:
                 self.close()
             except _LinkLost as lost:
                 self._lost(place, str(lost))
-            if hint and hint != voter and (named := topology.usable_place(hint, loop_time())):
-                place = named
-                continue
-            place, rest_s_max = topology.after(place), pacing.look_s / len(topology.places)
-            await anyio.sleep(pacing.jittered(pause_s))
-            pause_s = min(pacing.pause_s_max, pause_s * 1.5)
-            if contact.states.watched and not self._has_work():
-                with anyio.move_on_after(pacing.jittered(rest_s)):
-                    while not self._has_work():
-                        await self._woken()
-                rest_s = min(rest_s_max, rest_s * 1.5)
+            named = topology.usable_place(hint, loop_time()) if hint not in (0, voter) else None
+            hints = hints + 1 if named else 0
+            place = named or topology.after(place)
+            if not 0 < hints <= HINTS_MAX:
+                rest_s = await self._pause(dialer, rest_s)
+
+    def _note_follower(self, voter: int, status: Status) -> None:
+        if not status.leader:
+            self._contact.trouble = f"voter {voter} ({status.role}) knows no leader"
+        else:
+            why = self._why_lost.get(status.leader, "it has not answered yet")
+            self._contact.trouble = f"voter {voter} follows voter {status.leader}: {why}"
+
+    async def _pause(self, dialer: Dialer, rest_s: float) -> float:
+        """Wait before the next visit, and for ``rest_s`` more if no caller needs the leader.
+        Returns the next ``rest_s``."""
+        pacing = self._pacing
+        await dialer.pause(pacing.jittered(self._pause_s))
+        self._pause_s = pacing.grown(self._pause_s, 1.5)
+        if not self._contact.states.watched or self._has_work():
+            return rest_s
+        with anyio.move_on_after(pacing.jittered(rest_s)):
+            while not self._has_work():
+                await self._woken()
+        return min(pacing.look_s / len(self._topology.places), rest_s * 1.5)
 
     async def _serve(self, link: _Link, place: VoterEntry, mismatch: Mismatch | None) -> int:
         """Work with the leader until it stops leading or is lost. Returns the next leader, if it
@@ -174,6 +222,8 @@ class Dispatcher:
             link, place.id, self._pipeline, self._queue, self._topology, contact, pacing, mismatch
         )
         self.schedule_send = connection.schedule_send
+        self._why_lost.clear()
+        contact.trouble = f"voter {place.id} leads, but has not answered in time"
         contact.has_leader = True
         contact.states.connected()
         try:
@@ -182,6 +232,7 @@ class Dispatcher:
             self._lost(place, str(lost))
             hint = 0
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
+        self._pause_s = connection.backoff_s  # a leader that was busy is not stormed again
         self._connection, self.schedule_send = None, self._wake_up
         contact.has_leader = False
         contact.states.suspended()
@@ -194,6 +245,8 @@ class Dispatcher:
         state of the connection, False if it is only time to refresh the list of voters."""
         pacing = self._pacing
         while not (self._has_work() or self._contact.states.watched):
+            self._end_search()
+            self._pause_s = min(self._pause_s, pacing.pause_s_max)
             idle_s = (
                 pacing.random.uniform(0, pacing.look_s) if self._cut_off else pacing.look_idle_s
             )
@@ -226,6 +279,7 @@ class Dispatcher:
 
     def _lost(self, place: VoterEntry, why: str) -> None:
         self._topology.avoid(place, loop_time() + self._pacing.silence_s)
+        self._why_lost[place.id] = why
         self._contact.trouble = f"voter {place.id}: {why}"
 
     def _wake_up(self) -> None:

@@ -20,6 +20,7 @@ import random
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
+from functools import partial
 from numbers import Real
 from pathlib import Path
 from typing import Any, Final
@@ -88,7 +89,8 @@ IN_FLIGHT_MAX: Final = 256
 QUERY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 """Maximum size of a query, in bytes. A voter closes the connection on a much larger request."""
 PAUSE_S_MIN: Final = 0.01
-"""First pause after a refusal, or when no leader was found. It grows up to PAUSE_S_MAX."""
+"""First pause after a refusal, or when no leader was found. It grows quickly up to PAUSE_S_MAX,
+and then slowly (``Pacing.grown``)."""
 PAUSE_S_MAX: Final = 0.2
 FOLLOWER_S: Final = (0.001, 0.003)
 """Pauses, in seconds, before a local read is retried because the voter has not applied the wanted
@@ -248,13 +250,13 @@ class Driver:
         self._dispatcher = Dispatcher(
             self._pipeline, topology, contact, identity, pacing, self._end_waits
         )
-        self._local = LocalReads(
-            self._readers, self._dispatcher.greet, silence_s, topology.mismatch
-        )
+        self._local = LocalReads(self._readers, self._dispatcher.greet, pacing, topology.mismatch)
         self._admin = Admin(topology, contact, identity, pacing, self._ask)
         self._in_flight_max = in_flight_max
         self._command_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
         self._request_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
+        self._urgent_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
+        """Renewals have their own, so that they never wait for this client's reads."""
         self._level_lock = anyio.Lock()
         self._tickets: dict[PendingCommand, Ticket] = {}
         """The commands that hold a permit."""
@@ -592,10 +594,8 @@ class Driver:
         alive: list[int] = []
         for first in range(0, len(wanted) or 1, RENEW_LEASES_MAX):
             some = wanted[first : first + RENEW_LEASES_MAX]
-            reply = await self._ask(
-                lambda number, some=some: Renew(number, some),  # type: ignore[misc]
-                ends - loop_time(),
-            )
+            renewal = PendingRequest(partial(Renew, leases=some), is_urgent=True)
+            reply = await self._ask(renewal, ends - loop_time())
             alive += msgspec.msgpack.decode(answer_of(reply).body, type=tuple[int, ...])
         return tuple(alive)
 
@@ -695,8 +695,9 @@ class Driver:
         """Send a request to the leader, and retry until the deadline."""
         deadline_s = self._left_s(deadline_s)
         since = loop_time()
-        await self._acquire(self._request_permits, deadline_s, since)
         request = request if isinstance(request, PendingRequest) else PendingRequest(request)
+        permits = self._urgent_permits if request.is_urgent else self._request_permits
+        await self._acquire(permits, deadline_s, since)
         self._dispatcher.add(request)
         try:
             await request.done.wait(self._deadlines, since + deadline_s)
@@ -706,7 +707,7 @@ class Driver:
                 self._contact.cancelled(request.make(0))
             raise
         finally:
-            self._request_permits.release()
+            permits.release()
             if request.reply is None:
                 self._dispatcher.withdraw(request)
         if request.reply is None:

@@ -46,6 +46,19 @@ class NoQuorum(TrexError):
 
     retry_safe = True
     ran = False
+    _has_leader = False
+
+
+def late_at_leader(message: str) -> NoQuorum:
+    """The error for a request that was not done in time, although a voter leads."""
+    error = NoQuorum(message)
+    error._has_leader = True  # noqa: SLF001 - not part of the public class
+    return error
+
+
+def was_late_at_leader(error: TrexError) -> bool:
+    """Whether ``error`` is from :func:`late_at_leader`."""
+    return isinstance(error, NoQuorum) and error._has_leader  # noqa: SLF001 - as above
 
 
 class Rejected(TrexError):

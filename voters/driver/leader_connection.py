@@ -57,6 +57,8 @@ class PendingRequest:
     """Whether the answer may take any time. The voter does not count as silent meanwhile."""
     maybe_done: bool = False
     """Whether a copy was sent and not definitely refused, so that it may have taken effect."""
+    is_urgent: bool = False
+    """Whether it is sent also in the pause after the refusal of another request: a renewal."""
 
 
 class LeaderConnection:
@@ -95,7 +97,8 @@ class LeaderConnection:
         self._send_scheduled = False
         self._pause_timer: asyncio.TimerHandle | None = None
         """Ends the pause after a refusal."""
-        self._backoff_s = pacing.pause_s_min
+        self.backoff_s = pacing.pause_s_min
+        """The next pause after a refusal."""
         self._leaving = False
         """Whether the voter has stopped leading, or is lost. Nothing more is sent."""
         self._leave_at = 0.0
@@ -192,29 +195,39 @@ class LeaderConnection:
         return bool(self._pipeline.in_flight or self._requests or self._unanswered)
 
     def _send(self) -> None:
-        """Write what is queued. It waits during the pause after a refusal and while the send buffer
-        is full, and is never sent to a voter that has stopped leading."""
+        """Write what is queued. It waits while the send buffer is full, and is never sent to a
+        voter that has stopped leading. In the pause after a refusal, only what is urgent goes."""
         self._send_scheduled = False
         link = self._link
-        if self._leaving or self._pause_timer or not link.is_writable:
+        if self._leaving or not link.is_writable:
             return
         now = link.now()
         if not self._answer_due:
             self._silent_since = now
+        if self._pause_timer:
+            if batch := self._next_requests(self._take_urgent()):
+                link.write(batch)
+            return
         batch = self._next_batch(now)
         if batch:
             link.write(batch)
             if self._pipeline.unsent:
                 self.schedule_send()
 
-    def _next_batch(self, now: float) -> list[ClientRequest]:
+    def _take_urgent(self) -> deque[PendingRequest]:
+        urgent = deque(request for request in self._queue if request.is_urgent)
+        for request in urgent:
+            self._queue.remove(request)
+        return urgent
+
+    def _next_requests(self, queue: deque[PendingRequest]) -> list[ClientRequest]:
         batch: list[ClientRequest] = []
         if self._ping:
             batch.append(StatusRequest(self._ping))
             self._ping = 0
             self._unanswered = True
-        while self._queue:
-            request = self._queue.popleft()
+        while queue:
+            request = queue.popleft()
             if request.given_up:
                 continue
             request.id = self._pipeline.new_id()
@@ -225,6 +238,10 @@ class LeaderConnection:
             else:
                 (self._watches if request.is_watch else self._requests)[request.id] = request
                 batch.append(message)
+        return batch
+
+    def _next_batch(self, now: float) -> list[ClientRequest]:
+        batch = self._next_requests(self._queue)
         while self._ended_watches:
             batch.append(AwaitEnd(self._ended_watches.pop()))
         if self._mismatch is not None:
@@ -279,9 +296,10 @@ class LeaderConnection:
         if request is not None:
             if isinstance(reply, Refusal) and reply.reason not in FINAL:
                 request.maybe_done |= reply.reason == RefusalReason.LEADERSHIP_LOST
+                request.is_urgent &= reply.reason in LEADS_NO_MORE  # else it must pause, too
                 self._queue.append(request)
                 return self._bounced(reply)
-            self._backoff_s = self._pacing.pause_s_min
+            self.backoff_s = self._pacing.pause_s_min
             request.reply = reply
             request.done.set()
             return None
@@ -293,7 +311,7 @@ class LeaderConnection:
             self._contact.states.lost()
             self.confirm_leader()
         if not bounced:
-            self._backoff_s = self._pacing.pause_s_min
+            self.backoff_s = self._pacing.pause_s_min
             return None
         if isinstance(reply, Refusal):
             return self._bounced(reply)
@@ -301,7 +319,9 @@ class LeaderConnection:
         return None
 
     def _bounced(self, refusal: Refusal) -> int | None:
-        self._contact.trouble = refusal.detail or f"refused (reason {refusal.reason})"
+        why = refusal.detail or f"refused (reason {refusal.reason})"
+        is_busy = refusal.reason == RefusalReason.BUSY
+        self._contact.trouble = f"voter {self._voter} leads, but is busy: {why}" if is_busy else why
         if refusal.reason in LEADS_NO_MORE:
             return refusal.leader
         self._pause()
@@ -311,9 +331,9 @@ class LeaderConnection:
         """Send nothing for a while. Further refusals do not extend the pause: they answer requests
         that were sent before it."""
         if self._pause_timer is None:
-            pause_s = self._pacing.jittered(self._backoff_s)
+            pause_s = self._pacing.jittered(self.backoff_s)
             self._pause_timer = self._loop.call_later(pause_s, self._resume)
-            self._backoff_s = min(self._pacing.pause_s_max, self._backoff_s * 2)
+            self.backoff_s = self._pacing.grown(self.backoff_s)
 
     def _resume(self) -> None:
         self._pause_timer = None

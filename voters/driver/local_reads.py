@@ -25,6 +25,7 @@ from trex_paxos.core.wire.messages import (
     Status,
 )
 from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _TurnedAway, answer_of
+from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Dialer, Greet
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.driver.pipeline import FINAL
@@ -33,7 +34,7 @@ from trex_paxos.voters.driver.topology import Mismatch
 KEEP_S: Final = 30.0
 """The connection is closed after this many seconds without a read."""
 PAUSE_S: Final = 0.05
-"""Pause after all voters were tried, in seconds."""
+"""The first pause after all voters were tried, in seconds."""
 
 
 @dataclass(slots=True, eq=False)
@@ -45,21 +46,24 @@ class _LocalRead:
 
 class LocalReads:
     """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
-    A voter counts as lost if an answer is due and it sends nothing for ``silence_s``, or for longer
-    if it is far away. ``mismatch_of`` is ``Topology.mismatch``."""
+    A voter counts as lost if an answer is due and it sends nothing for ``pacing.silence_s``, or for
+    longer if it is far away. ``mismatch_of`` is ``Topology.mismatch``."""
 
     def __init__(
         self,
         places: Callable[[], list[VoterEntry]],
         greet: Greet,
-        silence_s: float,
+        pacing: Pacing,
         mismatch_of: Callable[[Status], Mismatch | None],
     ) -> None:
         self._mismatch_of = mismatch_of
         self._mismatch: Mismatch | None = None
         self._places = places
         self._greet = greet
-        self._silence_s = silence_s
+        self._pacing = pacing
+        self._silence_s = pacing.silence_s
+        self._pause_s = PAUSE_S
+        self._answered_at = -1.0
         self._reads: dict[int, _LocalRead] = {}
         self._last_id = 0
         self._link: _Link | None = None
@@ -70,6 +74,7 @@ class LocalReads:
 
     async def ask(self, question: bytes, deadline_s: float) -> Answer:
         """Query any voter. Raises Unavailable, or the error for its refusal."""
+        since = loop_time()
         self._answer_due = True
         self._last_id += 1
         read = self._reads[self._last_id] = _LocalRead(Query(self._last_id, question, False))
@@ -85,6 +90,11 @@ class LocalReads:
             del self._reads[read.query.id]
         if isinstance(read.reply, Refusal):
             raise _refused(read.reply)
+        if read.reply is None and self._answered_at >= since and not read.done.is_set():
+            raise Unavailable(
+                f"no answer in {deadline_s:.1f} s: the voter is busy with other requests. Repeat "
+                "the read, or give it more time. `trex status` shows whether it is overloaded"
+            )
         if read.reply is None:
             raise Unavailable(
                 f"no voter answered in {deadline_s:.1f} s: {self._trouble}. Check that the voters "
@@ -121,6 +131,7 @@ class LocalReads:
                         if self._mismatch and not status.leader:  # it may be the one that is wrong
                             raise _LinkLost(self._mismatch.refusal.detail)
                         dialer.cancel()
+                        self._trouble = f"voter {attempt.place.id} has not answered in time"
                         await self._serve(link)
                 except _TurnedAway as refusal:
                     self._take(Refusal(0, RefusalReason.UNAUTHORIZED, 0, str(refusal)))
@@ -129,7 +140,8 @@ class LocalReads:
                 finally:
                     self._link = None
             else:
-                await anyio.sleep(PAUSE_S)
+                await dialer.pause(self._pacing.jittered(self._pause_s))
+                self._pause_s = self._pacing.grown(self._pause_s)
 
     async def _serve(self, link: _Link) -> None:
         """Receive answers until there has been no read for KEEP_S."""
@@ -164,6 +176,7 @@ class LocalReads:
     def _take(self, reply: ClientReply) -> None:
         if isinstance(reply, Refusal) and reply.reason not in FINAL:
             raise _LinkLost(reply.detail or f"refused (reason {reply.reason})")
+        self._pause_s, self._answered_at = PAUSE_S, loop_time()
         # A refusal with the id 0 is meant for the whole connection.
         for read in self._reads.values() if not reply.id else (self._reads.get(reply.id),):
             if read is not None:

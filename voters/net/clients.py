@@ -1,15 +1,22 @@
 """Clients' TCP connections, and the requests that wait for the voter's next turn.
 
-Requests are decoded into two inboxes: commands to be proposed, and all others. While an inbox is
-full, reading pauses on the connections that fill it; no request is refused for that. Each inbox
-serves certificates round-robin, so a client with many requests delays only itself. Each request is
-checked against the client's certificate (``access``). The replies of one turn are sent in at most
-two writes per connection.
+Requests are decoded into four inboxes: commands to be proposed; renewals, statuses and an admin's
+requests; local reads, which may each take long; and all others. So no kind waits behind a flood of
+another. While an inbox is full, reading pauses on the connections that fill it; no request is
+refused for that. Each inbox serves certificates round-robin, so a client with many requests delays
+only itself. Each request is checked against the client's certificate (``access``). The replies of
+one turn are sent in at most two writes per connection.
+
+A connection beyond the limits becomes a *guest*. Any guest gets a status, and an admin everything.
+Other requests are refused as busy, with the reason, until there is capacity. So a refused client
+retries without a further handshake.
 """
 
 from __future__ import annotations
 
 import asyncio
+import resource
+import socket
 import ssl
 import time
 from collections import deque
@@ -29,23 +36,44 @@ from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
     ClientReply,
     ClientRequest,
+    HandOverRequest,
     Kind,
+    LevelQuery,
+    LevelRequest,
     Query,
     Refusal,
     RefusalReason,
     Renew,
     RevokeRequest,
+    SnapshotNow,
     StatusRequest,
     Submit,
+    VoterRequest,
 )
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.acceptor import HandshakeLimits, QueueingAcceptor
 from trex_paxos.voters.machines import command_bytes_max, is_command_of_metadata, why_not_for
-from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
+from trex_paxos.voters.net.frame_server import GREETINGS_BURST, Count, FrameConnection, FrameServer
 from trex_paxos.voters.net.machine_check import MachineCheck
+from trex_paxos.voters.net.overload import OverloadRecord
 from trex_paxos.voters.net.write_batching import WriteBatcher
 
-CONNECTIONS_MAX: Final = 2048
-"""Maximum number of client connections per voter."""
+CONNECTIONS_MAX: Final = 16_384
+"""Maximum number of client connections per voter. One certificate may have three quarters."""
+GUESTS_MAX: Final = 128
+"""Maximum number of connections beyond that. The oldest is closed for a new one, an admin's
+last."""
+WAITING_MAX: Final = 4096
+"""Maximum number of accepted connections that wait for their handshake, and the listen backlog."""
+OTHER_FILES: Final = 256
+"""Files that clients must leave to the journal, the snapshots and the other voters."""
+HANDSHAKES_PER_S: Final = 400
+"""Maximum handshakes started per second. They then take about half of the voter's time."""
+HANDSHAKES_MAX: Final = 1024
+"""Maximum number of handshakes in progress; the oldest is closed for a new one. A client on a
+machine that starts many programs may need seconds for its part."""
+CROWDED_S: Final = 3.0
+"""For how long after a crowd its last clients may still be on their way to a first renewal."""
 REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
 """A larger request closes its connection. A smaller one above its own limit gets a refusal."""
 INBOX_REQUESTS_MAX: Final = 8192
@@ -53,6 +81,9 @@ INBOX_REQUESTS_MAX: Final = 8192
 send more."""
 INBOX_BYTES_MAX: Final = 16 << 20
 """Payload bytes in an inbox, of all certificates together, at which reading pauses."""
+SMALL_BYTES: Final = 1024
+"""A request of at most this size pauses its connection only at twice INBOX_BYTES_MAX. So the large
+writes of others do not hold up the renewals behind it."""
 INBOX_REQUESTS_BUSY: Final = 8 * INBOX_REQUESTS_MAX
 """Number of one certificate's queued requests above which new ones are refused as busy. Reading
 pauses far earlier; the rest were already in the buffers of many connections."""
@@ -65,6 +96,28 @@ FLUSH_CLIENTS: Final = 16
 then continue while the rest of a large batch is applied."""
 TIMER_S_MIN: Final = 0.001
 """The shortest timer; uvloop fires a shorter one immediately."""
+_URGENT: Final = frozenset(
+    {
+        Renew,
+        StatusRequest,
+        HandOverRequest,
+        LevelQuery,
+        LevelRequest,
+        RevokeRequest,
+        SnapshotNow,
+        VoterRequest,
+    }
+)
+
+
+def connection_limits(files_max: int) -> tuple[int, int]:
+    """How many client connections may be open, and how many more may wait for their handshake, in
+    a process that may open ``files_max`` files (negative: any number)."""
+    if files_max < 0:
+        return CONNECTIONS_MAX, WAITING_MAX
+    files = max(files_max - OTHER_FILES - GUESTS_MAX, files_max // 2)
+    waiting = min(WAITING_MAX, files // 5)
+    return min(CONNECTIONS_MAX, files - waiting), waiting
 
 
 def bytes_of(request: ClientRequest) -> int:
@@ -93,7 +146,9 @@ class Inbox(Generic[R]):
     """A queue of requests: first in, first out for each certificate, round-robin between
     certificates."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: str = "requests") -> None:
+        self.kind: Final = kind
+        """What it holds, as in ``Overload.kind``."""
         self._queues: dict[str, deque[tuple[ClientConnection, R]]] = {}
         """Queues by certificate serial, in the order in which they are served."""
         self._count = 0
@@ -128,8 +183,15 @@ class Inbox(Generic[R]):
             self._count += 1
             self.bytes += size_bytes
         if waiting >= INBOX_REQUESTS_MAX or self.bytes >= INBOX_BYTES_MAX:
-            client.hold(self)
+            self._slow_down(client, size_bytes, is_flood=waiting >= INBOX_REQUESTS_MAX)
         return fits
+
+    def _slow_down(self, client: ClientConnection, size_bytes: int, *, is_flood: bool) -> None:
+        if not is_flood and size_bytes <= SMALL_BYTES and self.bytes < 2 * INBOX_BYTES_MAX:
+            return
+        client.hold(self)
+        if is_flood or self.holders > 1:  # an import that has the voter to itself is no overload
+            client.server.overload.note(self.kind, client.holder.grant.name)
 
     def first(self) -> R:
         """The request that :meth:`take` returns next. The inbox must not be empty."""
@@ -269,21 +331,34 @@ class ClientServer(FrameServer):
         self.too_early = 0
         """Number of consecutive clients that could not connect because, by this machine's clock,
         their certificate is not valid yet."""
+        files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        connections_max, self._waiting_max = connection_limits(files_max)
         super().__init__(
             "client",
             identity.cluster_id,
             Channel.CLIENT,
             credentials.server,
             count,
-            connections_max=CONNECTIONS_MAX,
+            connections_max=connections_max,
             body_bytes_max=REQUEST_BODY_BYTES_MAX,
             write_bytes_max=WRITE_BYTES_MAX,
         )
         self.framer = Framer(identity, Channel.CLIENT)
-        self.submits: Inbox[Submit] = Inbox()
+        self.holder_connections_max = connections_max * 3 // 4
+        self.guests: Final[dict[FrameConnection, None]] = {}
+        """Connections beyond the limits, oldest first."""
+        self.overload: Final = OverloadRecord(entry.id)
+        self._largest: str | None = None
+        """The name of the certificate with the most connections, if found since the last sweep."""
+        self.submits: Inbox[Submit] = Inbox("writes")
         """Commands to be proposed."""
-        self.others: Inbox[ClientRequest] = Inbox()
-        """All other requests; the voter takes them from here."""
+        self.urgent: Inbox[ClientRequest] = Inbox()
+        """Renewals, statuses and administration."""
+        self.local_reads: Inbox[ClientRequest] = Inbox("reads")
+        self.others: Inbox[ClientRequest] = Inbox("reads")
+        """Linearizable reads, and all that waits for a change."""
+        self.inboxes: Final = (self.urgent, self.others, self.local_reads)
+        """All but ``submits``, in the order in which the voter serves them."""
         self.batcher: Final = WriteBatcher()
         self._batch_timer: asyncio.TimerHandle | None = None
         self.dirty: list[ClientConnection] = []
@@ -329,6 +404,26 @@ class ClientServer(FrameServer):
         """Create the protocol for a new client."""
         return ClientConnection(self)
 
+    def acceptor(self, sock: socket.socket) -> QueueingAcceptor:
+        """Start accepting, with capacity for all clients of a leader that has failed."""
+        sock.listen(WAITING_MAX)
+        self._queue = QueueingAcceptor(
+            sock,
+            self.connection,
+            self.context,
+            HandshakeLimits(
+                HANDSHAKES_PER_S, GREETINGS_BURST, min(HANDSHAKES_MAX, self._waiting_max)
+            ),
+            lambda why: self.count(f"{self.name}.{why}"),
+            self.refused,
+            self._waiting_max,
+        )
+        return self._queue
+
+    def is_crowded(self) -> bool:
+        """Whether many clients wait to connect, or have just done so."""
+        return self.loop.time() < self._queue.crowded_s + CROWDED_S
+
     def refused(self, error: ssl.SSLError) -> None:
         """Count clients whose certificate is not valid yet."""
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == NOT_YET_VALID:
@@ -339,6 +434,62 @@ class ClientServer(FrameServer):
         self.too_early = 0
         super().admit(connection)
 
+    def overflow(self, connection: FrameConnection, reason: str) -> None:
+        """Keep a connection beyond the limits as a guest."""
+        if connection.holder.serial in self.revoked:
+            connection.close(reason)
+            return
+        self.count(f"{self.name}.{reason}")
+        self.guests[connection] = None
+        if len(self.guests) > GUESTS_MAX:
+            leaving = min(self.guests, key=lambda guest: guest.holder.grant.role == "admin")
+            assert isinstance(leaving, ClientConnection)
+            del self.guests[leaving]
+            self._refuse_guest(leaving, 0)
+            leaving.flush()
+            leaving.dismiss("too_many_guests")
+
+    def forget(self, connection: FrameConnection) -> None:
+        """Forget a connection or a guest."""
+        super().forget(connection)
+        self.guests.pop(connection, None)
+
+    def all_connections(self) -> list[FrameConnection]:
+        """The connections and the guests."""
+        return [*self.connections, *self.guests]
+
+    def _of_guest(
+        self, guest: ClientConnection, requests: list[ClientRequest]
+    ) -> list[ClientRequest]:
+        """Return the requests that ``guest`` may make, and refuse the others. If there is capacity
+        by now, it is no guest any more."""
+        if not self.limit_reached(guest.holder.serial)[1]:
+            del self.guests[guest]
+            self.register(guest)
+            return requests
+        if guest.holder.grant.role == "admin":
+            return requests
+        for request in requests:
+            if type(request) is not StatusRequest:
+                self._refuse_guest(guest, request.id)
+        return [request for request in requests if type(request) is StatusRequest]
+
+    def _refuse_guest(self, guest: ClientConnection, request_id: int) -> None:
+        source = guest.holder.grant.name
+        if self.limit_reached(guest.holder.serial)[1] == "too_many_of_one_holder":
+            limit = f"{self.holder_connections_max:,} for the certificate {source!r}"
+        else:
+            limit, source = f"{self.connections_max:,}", self._largest_holder() or source
+        self.overload.note("connections", source)
+        why = f"too many client connections: the limit is {limit}"
+        guest.reply(Refusal(request_id, RefusalReason.BUSY, 0, why))
+
+    def _largest_holder(self) -> str | None:
+        if self._largest is None and self.by_serial:
+            most = max(self.by_serial.values(), key=len)
+            self._largest = next(iter(most)).holder.grant.name
+        return self._largest
+
     def why_denied(self, holder: Holder) -> str:  # noqa: ARG002 - the answer to a request says why
         """Allow every certificate to connect. A revoked one gets the reason in the reply to its
         request."""
@@ -347,7 +498,7 @@ class ClientServer(FrameServer):
     def sweep(self) -> None:
         """Close overdue connections, and those whose certificate was revoked before the previous
         sweep. Their clients have had time to send a request and get the reason."""
-        for connection in list(self.connections):
+        for connection in self.all_connections():
             if (
                 isinstance(connection, ClientConnection)
                 and connection.holder.serial in self._revoked_before
@@ -355,6 +506,8 @@ class ClientServer(FrameServer):
                 connection.turn_away(0)
         self._revoked_before = self.revoked
         super().sweep()
+        self._largest = None
+        self.overload.sum_up()
 
     def take_in(self, client: ClientConnection, requests: list[ClientRequest]) -> None:
         """Queue the requests of one read. Requests that can never be proposed are refused here."""
@@ -364,6 +517,8 @@ class ClientServer(FrameServer):
         grant, commands, arrived = client.holder.grant, 0, len(requests)
         voters = self.voters() if grant.role == "voter" else ()
         may_stray = self.machine.name == OWN_MACHINE and not client.compares_machines
+        if client in self.guests:
+            requests = self._of_guest(client, requests)
         if grant.read_prefixes:
             requests = self._within_limit(client, requests)
         for request in requests:
@@ -376,7 +531,7 @@ class ClientServer(FrameServer):
             if type(request) is not Submit:
                 is_queued = self.divert(client, request) if self.divert else None
                 if is_queued is None:
-                    is_queued = self.others.add(client, request, bytes_of(request))
+                    is_queued = self._inbox_for(request).add(client, request, bytes_of(request))
             elif (size := len(request.command)) <= COMMAND_BYTES_MAX or size <= self._limit(
                 request
             ):
@@ -403,15 +558,21 @@ class ClientServer(FrameServer):
         """The clients of which :meth:`ClientConnection.may_have_unread` holds."""
         return {
             client
-            for client in self.connections
+            for client in self.all_connections()
             if isinstance(client, ClientConnection) and client.may_have_unread(since_s)
         }
 
     def enqueue(self, client: ClientConnection, request: ClientRequest) -> None:
         """Queue a request that ``divert`` has kept back."""
-        inbox: Inbox[Any] = self.submits if type(request) is Submit else self.others
-        if not inbox.add(client, request, bytes_of(request)):
+        if not self._inbox_for(request).add(client, request, bytes_of(request)):
             self._refuse_as_busy(client, request)
+
+    def _inbox_for(self, request: ClientRequest) -> Inbox[Any]:
+        if type(request) is Query:
+            return self.others if request.linearizable else self.local_reads
+        if type(request) is Submit:
+            return self.submits
+        return self.urgent if type(request) in _URGENT else self.others
 
     def _refuse_as_busy(self, client: ClientConnection, request: ClientRequest) -> None:
         self.count("client.busy")

@@ -5,7 +5,7 @@ Peer links and client connections both carry untrusted bytes, so a voter accepts
 that connection, and lets no exception escape. A connection without a certificate of the cluster
 gets no further than :class:`TlsAcceptor`, which limits handshakes.
 
-Limits: ``connections_max`` connections, a quarter of them per certificate; STRANGER_S_MAX seconds
+Limits: ``connections_max`` connections, a share of them per certificate; STRANGER_S_MAX seconds
 until the first permitted frame; FRAME_S_MAX seconds to finish a frame; UNFINISHED_BYTES_MAX bytes
 of unfinished frames in total; ``write_bytes_max`` bytes not yet read by the other end. At a
 connection limit, a new connection evicts the oldest one that has sent no permitted frame, or else
@@ -20,7 +20,7 @@ import errno
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
@@ -196,7 +196,7 @@ class FrameConnection(asyncio.Protocol):
         """Forget the connection."""
         self.open = False
         self._count_unfinished(0)
-        self.server.connections.pop(self, None)
+        self.server.forget(self)
         self.server.changed.set()
 
     def write(self, data: bytes) -> None:
@@ -261,6 +261,8 @@ class FrameServer:
         self.write_bytes_max = write_bytes_max
         self.loop = asyncio.get_running_loop()
         self.connections: dict[FrameConnection, None] = {}
+        self.by_serial: dict[str, dict[FrameConnection, None]] = {}
+        """The same connections, by their certificate."""
         self.revoked: frozenset[str] = frozenset()
         """Serials of revoked certificates."""
         self.unfinished_bytes = 0
@@ -275,10 +277,11 @@ class FrameServer:
 
     async def listen(self, host: str, port: int, key: str) -> None:
         """Start accepting. Raises :class:`StartError` naming ``key`` if the port is in use."""
-        sock = listening_socket(host, port, key)
-        self._acceptor = accept_tls(
-            self.name, sock, self.context, self.connection, self.count, self.refused
-        )
+        self._acceptor = self.acceptor(listening_socket(host, port, key))
+
+    def acceptor(self, sock: socket.socket) -> TlsAcceptor:
+        """Start accepting on ``sock``. May be overridden."""
+        return accept_tls(self.name, sock, self.context, self.connection, self.count, self.refused)
 
     def refused(self, error: ssl.SSLError) -> None:
         """Called when a TLS handshake was rejected. May be overridden."""
@@ -295,23 +298,50 @@ class FrameServer:
                 connection.close("revoked")
 
     def admit(self, connection: FrameConnection) -> None:
-        """Register a connection. At a limit, evict another one, or else close the new one."""
+        """Register a connection. At a limit, evict another one, or else call :meth:`overflow`."""
         serial = connection.holder.serial
-        same = [held for held in self.connections if held.holder.serial == serial]
-        if len(same) >= self.holder_connections_max:
-            among, reason = same, "too_many_of_one_holder"
-        elif len(self.connections) >= self.connections_max:
-            among, reason = list(self.connections), "too_many_connections"
-        else:
-            self.connections[connection] = None
-            return
-        victim = (serial not in self.revoked and self._choose_victim(among)) or connection
-        self.connections.pop(victim, None)
-        victim.close(reason)
-        if victim is not connection:
-            self.connections[connection] = None
+        among, reason = self.limit_reached(serial)
+        if reason:
+            victim = None if serial in self.revoked else self._choose_victim(among)
+            if victim is None:
+                self.overflow(connection, reason)
+                return
+            self.forget(victim)
+            victim.close(reason)
+        self.register(connection)
 
-    def _choose_victim(self, among: list[FrameConnection]) -> FrameConnection | None:
+    def limit_reached(self, serial: str) -> tuple[Collection[FrameConnection], str]:
+        """The connections that leave no capacity for another of this certificate, and the name of
+        the limit's counter; "" if there is capacity."""
+        same = self.by_serial.get(serial, ())
+        if len(same) >= self.holder_connections_max:
+            return same, "too_many_of_one_holder"
+        if len(self.connections) >= self.connections_max:
+            return self.connections, "too_many_connections"
+        return (), ""
+
+    def overflow(self, connection: FrameConnection, reason: str) -> None:
+        """Close a new connection for which there is no capacity. May be overridden."""
+        connection.close(reason)
+
+    def register(self, connection: FrameConnection) -> None:
+        """Count ``connection`` against the limits."""
+        self.connections[connection] = None
+        self.by_serial.setdefault(connection.holder.serial, {})[connection] = None
+
+    def forget(self, connection: FrameConnection) -> None:
+        """Undo :meth:`register`, if it was called."""
+        if connection in self.connections:
+            serial = connection.holder.serial
+            del self.connections[connection], self.by_serial[serial][connection]
+            if not self.by_serial[serial]:
+                del self.by_serial[serial]
+
+    def all_connections(self) -> list[FrameConnection]:
+        """The open connections, also those that :meth:`overflow` has kept."""
+        return list(self.connections)
+
+    def _choose_victim(self, among: Collection[FrameConnection]) -> FrameConnection | None:
         """Choose a connection to evict: the oldest without a permitted frame, or else the one idle
         for longest, if that is at least IDLE_S_MIN. Its client may reconnect."""
         for held in among:
@@ -324,17 +354,16 @@ class FrameServer:
         """Close connections until incomplete frames take at most UNFINISHED_BYTES_MAX bytes."""
         while self.unfinished_bytes > UNFINISHED_BYTES_MAX:
             held: Counter[str] = Counter()
-            for each in self.connections:
+            connections = self.all_connections()
+            for each in connections:
                 held[each.holder.serial] += each.unfinished
-            most = max(
-                self.connections, key=lambda each: (held[each.holder.serial], each.unfinished)
-            )
+            most = max(connections, key=lambda each: (held[each.holder.serial], each.unfinished))
             most.close("too_much_unfinished")
 
     def sweep(self) -> None:
         """Close overdue connections. Call this about once a second."""
         now = self.loop.time()
-        for connection in list(self.connections):
+        for connection in self.all_connections():
             reason = connection.overdue(now)
             if reason is not None:
                 connection.close(reason)
@@ -345,13 +374,13 @@ class FrameServer:
         acceptor, self._acceptor = self._acceptor, None
         if acceptor is not None:
             await acceptor.aclose()
-        for connection in list(self.connections):
+        for connection in self.all_connections():
             connection.open = False
             connection.transport.close()
         with suppress(TimeoutError):
             async with asyncio.timeout(GOODBYE_S):
-                while self.connections:
+                while self.all_connections():
                     self.changed.clear()
                     await self.changed.wait()
-        for connection in list(self.connections):
+        for connection in self.all_connections():
             connection.transport.abort()

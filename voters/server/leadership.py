@@ -9,6 +9,8 @@ A linearizable read or a lease renewal is answered when three conditions hold: a
 acknowledged a heartbeat round that began after the request arrived, all slots that this leader
 recovered are fixed, and all slots that were fixed when the request arrived are applied.
 
+Renewals have a queue of their own, and their own time in each turn. So reads do not delay them.
+
 The sender of a request is a :class:`Caller`: a client's connection, or any other front end.
 """
 
@@ -54,18 +56,19 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.logs import LOG, log
-from trex_paxos.voters.net.clients import bytes_of
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.lease_clock import LeaseClock
+from trex_paxos.voters.server.read_queue import QueuedRead, Read, ReadQueue
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
 from trex_paxos.voters.server.status import percentiles_us, wall_ms
 from trex_paxos.voters.server.watches import Watches
 
-READS_MAX: Final = 8192
-"""Maximum number of reads and renewals waiting for a heartbeat round. More are refused as busy."""
-READS_BYTES_MAX: Final = 16 << 20
-"""The same limit in bytes of those requests."""
+TOO_MANY_READS: Final = "too many reads are waiting"
+"""The detail of the refusal of a read that is shed, or does not fit into its queue."""
+RECONNECT_S_MAX: Final = 30.0
+"""For at most this many seconds, a new leader ends no lease while a crowd waits to connect. That is
+three times what 4,096 holders need."""
 ROUNDS_IN_FLIGHT_MAX: Final = 2
 """Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
@@ -79,8 +82,6 @@ COMMIT_SAMPLES: Final = 512
 """Number of recent proposals (of one or more slots each) used for the commit time percentiles."""
 _SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
 
-Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd
-"""A request that is answered only after a later heartbeat round has been acknowledged."""
 Reply: TypeAlias = Callable[[bool, str], None]
 """Callback for an administrative request. It gets True and the result, or False and the reason."""
 
@@ -107,15 +108,6 @@ def answer_query(
     caller.reply(Answer(request.id, replica.applied, body))
 
 
-class _Read(msgspec.Struct):
-    """A read that waits for a heartbeat round after ``after_beat``, and for slot ``applied``."""
-
-    caller: Caller
-    request: Read
-    after_beat: int
-    applied: int
-
-
 class Leadership:
     """The pending requests and the lease clock of the leader ``role``. ``clock`` returns
     seconds."""
@@ -139,10 +131,9 @@ class Leadership:
         answered."""
         self.pending: Final[dict[int, tuple[Caller, int, bytes]]] = {}
         """Proposed commands by slot: the caller, the request id and the proposed value."""
-        self.reads: Final[deque[_Read]] = deque()
-        self.reads_bytes = 0
-        self.renewals: Final[list[_Read]] = []
-        """Requests on leases that wait for this leader's lease clock to start."""
+        self.reads: Final = ReadQueue()
+        self.renewals: Final = ReadQueue()
+        """Requests on leases. They also wait for this leader's lease clock to start."""
         self.awaits: Final[Watches[Caller]] = Watches()
         """Pending watch requests."""
         self.leases: LeaseClock | None = None
@@ -157,6 +148,7 @@ class Leadership:
         self._took = took
         self._ring_reads = ring_reads
         self._lease_round = 0
+        self._began_s = clock()
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
         """The times of the latest ticks."""
         self._holders: dict[int, weakref.ref[Caller]] = {}
@@ -293,17 +285,13 @@ class Leadership:
                 return
             # Also if it is refused as busy: that is not the holder's fault.
             self._holders.update(dict.fromkeys(self._renew(request), weakref.ref(caller)))
-        size = bytes_of(request)
-        waiting = len(self.reads) + len(self.renewals)
-        if waiting >= READS_MAX or self.reads_bytes + size > READS_BYTES_MAX:
-            self._refuse(caller, request.id, RefusalReason.BUSY, "too many reads are waiting")
-            return
         if isinstance(request, Await) and not self._replica.has_rows:
             detail = "this state machine has no rows to wait for"
             self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
             return
-        self.reads.append(_Read(caller, request, role.beat, max(state.fixed, self.barrier)))
-        self.reads_bytes += size
+        queue = self.renewals if isinstance(request, Renew | LeaseQuery) else self.reads
+        if not queue.add(QueuedRead(caller, request, role.beat, max(state.fixed, self.barrier))):
+            self._refuse(caller, request.id, RefusalReason.BUSY, TOO_MANY_READS)
 
     def next_round(self, role: Leader) -> Beat | None:
         """The event for a new heartbeat round, if a read arrived after the latest round began, or
@@ -311,13 +299,15 @@ class Leadership:
         is_counted = role.beat == self._lease_round
         if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
             return Beat()
-        if (
-            self.reads
-            and self.reads[-1].after_beat == role.beat
-            and role.beat - role.beat_acked < ROUNDS_IN_FLIGHT_MAX
-        ):
+        is_needed = self.reads.needs_round(role.beat) or self.renewals.needs_round(role.beat)
+        if is_needed and role.beat - role.beat_acked < ROUNDS_IN_FLIGHT_MAX:
             return Beat()
         return None
+
+    def answer_renewals(self, role: Leader, enough: Callable[[], bool]) -> bool:
+        """As :meth:`answer_reads`, for the requests on leases."""
+        counts = self.leases is not None or not self._replica.lease_times_ms()
+        return counts and self._serve(self.renewals, role, enough)
 
     def answer_reads(self, role: Leader, enough: Callable[[], bool]) -> bool:
         """Answer the reads that are ready, and call ``enough`` after each. If it returns True, stop
@@ -327,22 +317,18 @@ class Leadership:
                 self._answer(caller, request)
             if enough():
                 return True
-        counts = self.leases is not None or not self._replica.lease_times_ms()
-        if counts:  # the renewals that waited for the lease clock arrived first
-            self.reads.extendleft(reversed(self.renewals))
-            self.renewals.clear()
-        while self.reads:
-            read = self.reads[0]
-            if role.beat_acked <= read.after_beat or self._replica.applied < read.applied:
-                return False
-            self.reads.popleft()
-            if isinstance(read.request, Renew | LeaseQuery) and not counts:
-                self.renewals.append(read)
-                continue
-            self.reads_bytes -= bytes_of(read.request)
+        return self._serve(self.reads, role, enough)
+
+    def _serve(self, queue: ReadQueue, role: Leader, enough: Callable[[], bool]) -> bool:
+        now_s = self._clock()
+        queue.confirm(role.beat_acked, self._replica.applied, now_s)
+        while queue.has_ready:
+            read, shed = queue.take(now_s)
             if not read.caller.open:
                 continue
             self._answer(read.caller, read.request)
+            for each in shed:
+                self._refuse(each.caller, each.request.id, RefusalReason.BUSY, TOO_MANY_READS)
             if enough():
                 return True
         return False
@@ -444,17 +430,21 @@ class Leadership:
         role: Leader,
         inbox: Iterable[tuple[Caller, ClientRequest]] = (),
         unread: Callable[[float], Collection[Caller]] = lambda _since_s: (),
+        is_crowded: Callable[[], bool] = lambda: False,
     ) -> tuple[int, ...]:
         """Advance the lease clock and return the leases that are due to expire. Pass those that are
         not proposed to :meth:`keep_leases`.
 
         ``inbox`` has the requests that were read, but not yet taken. ``unread`` returns the callers
-        whose requests from before the given time may not all have been read.
+        whose requests from before the given time may not all have been read. ``is_crowded``
+        returns whether many clients wait to connect.
         """
         if role.beat_acked != self._lease_round:
             self._advance_leases(role)
         if self.leases is None:
             return ()
+        if self._clock() < self._began_s + RECONNECT_S_MAX and is_crowded():
+            return ()  # the holders may be among them
         read_ms = self._ticks_ms[0]
         due = self.leases.expire(EXPIRIES_PER_TURN, read_ms)
         if not due:
@@ -472,7 +462,7 @@ class Leadership:
     ) -> set[int]:
         """The leases of ``due`` for which a renewal waits, or may wait unread."""
         waiting: set[int] = set()
-        taken = ((read.caller, read.request) for read in self.reads)
+        taken = ((read.caller, read.request) for read in self.renewals)
         for _, request in chain(inbox, taken):
             if type(request) is Renew:
                 waiting |= due.intersection(request.leases)

@@ -19,6 +19,7 @@ from trex_paxos.core.wire.messages import (
     Await,
     AwaitEnd,
     ClientReply,
+    ClientRequest,
     HandOverRequest,
     LeaseQuery,
     LevelQuery,
@@ -34,18 +35,19 @@ from trex_paxos.core.wire.messages import (
     Submit,
     VoterRequest,
 )
-from trex_paxos.voters.net.clients import ClientServer
+from trex_paxos.voters.net.clients import ClientServer, Inbox
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.callers import Caller, Refuse
-from trex_paxos.voters.server.leadership import READS_MAX, Leadership, Read, Reply, answer_query
+from trex_paxos.voters.server.leadership import Leadership, Reply, answer_query
 from trex_paxos.voters.server.listener_waits import ListenerWaits
+from trex_paxos.voters.server.read_queue import READS_MAX, Read
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
 
 ANSWERS_S_PER_TURN: Final = 0.005
-"""Time, in seconds, that one turn may spend on requests, and again on linearizable reads. The rest
+"""Time, in seconds, that one turn may spend on each queue of requests. The rest
 waits for the next turn, so that a series of large replies cannot delay votes."""
 ANSWERS_BYTES_PER_TURN: Final = 4 << 20
 """The same limit in bytes of replies. All replies of one turn are in memory at the same time."""
@@ -60,7 +62,7 @@ def answer_budget(clients: ClientServer) -> Callable[[], bool]:
 
 
 class RequestDispatcher:
-    """Answers the requests in ``clients.others``, or passes them to the object that will.
+    """Answers the requests of ``clients``, or passes them to the object that will.
 
     ``fold`` runs an event through the algorithm at once and returns the new state.
     """
@@ -97,13 +99,14 @@ class RequestDispatcher:
         self._fold = fold
         self._revoke = revoke
 
-    def dispatch(self, state: State, leadership: Leadership | None) -> bool:
-        """Handle queued requests. Returns True if the budget of this turn was used up, so that
-        another turn is needed."""
-        others = self._clients.others
+    def dispatch(
+        self, inbox: Inbox[ClientRequest], state: State, leadership: Leadership | None
+    ) -> bool:
+        """Handle the requests in ``inbox``. Returns True if its budget for this turn was used up,
+        so that another turn is needed."""
         used_up = answer_budget(self._clients)
-        while others:
-            client, request = others.take()
+        while inbox:
+            client, request = inbox.take()
             if not client.open:
                 continue
             match request:

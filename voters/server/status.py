@@ -32,6 +32,7 @@ from trex_paxos.core.wire.messages import (
     ComparedSoFar,
     Divergence,
     Fingerprints,
+    Overload,
     PeerView,
     Status,
     Transition,
@@ -153,6 +154,7 @@ class StatusReporter:
         self._service = ServiceReporter(machine) if isinstance(machine, ServiceMachine) else None
         self.divergence: Divergence | None = None
         self.compared: ComparedSoFar | None = None
+        self.overload: Overload | None = None
         self.agreed: Fingerprints | None = None
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
         self._write_error = self._read_error = ""
@@ -332,6 +334,7 @@ class StatusReporter:
             waits=self.stalls.waits,
             late_leases=self._recent_late_leases(now_s),
             level_pending=self._replica.is_level_pending,
+            overload=self.overload,
         )
 
     def vitals(

@@ -102,7 +102,7 @@ from trex_paxos.voters.server.checks import (
     RevocationCheck,
     SeatCheck,
 )
-from trex_paxos.voters.server.leadership import Leadership
+from trex_paxos.voters.server.leadership import TOO_MANY_READS, Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.loop.role_log import RoleLog
@@ -543,8 +543,9 @@ class Voter(OwnClients):
         retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
         if retries and requests.retry_reads(self.state, self._leadership):
             self._turns.schedule()
-        if self._clients.others and requests.dispatch(self.state, self._leadership):
-            self._turns.schedule()
+        for inbox in self._clients.inboxes:
+            if inbox and requests.dispatch(inbox, self.state, self._leadership):
+                self._turns.schedule()
         self._begin_round()
         if self._admin.reconfiguration.waiting:
             self._change_voters()
@@ -739,6 +740,8 @@ class Voter(OwnClients):
 
     def _refuse(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
         self.count(f"refused.{REFUSALS[reason]}")
+        if detail == TOO_MANY_READS:
+            self._clients.overload.note("reads", caller.holder.grant.name)
         leader = self.state.leader.voter
         if not detail and leader and leader != self._me:
             detail = next(
@@ -757,7 +760,9 @@ class Voter(OwnClients):
             return
         if opening := leadership.open_lease_session(self.state, role):
             role = self._fold_proposal(role, opening)
-        expired = leadership.expired_leases(role, clients.others, clients.unread)
+        expired = leadership.expired_leases(
+            role, clients.urgent, clients.unread, clients.is_crowded
+        )
         if not clients.submits and not expired:
             return
         slots, size = window_left(self.state)
@@ -816,7 +821,9 @@ class Voter(OwnClients):
         role, leadership = self.state.role, self._leadership
         if leadership is None or not isinstance(role, Leader):
             return
-        waiting = leadership.reads or leadership.renewals or leadership.awaits.woken
+        if leadership.renewals and leadership.answer_renewals(role, answer_budget(self._clients)):
+            self._turns.schedule()
+        waiting = leadership.reads or leadership.awaits.woken
         if waiting and leadership.answer_reads(role, answer_budget(self._clients)):
             self._turns.schedule()
 
@@ -882,6 +889,7 @@ class Voter(OwnClients):
         self._update_archive()
         self._transport.sweep()
         self._clients.sweep()
+        self._report.overload = self._clients.overload.latest
         self._report.measure()
         if disk_changed := self._checks.disk.run(self.state, self._report.free_bytes):
             self._events.append(disk_changed)

@@ -38,7 +38,14 @@ from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStopp
 from trex_paxos.listeners.writes.rights import shared_prefixes
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
-from trex_paxos.voters.driver.errors import Failed, Rejected, TooLarge, TrexError, Unauthorized
+from trex_paxos.voters.driver.errors import (
+    Failed,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    was_late_at_leader,
+)
 
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""
@@ -203,9 +210,8 @@ class Keyspace:
             try:
                 await self.serializable()
             except RpcError as error:
-                raise (
-                    errors.no_leader() if error.args == errors.timed_out().args else error
-                ) from None
+                is_leaderless = error.args == errors.timed_out().args and not self.has_leader
+                raise (errors.no_leader() if is_leaderless else error) from None
             left_s = ends_s - time.monotonic()
         try:
             outcome = await submit_for(driver, caller.grant, encode_command(command), left_s)
@@ -236,7 +242,8 @@ def error_of(error: TrexError) -> RpcError:
         return errors.invalid("request is too large", "request_bytes")
     if isinstance(error, Rejected) and not isinstance(error, Failed):
         return etcd_error(Code.UNAVAILABLE, str(error))
-    return errors.no_leader() if error.retry_safe else errors.timed_out()
+    is_leaderless = error.retry_safe and not was_late_at_leader(error)
+    return errors.no_leader() if is_leaderless else errors.timed_out()
 
 
 def _allowed(command: Level4, *grants: Grant | None) -> Level4:

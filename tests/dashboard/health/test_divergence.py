@@ -9,7 +9,13 @@ from msgspec.structs import replace
 
 from tests.dashboard.health.test_doctor import VOTERS, evidence, replies, said, tip, view
 from tests.dashboard.health.test_status import Cluster
-from trex_paxos.core.wire.messages import ComparedSoFar, Divergence, Fingerprints, ListenerReport
+from trex_paxos.core.wire.messages import (
+    ComparedSoFar,
+    Divergence,
+    Fingerprints,
+    ListenerReport,
+    Overload,
+)
 from trex_paxos.dashboard.health import advice, status_report
 from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG
 from trex_paxos.dashboard.tui.explanations import explain_voter
@@ -85,6 +91,14 @@ def test_a_warning_about_the_service_is_shown_once_and_changes_no_exit_code():
     (line,), exit_code = said(evidence(replies=replies(**warned)), "service")
     assert line.words == "warning from voters 1, 2, 3, 4 and 5: Logins.enter reads the clock."
     assert exit_code == ALL_WELL
+
+
+def test_the_doctor_and_the_status_name_an_overload_and_its_source():
+    overload = {"overload": Overload(1200, "reads", "reports\x1b")}
+    lines, _ = said(evidence(replies=replies(**overload)), "load")
+    assert (lines[0].level, lines[0].code) == ("warn", "voter_overloaded")
+    for text in (lines[0].words, Cluster(changes={5: overload}).said):
+        assert "too many reads, most of them of the certificate 'reports\\x1b'" in text
 
 
 def test_the_doctor_warns_of_late_leases():

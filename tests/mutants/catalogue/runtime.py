@@ -119,8 +119,8 @@ MUTANTS = (
         "accepted-all-at-once",
         "one connection is accepted per pass of the loop",
         ACCEPTOR,
-        "        await asyncio.sleep(0)\n",
-        "",
+        'overridden."""\n        await asyncio.sleep(0)\n',
+        'overridden."""\n',
         "runtime/test_acceptor.py::test_a_server_that_stops_leaves_a_crowd_to_its_successor",
     ),
     one(

@@ -341,14 +341,14 @@ async def test_what_nobody_waits_for_any_more_is_forgotten():
 async def test_a_read_that_is_answered_ends_the_growth_of_pauses():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await driver.submit(put("first"))
-        calm_s = connection(driver)._backoff_s
+        calm_s = connection(driver).backoff_s
         fake.refuse_reads = RefusalReason.BUSY
         with pytest.raises(NoQuorum):
             await driver.next_sequence(2, deadline_s=0.2)
-        assert connection(driver)._backoff_s > calm_s
+        assert connection(driver).backoff_s > calm_s
         fake.refuse_reads = 0
         await driver.next_sequence(2)
-        assert connection(driver)._backoff_s == calm_s
+        assert connection(driver).backoff_s == calm_s
 
 
 async def test_given_up_after_refusals_it_is_filled_and_later_ones_go_on():
@@ -357,7 +357,7 @@ async def test_given_up_after_refusals_it_is_filled_and_later_ones_go_on():
             await driver.submit(put("a"))
             fake.script = lambda _, s: RefusalReason.BUSY if s.kind == Kind.COMMAND else Do.APPLY
             ticket = await driver.begin(put("b"))
-            while connection(driver)._backoff_s < PAUSE_S_MAX or driver._pipeline.in_flight:
+            while connection(driver).backoff_s < PAUSE_S_MAX or driver._pipeline.in_flight:
                 await anyio.lowlevel.checkpoint()
             with pytest.raises(NoQuorum):
                 await driver.finish(ticket, 0.0)

@@ -99,7 +99,7 @@ async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter():
             with pytest.raises(_LinkLost, match="does not answer"), await dialer.dial("slow"):
                 pytest.fail("it has not answered")
         await anyio.wait_all_tasks_blocked()
-        assert running == [0, 4]
+        assert running == [0, len(started) - 1]
         dialer._silence_s = NEVER_S
         answer.set()
         attempt = await dialer.dial("next")

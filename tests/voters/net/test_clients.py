@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
+import select
 import socket
 import ssl
 from collections import Counter
@@ -33,6 +34,7 @@ from trex_paxos.core.wire.messages import (
     Answer,
     HandOverRequest,
     Kind,
+    Overload,
     Query,
     Refusal,
     RefusalReason,
@@ -44,7 +46,7 @@ from trex_paxos.dashboard.admin import authority
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import clients as gateway
 from trex_paxos.voters.net import frame_server
-from trex_paxos.voters.net.clients import CONNECTIONS_MAX, REQUEST_BODY_BYTES_MAX, ClientServer
+from trex_paxos.voters.net.clients import REQUEST_BODY_BYTES_MAX, ClientServer
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN, STRANGER_S_MAX
 
 pytestmark = pytest.mark.anyio
@@ -252,7 +254,7 @@ async def test_who_asks_for_much_waits_behind_itself_alone(desk, monkeypatch):
     issue(desk.cluster, Grant("eyes", "reader"))
     flood, admin = await desk.connect("eyes"), await desk.connect()
     held = desk.gateway
-    flood.send(*(Query(number, b"?", False) for number in range(100)))
+    flood.send(*(Query(number, b"?", True) for number in range(100)))
     await desk.until(lambda: desk.counted["client.busy"] == 70)
     assert held.held
     admin.send(Query(1, b"!", True), submit(2), submit(3), Query(4, b"!", True))
@@ -365,13 +367,13 @@ async def test_a_request_nobody_understands_is_answered_before_the_end(desk):
 async def test_a_renewal_of_too_many_leases_is_refused_before_it_is_read(desk):
     client = await desk.connect()
     client.send(Renew(1, tuple(range(RENEW_LEASES_MAX))))
-    await desk.until(lambda: desk.gateway.others)
+    await desk.until(lambda: desk.gateway.urgent)
     client.send(Renew(2, (7,) * 2_000_000))
     (reply,) = await client.receive()
     assert (reply.id, reply.reason) == (0, RefusalReason.MALFORMED)
     assert await client.closed()
     assert desk.counted == {"client.dropped.body": 1}
-    assert len(desk.gateway.others) == 1
+    assert len(desk.gateway.urgent) == 1
 
 
 async def test_with_a_full_inbox_clients_are_slowed_down_and_none_is_refused(desk, monkeypatch):
@@ -418,10 +420,11 @@ async def test_bytes_of_what_is_no_command_slow_clients_down_too(desk, monkeypat
     client.send(*[large] * 20)
     held = desk.gateway
     await desk.until(lambda: held.held)
-    assert held.others.bytes >= 100_000
-    while held.others:
-        assert held.others.take()[1] == large
-    assert held.others.bytes == 0
+    inbox = held.held[0].held_by
+    assert inbox.bytes >= 100_000
+    while inbox:
+        assert inbox.take()[1] == large
+    assert inbox.bytes == 0
     held.flush()
     assert not held.held
 
@@ -443,8 +446,8 @@ async def test_a_reader_that_reads_nothing_is_dropped(desk):
     client.send(StatusRequest(1))
     good.send(StatusRequest(1))
     held = desk.gateway
-    await desk.until(lambda: len(held.others) == 2)
-    asked = list(held.others)
+    await desk.until(lambda: len(held.urgent) == 2)
+    asked = list(held.urgent)
     held.write_bytes_max = 1 << 20
     slow = next(c for c, _ in asked if c.transport.get_extra_info("peername")[1] == _port(client))
     other = next(c for c, _ in asked if c is not slow)
@@ -471,7 +474,7 @@ async def test_over_the_limit_the_oldest_stranger_makes_room(desk):
     held.connections_max = 3
     known = await desk.connect()
     known.send(StatusRequest(1))
-    await desk.until(lambda: held.others)
+    await desk.until(lambda: held.urgent)
     stranger = await desk.connect()
     newer = await desk.connect()
     newest = await desk.connect()
@@ -479,9 +482,10 @@ async def test_over_the_limit_the_oldest_stranger_makes_room(desk):
     assert desk.counted == {"client.too_many_connections": 1}
     for number, client in enumerate((known, newer, newest), 2):
         client.send(StatusRequest(number))
-    await desk.until(lambda: len(held.others) == 4)
-    refused = await desk.connect()
-    assert await refused.closed(), "all others are known: the new one must go"
+    await desk.until(lambda: len(held.urgent) == 4)
+    await desk.connect()
+    await desk.until(lambda: held.guests)
+    assert len(held.connections) == 3, "all others are known: the new one is a guest"
 
 
 @pytest.mark.slow
@@ -491,32 +495,34 @@ async def test_idle_connections_make_room_when_all_are_known(desk):
     clients = [await desk.connect(), await desk.connect()]
     for number, client in enumerate(clients):
         client.send(StatusRequest(number))
-    await desk.until(lambda: len(held.others) == 2)
+    await desk.until(lambda: len(held.urgent) == 2)
     first, second = held.connections
-    assert await (await desk.connect()).closed(), "none was idle for long"
+    await desk.connect()
+    await desk.until(lambda: held.guests)  # none was idle for long
     second.since -= IDLE_S_MIN + 2
     first.since -= IDLE_S_MIN + 1
     newer = await desk.connect()
     assert await clients[1].closed(), "it was idle the longest"
     newer.send(StatusRequest(3))
     clients[0].send(StatusRequest(4))
-    await desk.until(lambda: len(held.others) == 4)
+    await desk.until(lambda: len(held.urgent) == 4)
     assert desk.counted == {"client.too_many_connections": 2}
 
 
 async def test_one_certificate_holds_its_share_of_the_connections_and_no_more(desk):
     held = desk.gateway
-    assert held.holder_connections_max == CONNECTIONS_MAX // 4
+    assert held.holder_connections_max == held.connections_max * 3 // 4
     held.holder_connections_max = 2
     clients = [await desk.connect("listener") for _ in range(2)]
     for client in clients:
         client.send(StatusRequest(1))
-    await desk.until(lambda: len(held.others) == 2)
-    assert await (await desk.connect("listener")).closed()
+    await desk.until(lambda: len(held.urgent) == 2)
+    await desk.connect("listener")
+    await desk.until(lambda: held.guests)
     assert desk.counted == {"client.too_many_of_one_holder": 1}
     for client in (await desk.connect(), *clients):
         client.send(StatusRequest(2))
-    await desk.until(lambda: len(held.others) == 5)
+    await desk.until(lambda: len(held.urgent) == 5)
 
 
 async def test_who_asks_only_for_what_is_denied_stays_a_stranger(desk):
@@ -539,7 +545,7 @@ async def test_who_was_revoked_is_told_once_and_its_connections_end(desk):
     other = await desk.connect()
     for client in (asking, idle, other):
         client.send(StatusRequest(1))
-    await desk.until(lambda: len(held.others) == 3)
+    await desk.until(lambda: len(held.urgent) == 3)
     held.revoke(frozenset({serial}))
     held.sweep()  # as the voter does, each second
     asking.send(StatusRequest(7), StatusRequest(8))
@@ -562,7 +568,7 @@ async def test_who_was_revoked_is_told_once_and_its_connections_end(desk):
     assert await silent.closed()
     assert desk.counted == {"client.revoked": 4}
     other.send(StatusRequest(2))
-    await desk.until(lambda: len(held.others) == 4)
+    await desk.until(lambda: len(held.urgent) == 4)
 
 
 async def test_who_was_revoked_pushes_nobody_out(desk):
@@ -573,7 +579,7 @@ async def test_who_was_revoked_pushes_nobody_out(desk):
     held.revoke(frozenset({papers(desk.cluster, "listener").holder.serial}))
     assert await (await desk.connect("listener")).closed()
     stranger.send(StatusRequest(1))
-    await desk.until(lambda: held.others)
+    await desk.until(lambda: held.urgent)
 
 
 async def test_of_unfinished_frames_so_many_bytes_are_held_and_who_holds_most_goes(
@@ -635,3 +641,99 @@ async def test_the_first_clients_of_a_large_batch_are_answered_before_its_end(de
     desk.gateway.flush()
     assert [await each.receive(4) for each in clients[:2]] == [answers[1:]] * 2
     assert await clients[2].receive(5) == answers
+
+
+async def test_renewals_statuses_and_administration_wait_behind_no_reads(desk):
+    client, held = await desk.connect(), desk.gateway
+    client.send(Query(1, b"", False), Query(2, b"", True), submit(3))
+    client.send(Renew(4, (1,)), StatusRequest(5), HandOverRequest(6, 0))
+    await desk.until(lambda: len(held.urgent) == 3)
+    assert [[each.id for _, each in inbox] for inbox in held.inboxes] == [[4, 5, 6], [2], [1]]
+
+
+async def test_large_writes_of_others_do_not_pause_a_client_with_a_small_one(desk, monkeypatch):
+    monkeypatch.setattr(gateway, "INBOX_BYTES_MAX", 100_000)
+    issue(desk.cluster, Grant("bulk", "admin"))
+    bulk, node, held = await desk.connect("bulk"), await desk.connect(), desk.gateway
+    node.send(submit(1))
+    await desk.until(lambda: held.submits)
+    bulk.send(submit(1, 150_000))
+    await desk.until(lambda: held.held)
+    node.send(submit(2))
+    await desk.until(lambda: len(held.submits) == 3)
+    assert [each.holder.grant.name for each in held.held] == ["bulk"]
+    held.sweep()
+    assert held.overload.latest == Overload(1, "writes", "bulk")
+
+
+@pytest.mark.parametrize(
+    ("files", "nodes"), [(1024, 384), (4096, 2000), (8192, 4096), (65_536, 12_288), (-1, 12_288)]
+)
+def test_connections_fit_the_open_files_and_those_the_nodes_of_one_certificate(files, nodes):
+    connections, waiting = gateway.connection_limits(files)
+    assert files < 0 or connections + waiting + gateway.GUESTS_MAX + gateway.OTHER_FILES <= files
+    assert connections * 3 // 4 >= nodes
+
+
+async def test_a_full_voter_serves_an_admin_and_tells_others_why_until_it_has_capacity(desk):
+    held = desk.gateway
+    held.connections_max = 1
+    issue(desk.cluster, Grant("late", "reader"))
+    first = await desk.connect("listener")
+    first.send(StatusRequest(1))
+    await desk.until(lambda: held.urgent)
+    late, admin = await desk.connect("late"), await desk.connect()
+    late.send(Query(2, b"", True), StatusRequest(3))
+    admin.send(submit(4))
+    await desk.until(lambda: len(held.urgent) == 2 and held.submits)
+    held.flush()
+    why = "too many client connections: the limit is 1"
+    assert await late.receive() == [Refusal(2, RefusalReason.BUSY, 0, why)]
+    held.sweep()
+    assert held.overload.latest == Overload(1, "connections", "listener")
+    first.writer.transport.abort()
+    await desk.until_gone()
+    late.send(Query(5, b"", True))
+    await desk.until(lambda: held.others)
+    assert (len(held.connections), len(held.guests)) == (1, 1)
+
+
+async def test_guests_are_bounded_and_an_admin_is_the_last_to_go(desk, monkeypatch):
+    monkeypatch.setattr(gateway, "GUESTS_MAX", 2)
+    held = desk.gateway
+    held.holder_connections_max = 1
+    clients = []
+    for name in ("admin", "listener", "admin", "listener", "listener"):
+        clients.append(await desk.connect(name))
+        clients[-1].send(StatusRequest(1))
+        await desk.until(lambda: len(held.urgent) == len(clients))
+    (told,) = await clients[3].receive()
+    assert told.detail.endswith("the limit is 1 for the certificate 'listener'")
+    assert await clients[3].closed()
+    assert [each.holder.grant.name for each in held.guests] == ["admin", "listener"]
+
+
+@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux shows who has hung up")
+async def test_the_newest_of_a_crowd_is_served_early_and_who_has_given_up_never(desk, monkeypatch):
+    held, entry, served = desk.gateway, desk.cluster.voter(1), []
+
+    def take(sock):
+        served.append(sock.getpeername())
+        sock.close()
+        desk.changed.set()
+
+    monkeypatch.setattr(held._queue, "_take", take)
+    assert not held.is_crowded()
+    crowd = [  # all are connected before the loop runs again
+        desk.stack.enter_context(socket.create_connection((entry.host, entry.client_port)))
+        for _ in range(40)
+    ]
+    for sock in crowd[5:15]:
+        sock.sendall(b"the beginning of a handshake")
+        sock.close()
+    waiting = [sock.getsockname() for sock in crowd[:5] + crowd[15:]]
+    await desk.until(lambda: served)
+    assert held.is_crowded()
+    await desk.until(lambda: len(served) + desk.counted["client.tls_unfinished"] == 40)
+    assert served[:2] == [waiting[0], waiting[-1]]
+    assert sorted(served) == sorted(waiting)

@@ -3,23 +3,29 @@
 import itertools
 from types import SimpleNamespace
 
+import pytest
+
 from tests.work import Work
 from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.metadata.commands import LeaseGrant, LeaseRevoke, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     Ballot,
     Kind,
+    Query,
     RefusalReason,
     Renew,
     Submit,
     Value,
     encode_value,
 )
-from trex_paxos.voters.server.leadership import EXPIRIES_PER_TURN, Leadership
+from trex_paxos.voters.server.leadership import EXPIRIES_PER_TURN, RECONNECT_S_MAX, Leadership
+from trex_paxos.voters.server.read_queue import READS_MAX
 from trex_paxos.voters.server.replica import Replica
 
 BALLOT = Ballot(0, 1, 1)
+LIST = Query(9, b"", True)
 
 
 def caller(name):
@@ -53,11 +59,15 @@ def test_each_command_of_a_batch_needs_a_session_of_its_sender():
 class Timekeeper:
     """A leadership whose lease clock runs, on a replica that begins with ``count`` long leases."""
 
+    open = False
+    holder = SimpleNamespace(serial="keeper")
+
     def __init__(self, count):
         self.now_s = 0.0
         self.replica = Replica(MetadataMachine(), bytes(32))
         self.role = SimpleNamespace(ballot=BALLOT, barrier=0, next_slot=1, counted=0, beat_acked=0)
         self.refused = []
+        self.is_crowded = lambda: False
         self.leadership = Leadership(
             None, self.role, 80, self.replica, self.refuse, lambda: self.now_s
         )
@@ -92,7 +102,7 @@ class Timekeeper:
             self.role.beat_acked += 1
             for _ in range(4):
                 self.leadership.tick()
-            expired += self.leadership.expired_leases(self.role)
+            expired += self.leadership.expired_leases(self.role, is_crowded=self.is_crowded)
         return expired
 
 
@@ -129,12 +139,12 @@ def test_a_renewal_that_waits_for_its_answer_keeps_the_lease():
     lease = keeper.apply(LeaseGrant(200))
     keeper.renew(lease)
     assert keeper.beat(10) == []
-    keeper.leadership.reads.clear()
+    keeper.leadership.answer_renewals(keeper.role, lambda: False)
     assert keeper.beat(2) == [lease]
 
 
 def test_a_renewal_that_is_refused_as_busy_renews(monkeypatch):
-    monkeypatch.setattr("trex_paxos.voters.server.leadership.READS_MAX", 0)
+    monkeypatch.setattr("trex_paxos.voters.server.read_queue.READS_MAX", 0)
     keeper = Timekeeper(1)
     lease = keeper.apply(LeaseGrant(500))
     keeper.beat(4)
@@ -152,3 +162,25 @@ def test_the_time_left_is_full_until_the_clock_counts_and_never_negative():
     assert (keeper.beat(10), left_ms(lease)) == ([lease], 0)
     keeper.apply(LeaseRevoke(lease))
     assert left_ms(lease) is None
+
+
+@pytest.mark.parametrize("crowded_s", [5, 1000])
+def test_a_new_leader_ends_no_lease_while_a_crowd_connects_but_not_for_ever(crowded_s):
+    keeper = Timekeeper(1)
+    lease = keeper.apply(LeaseGrant(200))
+    keeper.is_crowded = lambda: keeper.now_s < crowded_s
+    while not (expired := keeper.beat()):
+        pass
+    assert expired == [lease]
+    assert keeper.now_s == pytest.approx(min(crowded_s, RECONNECT_S_MAX), abs=0.11)
+
+
+def test_a_renewal_is_answered_while_reads_wait():
+    keeper, replies = Timekeeper(1), []
+    keeper.open, keeper.reply, keeper.role.beat = True, replies.append, keeper.role.beat_acked
+    for _ in range(READS_MAX):
+        keeper.leadership.take_read(SimpleNamespace(fixed=0), keeper.role, keeper, LIST)
+    keeper.renew(1)
+    keeper.beat()
+    keeper.leadership.answer_renewals(keeper.role, lambda: True)
+    assert [reply.body for reply in replies] == [encode_body((1,))]

@@ -93,8 +93,8 @@ from trex_paxos.voters.net.multicast import multicast_receiver, multicast_sender
 from trex_paxos.voters.server import (
     accept_batching,
     checks,
-    leadership,
     publisher,
+    read_queue,
     requests,
     startup,
 )
@@ -426,7 +426,7 @@ async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(her
             lambda: (
                 read.done()
                 or (
-                    (reads := new._leadership.reads)
+                    (reads := new._leadership.reads.unconfirmed)
                     and new.state.role.beat_acked > reads[0].after_beat
                 )
             ),
@@ -1072,7 +1072,7 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
 
 @pytest.mark.slow
 async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatch):
-    monkeypatch.setattr(leadership, "READS_BYTES_MAX", 1000)
+    monkeypatch.setattr(read_queue, "READS_BYTES_MAX", 1000)
     await here.start()
     leader = await here.leader()
     async with Asker(here.cluster, leader.config.voter) as client:
@@ -1080,7 +1080,7 @@ async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatc
         replies = await asyncio.wait_for(asyncio.gather(*asked), SOON_S)
         refused = [each.reason for each in replies if isinstance(each, Refusal)]
         assert refused == [RefusalReason.BUSY] * 17, "all came at once"
-        assert leader._leadership.reads_bytes == 0
+        assert leader._leadership.reads.bytes == 0
         reply = await asyncio.wait_for(client.begin(lambda i: Query(i, bytes(1000), True)), SOON_S)
         assert not isinstance(reply, Refusal)
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import select
 import socket
 import ssl
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -26,6 +28,11 @@ HANDSHAKE_S: Final = 5.0
 """Seconds that a TLS handshake may take."""
 GOODBYE_S: Final = 0.5
 """Seconds that a client of a :class:`TlsAcceptor` has to complete the TLS shutdown."""
+ACCEPTS_AT_ONCE: Final = 64
+"""Connections that a :class:`QueueingAcceptor` accepts, or finds abandoned, in one pass of the
+loop."""
+CROWD: Final = 16
+"""This many connections that wait for their handshake are a crowd."""
 LOG: Final = logging.getLogger("trex.accepting")
 
 
@@ -34,13 +41,16 @@ async def accept(listening: socket.socket) -> socket.socket:
     ``InvalidStateError`` if it is cancelled just as a connection arrives."""
     while True:
         try:
-            sock, _ = listening.accept()
+            return _accept_now(listening)
         except BlockingIOError:
             await anyio.wait_readable(listening)
-        else:
-            keep_socket_from_children(sock)
-            sock.setblocking(False)
-            return sock
+
+
+def _accept_now(listening: socket.socket) -> socket.socket:
+    sock, _ = listening.accept()
+    keep_socket_from_children(sock)
+    sock.setblocking(False)
+    return sock
 
 
 class Acceptor:
@@ -109,12 +119,16 @@ class Acceptor:
     async def _accept(self) -> None:
         while True:
             try:
-                self._take(await accept(self._listening))
+                sock = await self._next()
+                self._take(sock)
                 await self.pause()
             except (OSError, MemoryError) as error:
                 with suppress(MemoryError):
                     self.accept_failed(error)
                 await asyncio.sleep(ACCEPT_AGAIN_S)
+
+    async def _next(self) -> socket.socket:
+        return await accept(self._listening)
 
     def _take(self, sock: socket.socket) -> None:
         task = self._loop.create_task(self._connect(sock))
@@ -197,3 +211,69 @@ class TlsAcceptor(Acceptor):
         self._count("tls_refused")
         if self._refused is not None:
             self._refused(error)
+
+
+class QueueingAcceptor(TlsAcceptor):
+    """A TLS acceptor for a port to which thousands of clients connect at once.
+
+    Up to ``waiting_max`` connections wait here, instead of in the kernel. The oldest and the newest
+    get a handshake in turns: so none waits for ever, and an operator who comes after a crowd need
+    not wait for all of it. A connection whose client has given up gets no handshake.
+    """
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        factory: Callable[[], asyncio.BaseProtocol],
+        context: ssl.SSLContext,
+        limits: HandshakeLimits,
+        count: Callable[[str], None],
+        refused: Callable[[ssl.SSLError], None] | None,
+        waiting_max: int,
+    ) -> None:
+        super().__init__(listening, factory, context, limits, count, refused)
+        self.crowded_s = -float("inf")
+        """The loop time at which a crowd was last waiting."""
+        self._waiting: deque[socket.socket] = deque()
+        self._waiting_max = waiting_max
+        self._takes_newest = False
+
+    async def aclose(self) -> None:
+        """Also close the connections that wait."""
+        try:
+            await super().aclose()
+        finally:
+            while self._waiting:
+                self._waiting.pop().close()
+
+    async def _next(self) -> socket.socket:
+        waiting = self._waiting
+        while True:
+            if not waiting:
+                waiting.append(await accept(self._listening))
+            self._accept_more()
+            if len(waiting) >= CROWD:
+                self.crowded_s = self._loop.time()
+            for _ in range(min(len(waiting), ACCEPTS_AT_ONCE)):
+                is_newest = self._takes_newest and len(waiting) >= CROWD
+                sock = waiting.pop() if is_newest else waiting.popleft()
+                if not _has_hung_up(sock):
+                    self._takes_newest = not is_newest
+                    return sock
+                sock.close()
+                self._count("tls_unfinished")
+            await asyncio.sleep(0)
+
+    def _accept_more(self) -> None:
+        with suppress(OSError):  # none is left; `accept` reports any other error later
+            for _ in range(min(ACCEPTS_AT_ONCE, self._waiting_max - len(self._waiting))):
+                self._waiting.append(_accept_now(self._listening))
+
+
+def _has_hung_up(sock: socket.socket) -> bool:
+    """Whether the other end has closed ``sock``. Only Linux shows that while data is unread."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    poll = select.poll()
+    poll.register(sock, select.POLLRDHUP)
+    return bool(poll.poll(0))

@@ -12,6 +12,7 @@ LEASE_CLOCK = "voters/server/lease_clock.py"
 LISTENER_WAITS = "voters/server/listener_waits.py"
 PUBLISHER = "voters/server/publisher.py"
 RECONFIGURATION = "voters/server/admin/reconfiguration.py"
+READ_QUEUE = "voters/server/read_queue.py"
 REQUESTS = "voters/server/requests.py"
 RING_READS = "voters/server/sliced/ring_reads.py"
 STARTUP = "voters/server/startup.py"
@@ -20,6 +21,30 @@ VOTE_GATE = "voters/server/loop/vote_gate.py"
 VOTER = "voters/server/voter.py"
 
 MUTANTS = (
+    one(
+        "overload-renewal-waits-behind-reads",
+        "renewals have a queue of their own at the leader",
+        LEADERSHIP,
+        "queue = self.renewals if isinstance(request, Renew | LeaseQuery) else self.reads",
+        "queue = self.reads",
+        "voters/server/test_leadership.py::test_a_renewal_is_answered_while_reads_wait",
+    ),
+    one(
+        "overload-crowd-loses-leases",
+        "a new leader ends no lease while a crowd waits to connect",
+        LEADERSHIP,
+        "RECONNECT_S_MAX and is_crowded():",
+        "RECONNECT_S_MAX and False:",
+        "voters/server/test_leadership.py::test_a_new_leader_ends_no_lease_while_a_crowd_connects_but_not_for_ever",
+    ),
+    one(
+        "overload-crowd-keeps-leases-for-ever",
+        "new connections delay the end of leases only for a bounded time",
+        LEADERSHIP,
+        "if self._clock() < self._began_s + RECONNECT_S_MAX and is_crowded():",
+        "if is_crowded():",
+        "voters/server/test_leadership.py::test_a_new_leader_ends_no_lease_while_a_crowd_connects_but_not_for_ever",
+    ),
     one(
         "catch-up-is-never-started",
         "a voter starts each catch-up that a step asks for",
@@ -105,9 +130,9 @@ MUTANTS = (
     one(
         "read-of-a-deposed-leader",
         "a read is answered once a round begun after its arrival is acknowledged",
-        LEADERSHIP,
-        "            if role.beat_acked <= read.after_beat or self._replica.applied",
-        "            if self._replica.applied",
+        READ_QUEUE,
+        "waiting[0].after_beat < beat_acked and ",
+        "",
         "voters/server/test_voter.py::test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write",
     ),
     one(
@@ -251,8 +276,8 @@ MUTANTS = (
         "voter-hides-what-is-unread-from-leases",
         "the voter tells the lease clock which connections it does not read",
         "voters/server/voter.py",
-        "expired_leases(role, clients.others, clients.unread)",
-        "expired_leases(role, clients.others)",
+        "clients.urgent, clients.unread, clients.is_crowded",
+        "clients.urgent",
         "voters/server/test_voter.py::test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported",
     ),
     one(

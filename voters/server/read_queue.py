@@ -1,0 +1,122 @@
+"""A leader's queue of linearizable requests: first confirmed in order, then answered fairly.
+
+A request is *unconfirmed* until a later heartbeat round is acknowledged and its slot is applied.
+Then it is *ready*. Ready requests are served round-robin between certificates, and between the
+connections of each, so a client with many reads delays only itself. Pure: callers pass the time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator
+from typing import Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.wire.messages import Await, AwaitEnd, LeaseQuery, Query, Renew, SessionQuery
+from trex_paxos.voters.net.clients import bytes_of
+from trex_paxos.voters.server.callers import Caller
+
+READS_MAX: Final = 8192
+"""Maximum number of requests in one queue. As many again are a reserve for small requests of
+callers that have few, so that a flood does not keep the others out."""
+READS_BYTES_MAX: Final = 16 << 20
+"""The same limit in bytes of those requests."""
+FEW_READS: Final = 256
+"""A certificate with fewer ready requests may use the reserve, and so may a connection with
+none."""
+READY_S_MAX: Final = 1.0
+"""A query is shed if it has been ready for this long behind others of its connection. Its client
+then learns that the leader is busy, and the leader does not work for callers that have given up."""
+
+Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd
+"""A request that is answered only after a later heartbeat round has been acknowledged."""
+
+
+class QueuedRead(msgspec.Struct):
+    """A request that waits for a heartbeat round after ``after_beat``, and for slot ``applied``."""
+
+    caller: Caller
+    request: Read
+    after_beat: int
+    applied: int
+    ready_s: float = 0.0
+
+
+class ReadQueue:
+    """Requests of one kind that a leader has taken and not yet answered."""
+
+    def __init__(self) -> None:
+        self.unconfirmed: Final[deque[QueuedRead]] = deque()
+        self.bytes = 0
+        self._count = 0
+        self._ready: dict[str, dict[Caller, deque[QueuedRead]]] = {}
+        """By certificate serial and by connection, each in the order in which they are served."""
+        self._ready_counts: Counter[str] = Counter()
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[QueuedRead]:
+        for callers in self._ready.values():
+            for reads in callers.values():
+                yield from reads
+        yield from self.unconfirmed
+
+    def add(self, read: QueuedRead) -> bool:
+        """Queue ``read``. Returns False if too many are waiting."""
+        size = bytes_of(read.request)
+        is_full = self._count >= READS_MAX or self.bytes + size > READS_BYTES_MAX
+        if is_full and not self._fits_reserve(read.caller, size):
+            return False
+        self.unconfirmed.append(read)
+        self._count += 1
+        self.bytes += size
+        return True
+
+    def _fits_reserve(self, caller: Caller, size: int) -> bool:
+        if self._count >= 2 * READS_MAX or size * READS_MAX > READS_BYTES_MAX:
+            return False
+        serial = caller.holder.serial
+        return self._ready_counts[serial] < FEW_READS or caller not in self._ready[serial]
+
+    def needs_round(self, beat: int) -> bool:
+        """Whether a request has arrived since the round ``beat`` began."""
+        return bool(self.unconfirmed) and self.unconfirmed[-1].after_beat == beat
+
+    def confirm(self, beat_acked: int, applied: int, now_s: float) -> None:
+        """Make the requests ready that waited for at most this round and this slot."""
+        waiting = self.unconfirmed
+        while waiting and waiting[0].after_beat < beat_acked and waiting[0].applied <= applied:
+            read = waiting.popleft()
+            read.ready_s = now_s
+            serial = read.caller.holder.serial
+            self._ready.setdefault(serial, {}).setdefault(read.caller, deque()).append(read)
+            self._ready_counts[serial] += 1
+
+    @property
+    def has_ready(self) -> bool:
+        """Whether :meth:`take` may be called."""
+        return bool(self._ready)
+
+    def take(self, now_s: float) -> tuple[QueuedRead, list[QueuedRead]]:
+        """Remove the next ready request. Returns it, and the queries of its connection that are
+        shed. So each connection gets an answer in its turn, however long that took."""
+        serial = next(iter(self._ready))
+        callers = self._ready.pop(serial)
+        caller = next(iter(callers))
+        reads = callers.pop(caller)
+        first, shed = reads.popleft(), []
+        while reads and reads[0].ready_s < now_s - READY_S_MAX and type(reads[0].request) is Query:
+            shed.append(reads.popleft())
+        for read in (first, *shed):
+            self.bytes -= bytes_of(read.request)
+        self._count -= 1 + len(shed)
+        self._ready_counts[serial] -= 1 + len(shed)
+        if reads:
+            callers[caller] = reads
+        if callers:
+            self._ready[serial] = callers
+        else:
+            del self._ready_counts[serial]
+        return first, shed
