@@ -99,9 +99,9 @@ class NodeRoutes:
     async def _work(self, _watch: Watch, request: Request) -> Response:
         """Report what a node has copied, and get its next work. Call it in a loop, one at a time.
 
-        It answers when there is something to copy or to delete, when the node has a new status, when
-        `trex ring may-stop` asks whether it works, or when `wait` is over. Finish deleting before
-        the next request for this node.
+        It answers when there is something to copy or to delete, when the node has a new status,
+        when `trex ring may-stop` asks whether it works, or when `wait` is over. Finish deleting
+        before the next request for this node.
         """
         about = self._admitted(request)
         body = await body_of(request, REPORT_BYTES_MAX, BODY_S)

@@ -1,23 +1,35 @@
-"""Whether members of a ring may be stopped now: ``trex ring may-stop``."""
+"""Whether members of a ring may be stopped now: ``trex ring may-stop``.
+
+A node that has just died, or whose disk has, counts as current until its lease ends. So the other
+owners of the keys must show that they work. One transaction asks them, and each answers with one
+write. No other node writes or is asked anything.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
-from trex_paxos.core.metadata.nodes import health
-from trex_paxos.core.metadata.nodes.view import named
-from trex_paxos.core.metadata.plans import probe_key
+import anyio
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes import health, notes
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
 from trex_paxos.voters import do
 from trex_paxos.voters.client.plan_steps import look
-from trex_paxos.voters.client.wait_applied import wait_applied
-from trex_paxos.voters.driver.errors import Behind, Rejected
+from trex_paxos.voters.client.wait_applied import PAUSE_S, ask_applied
+from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 RUNNING_S: Final = 5.0
 """How long a node may take to show that it is running."""
+QUESTIONS_MAX: Final = 512
+"""Maximum number of nodes that one transaction asks."""
+READERS: Final = 32
+"""How many answers are waited for at a time."""
 
 
 async def why_not_stop(client: Client, names: Collection[str], deadline_s: float | None) -> str:
@@ -27,18 +39,97 @@ async def why_not_stop(client: Client, names: Collection[str], deadline_s: float
     if unknown := sorted(set(names) - view.members.keys()):
         why = f"The ring of {first} has no member {named(unknown)}. `trex members` lists them"
         raise Rejected("not_found", why)
-    if why := health.why_not_stop(view.nodes, names):
+    why = health.why_not_stop(view.nodes, names)
+    if why or not view.has_nodes:
         return why
-    # A node that has just died still counts as current, until its lease ends.
-    silent: tuple[str, ...] = ()
     others = view.nodes.relied_on(names)
-    if view.has_nodes:
-        slot = (await client.put(probe_key(first), "", deadline_s=deadline_s)).slot
-        await client.txn(then=[do.delete_all(probe_key(first))], deadline_s=deadline_s)
-        try:
-            await wait_applied(client, slot, deadline_s=RUNNING_S, ring=view.name, only=others)
-        except Behind as error:
-            silent = error.members
+    silent = await _silent(client, view.nodes, sorted(others), deadline_s)
+    if why := health.why_not_stop(view.nodes, names, silent):
+        return f"{why}. {_why_silent(view.nodes, sorted(silent))}"
     nodes = (await look(client, first, deadline_s, view)).nodes
     unasked = nodes.relied_on(names) - others
-    return health.why_not_stop(nodes, names, {*silent, *unasked})
+    return health.why_not_stop(nodes, names, silent | unasked)
+
+
+def _why_silent(view: NodeRing, names: Sequence[str]) -> str:
+    why = f"No sign of work within {RUNNING_S:g} s from {named(names)}"
+    rows = (view.members[name] for name in names)
+    if any(row.node is not None and not row.node.listens for row in rows):
+        why += (
+            ". A node over HTTP gives it by its requests for work, if its listener is newer than "
+            "TRex 0.3.0"
+        )
+    return why
+
+
+async def _silent(
+    client: Client, view: NodeRing, names: Sequence[str], deadline_s: float | None
+) -> set[str]:
+    """Those of the members ``names`` that do not show in time that they work."""
+    if not names:
+        return set()
+    slot = await _ask(client, names, deadline_s)
+    ends_s = anyio.current_time() + RUNNING_S
+    rows = [view.members[name] for name in names]
+    answering = [row.id for row in rows if notes.answers_questions(view, row)]
+    listening = [row for row in rows if not notes.answers_questions(view, row)]
+    silent = await _without_answer(client, answering, slot, ends_s, deadline_s)
+    for at in range(0, len(listening), APPLIED_NAMES_MAX):
+        silent |= await _behind(client, listening[at : at + APPLIED_NAMES_MAX], slot, ends_s)
+    return silent
+
+
+async def _ask(client: Client, names: Sequence[str], deadline_s: float | None) -> int:
+    """Write the questions, and return the slot of the first. They end with their lease, and are
+    never deleted before: another caller may have written the same keys since."""
+    lease = (await client.grant(round(2000 * RUNNING_S), deadline_s=deadline_s)).slot
+    slots = []
+    for at in range(0, len(names), QUESTIONS_MAX):
+        keys = map(notes.asked_key, names[at : at + QUESTIONS_MAX])
+        questions = [do.put(key, "", lease=lease) for key in keys]
+        slots.append((await client.txn(then=questions, deadline_s=deadline_s)).slot)
+    return slots[0]
+
+
+async def _without_answer(
+    client: Client, names: Sequence[str], slot: int, ends_s: float, deadline_s: float | None
+) -> set[str]:
+    """The nodes among ``names`` that answer no question from ``slot`` on until ``ends_s``."""
+    unread, silent = list(names), set(names)
+    errors: list[TrexError] = []
+
+    async def has_answered(name: str) -> bool:
+        key = notes.shown_key(name)
+        while True:
+            entry = await client.get(key, deadline_s=deadline_s)
+            if notes.slot_shown(entry) >= slot:
+                return True
+            if anyio.current_time() >= ends_s:
+                return False
+            with anyio.CancelScope(deadline=ends_s):
+                await client.wait_changed(key, entry.slot if entry else 0, deadline_s=RUNNING_S)
+
+    async def read() -> None:
+        try:
+            while unread and not errors:
+                if await has_answered(name := unread.pop()):
+                    silent.remove(name)
+        except TrexError as error:  # raised below, not in a group
+            errors.append(error)
+
+    async with anyio.create_task_group() as group:
+        for _ in range(READERS):
+            group.start_soon(read)
+    if errors:
+        raise errors[0]
+    return silent
+
+
+async def _behind(client: Client, members: Sequence[Member], slot: int, ends_s: float) -> set[str]:
+    """The ``members`` whose listeners do not apply ``slot`` until ``ends_s``."""
+    while True:
+        behind = set(await ask_applied(client, slot, members))
+        members = [each for each in members if each.id in behind]
+        if not behind or anyio.current_time() >= ends_s:
+            return behind
+        await anyio.sleep(PAUSE_S)

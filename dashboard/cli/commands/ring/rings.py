@@ -33,7 +33,8 @@ NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5
 """Up to this ratio of the largest share to the smallest, a ring counts as even."""
 ASK_AGAIN_S: Final = 0.5
-"""The pause of `may-stop --wait` after a no."""
+"""The pause of `may-stop --wait` after its first no. Each further one is twice as long."""
+ASK_AGAIN_S_MAX: Final = 4.0
 
 
 @ring_app.callback(invoke_without_command=True)
@@ -135,8 +136,9 @@ async def ring_may_stop(
 ) -> None:
     """Ask whether these members of one ring may be stopped together now.
 
-    They may if every key that they own can still be written without them. The answer reserves
-    nothing, so let only one script stop nodes at a time.
+    They may if every key that they own can still be written without them. Only nodes count that
+    show now that they work. The answer reserves nothing, so let only one script stop nodes at a
+    time.
 
     Exit code 0: yes; 1: no, or there is no such member; 4 or 5: too few voters answer.
     """
@@ -154,11 +156,13 @@ async def ring_may_stop(
 
 async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> str:
     """Ask until the answer is yes, for ``wait_s`` at most. Returns the last answer."""
+    import random
+
     import anyio
 
     from trex_paxos.voters.driver.errors import OutcomeUnknown, Unavailable
 
-    ends_s, said = anyio.current_time() + wait_s, ""
+    ends_s, said, pause_s = anyio.current_time() + wait_s, "", ASK_AGAIN_S
     while True:
         try:
             why = await client.plans.why_not_stop(*members)
@@ -171,7 +175,9 @@ async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> st
                 return why
         if why != said:
             say(said := why)
-        await anyio.sleep(min(ASK_AGAIN_S, max(0, ends_s - anyio.current_time())))
+        left_s = max(0, ends_s - anyio.current_time())
+        await anyio.sleep(min(pause_s * random.SystemRandom().uniform(0.75, 1), left_s))
+        pause_s = min(2 * pause_s, ASK_AGAIN_S_MAX)
 
 
 @ring_app.command("create")
