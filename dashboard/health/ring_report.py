@@ -143,12 +143,12 @@ def _for(verb: str, *words: str) -> str:
 
 def _of_nodes(view: NodeRing, wait: PlanWait) -> RingWait:
     plan = wait.plan
-    members: tuple[str, ...] = (plan.member,)
+    members: tuple[str, ...] = (plan.member, *plan.others)
     if plan.change == "join":
         members = tuple(place.id for place in plan.places)
     if not wait.is_stuck:
         advice = ""
-    elif plan.successor and not plan.places:
+    elif steps.obstacle_of(view, msgspec.structs.replace(plan, accepts_loss=True)) is not None:
         advice = f"To give up instead: {_for('cancel', plan.member)}."
     elif steps.obstacle_of(view, plan) is not None:
         advice = _past_obstacle(view, plan.member, wait.members)

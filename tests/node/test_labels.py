@@ -100,8 +100,7 @@ def test_a_node_is_renamed_by_the_command_that_its_refusal_names(store, replicas
     assert "a disk of its own" in refusal(store, "d", disk), "while c runs"
     store.stop(c)
     why = refusal(store, "d", disk)
-    assert "If no other node has that data, add --accept-loss" in why
-    follow(store, why, *(["--accept-loss"] if replicas == 1 else []))
+    follow(store, why)
     (d,) = store.join("d", on=disk)
     assert store.row(c) is None and store.values() == {"value"}
     assert f"data of the node {d.name!r}" in refusal(store, "c", disk)
@@ -117,11 +116,10 @@ def test_a_renaming_that_is_cancelled_deletes_nothing_and_the_old_name_works(sto
     store.stop(c)
     disk = store.disk(c)
     follow(store, refusal(store, "e", disk))
-    disk.before["fetch"] = gate = store.gate()
+    store.cut_off.add(a.name)  # it is the runner, and would rename at once
     e = store.start("e", on=disk)
-    soon(gate.reached.is_set)
     store.client.plans.cancel(c.name)
-    gate.open()
+    store.cut_off.clear()
     store.wait_current(*store.join("f"))  # a later node joins, so e has had its turn
     assert e.status == "joining"
     store.stop(e)

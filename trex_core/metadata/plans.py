@@ -19,7 +19,9 @@ A plan of a named ring moves thousands of ranges, so its key holds them packed: 
 the members once, and each of ``packed`` is (start, end, before, after) with positions in that list.
 
 The nodes of a store carry out their plans themselves (``nodes.steps``). Nothing else can change
-their ring, so such a plan records only the new places of its members, and no moves.
+their ring, so such a plan records only the new places of its members, and no moves. From level 8
+on it may remove several nodes, or change the ring's settings. Its ``member`` is then the ring's
+prefix and ``@settings``.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata.commands import (
+    MEMBER_TOKENS_MAX,
+    RENAMED_TOKENS_MAX,
     Change,
     ConfigEntry,
     Member,
@@ -45,7 +50,8 @@ from trex_paxos.core.metadata.commands import (
     with_node,
 )
 from trex_paxos.core.metadata.places import RingPlace
-from trex_paxos.core.metadata.ring import Effect, Move, Ring, key_token
+from trex_paxos.core.metadata.ring import TOKEN_MAX, Effect, Move, Ring, RingSettings, key_token
+from trex_paxos.core.metadata.rings.specs import SETTINGS, key_fault, key_of
 from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.metadata.transitions import apply
 
@@ -56,8 +62,10 @@ FETCHED_PREFIX: Final = "ring-fetched/"
 PLAN_BYTES_MAX: Final = 512 << 10
 """Maximum size of a plan's value, in bytes. Enough for a few thousand ranges."""
 
-ChangeKind: TypeAlias = Literal["join", "leave", "move", "replace"]
+ChangeKind: TypeAlias = Literal["join", "leave", "move", "replace", "settings"]
 Step: TypeAlias = Literal["prepared", "started"]
+_SEVERAL: Final = "leave_several"
+"""The stored change of a plan with ``others``. An older client would else finish only a part."""
 _Position: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -97,11 +105,17 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     """The node that replaces ``member``."""
     is_automatic: bool = False
     """Whether the ring has begun it, because ``member`` was down for long."""
+    others: tuple[str, ...] = ()
+    """The nodes that leave together with ``member``."""
+    settings: RingSettings | None = None
+    """The settings that the ring gets."""
+    passes: int = 0
+    """How often it has taken so long that it has let another plan pass."""
 
     @property
     def leavers(self) -> tuple[str, ...]:
         """The members that it removes."""
-        return (self.member,) if self.change in ("leave", "replace") else ()
+        return (self.member, *self.others) if self.change in ("leave", "replace") else ()
 
     @property
     def key(self) -> str:
@@ -125,7 +139,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
                 return MemberUpdate(self.member, state="up")
             case "leave" | "replace":
                 return MemberLeave(self.member)
-            case "move":  # pragma: no branch - there is no other
+            case "move" | "settings":  # pragma: no branch - there is no other
                 return MemberUpdate(
                     self.member, weight=self.weight, zone=self.zone, tokens=self.tokens
                 )
@@ -179,7 +193,10 @@ def plan_of(entry: ConfigEntry) -> Plan:
 def _decoded(text: bytes) -> Plan:
     fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
     if "of_nodes" in fields:
-        return msgspec.json.decode(msgspec.json.encode({**fields, "moves": ()}), type=Plan)
+        change = {"change": "leave"} if "others" in fields else {}
+        return msgspec.json.decode(
+            msgspec.json.encode({**fields, **change, "moves": ()}), type=Plan
+        )
     if "packed" not in fields:
         return msgspec.json.decode(text, type=Plan)
     given = msgspec.json.decode(text, type=_Packed)
@@ -196,10 +213,31 @@ def _check_places(plan: Plan) -> None:
     """Raise unless members could have the places that ``plan`` gives. Any writer can put any text
     into its key, and every node and listener builds the ring after it."""
     for zone, weight, tokens in {(each.zone, each.weight, each.tokens) for each in plan.places}:
-        member_after(None, MemberJoin("any", zone=zone, weight=weight, tokens=tokens))
+        member_after(None, MemberJoin("any", zone=zone, weight=weight))
+        if tokens is not None and not _are_tokens(tokens, plan):
+            raise ValueError("a member cannot have these tokens")
+    if (plan.change == "settings") != (plan.settings is not None):
+        raise ValueError("only a plan of settings has settings, and it must have them")
+    if plan.settings is not None and (fault := settings_fault("any", plan.settings)):
+        raise ValueError(fault)
     if plan.change == "move":
         anyone = member_after(None, MemberJoin("any"))
         member_after(anyone, msgspec.structs.replace(plan, member="any").last)
+
+
+def _are_tokens(tokens: tuple[int, ...], plan: Plan) -> bool:
+    """A node that moves may have kept more tokens under a new name than others can be given."""
+    most = RENAMED_TOKENS_MAX if plan.change == "move" else MEMBER_TOKENS_MAX
+    is_counted = 0 < len(tokens) == len(set(tokens)) <= most
+    return is_counted and min(tokens) >= 0 and max(tokens) <= TOKEN_MAX
+
+
+def settings_fault(ring: str, settings: RingSettings) -> str:
+    """What is wrong with ``settings`` for ``ring``; empty if nothing is."""
+    for part in SETTINGS:
+        if fault := key_fault(key_of(ring, part), str(getattr(settings, part)), STAMPS_LEVEL):
+            return f"{part} {fault}"
+    return ""
 
 
 def plan_text(plan: Plan) -> str:
@@ -209,6 +247,8 @@ def plan_text(plan: Plan) -> str:
         return msgspec.json.encode(stored).decode()
     fields = msgspec.to_builtins(msgspec.structs.replace(stored, moves=()))
     del fields["moves"]  # so a version that does not know such a plan cannot misread it
+    if plan.others:
+        fields["change"] = _SEVERAL
     if plan.of_nodes:
         return msgspec.json.encode(fields).decode()
     holders = sorted({member for move in plan.moves for member in (*move.before, *move.after)})
@@ -247,6 +287,11 @@ def lost_sources(plan: Plan, members: Mapping[str, Member]) -> tuple[str, ...]:
 def failure_key(member: str) -> str:
     """The key that says why ``member`` fails to get its ranges. It is on the member's lease."""
     return f"{FETCHED_PREFIX}{member}@failure"
+
+
+def progress_key(member: str) -> str:
+    """The key with the time at which a long copy of ``member`` has last got an answer."""
+    return f"{FETCHED_PREFIX}{member}@progress"
 
 
 def probe_key(member: str) -> str:

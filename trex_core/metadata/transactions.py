@@ -46,6 +46,7 @@ from trex_paxos.core.metadata.commands import (
     MemberRangeCompare,
     MemberUpdate,
     NodeHold,
+    NodeRename,
     NodesCompare,
     NodeUpdate,
     Operation,
@@ -53,6 +54,7 @@ from trex_paxos.core.metadata.commands import (
     PlacesCompare,
     Reason,
     Rejection,
+    SettingsApply,
     Txn,
     TxnDone,
     Write,
@@ -197,6 +199,8 @@ class _Work:
             ):
                 if lease == GRANTED:
                     operation = msgspec.structs.replace(operation, lease=state.slot)
+            case NodeRename() | SettingsApply():
+                pass
             case ConfigPut() | ConfigDelete() | MemberLeave() | NodeUpdate():  # pragma: no branch
                 pass
         self._count_rows(self._write(operation))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trex_paxos.core.levels import ETCD_LEVEL
+from trex_paxos.core.levels import ETCD_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.claims import claimed
@@ -38,11 +38,13 @@ from trex_paxos.core.metadata.commands import (
     MemberLeave,
     MemberUpdate,
     NodeHold,
+    NodeRename,
     NodeUpdate,
     Reason,
     RejectedResult,
     Rejection,
     Row,
+    SettingsApply,
     Txn,
     Write,
     decode_command,
@@ -56,6 +58,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvDone, Level4
 from trex_paxos.core.metadata.kv.keys import strays_in
 from trex_paxos.core.metadata.kv.transitions import apply_kv
+from trex_paxos.core.metadata.nodes import asked_settings
 from trex_paxos.core.metadata.nodes import transitions as nodes
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, TOKEN_MAX
 from trex_paxos.core.metadata.rings.rules import check_settings
@@ -99,6 +102,8 @@ def apply(
         keys = [each for each in changes if each.kind == "config"]
         if keys:
             check_settings(after, [each.key for each in keys])
+        if command[1] >= STAMPS_LEVEL and isinstance(decoded, Txn):
+            asked_settings.check_not_asked_again(after, decoded)
         if before.nodes or after.nodes:
             nodes.check_changes(before, after, decoded, changes)
     except Rejection as rejection:
@@ -143,7 +148,7 @@ def _of_later_level(
     return after, result, changes
 
 
-def _apply_write(state: MetadataState, command: Write) -> Applied:
+def _apply_write(state: MetadataState, command: Write) -> Applied:  # noqa: C901 - a case for each
     """Apply one write, on its own or as part of a transaction."""
     match command:
         case ConfigPut(key=key, value=value):
@@ -161,6 +166,11 @@ def _apply_write(state: MetadataState, command: Write) -> Applied:
             return _node_hold(state, command)
         case NodeUpdate():
             return _node_update(state, command)
+        case NodeRename(id=name, old=old):
+            heir = _member(state, name)
+            return _member_written(state, heir, nodes.renamed(state, _member(state, old), heir))
+        case SettingsApply(key=key):
+            return _settings_apply(state, key)
         case MemberUpdate():
             return _member_update(state, command)
         case MemberLeave(id=name):
@@ -229,6 +239,14 @@ def _config_cas(state: MetadataState, command: ConfigCas | BytesCas) -> Applied:
     if command.value is not None:
         return _config_put(state, command.key, command.value)
     return _config_delete(state, command.key)
+
+
+def _settings_apply(state: MetadataState, key: str) -> Applied:
+    after, changes = _config_delete(state, key)
+    for setting, value in asked_settings.writes_of(state, key):
+        after, written = _config_put(after, setting, value)
+        changes += written
+    return after, changes
 
 
 # --- members -----------------------------------------------------------------------------------

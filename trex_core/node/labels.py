@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.commands import RENAMED_TOKENS_MAX, Member
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, typed
 
@@ -69,6 +69,11 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
     if (holder := _other_node_with(view, name, disk)) is not None:
         if not _is_renamed(view, holder, name):
             raise UnknownDataError(_of_another_node(name, holder, may_rename=True))
+        if view.layout.ring.tokens_held(holder.id) > RENAMED_TOKENS_MAX:
+            raise UnknownDataError(
+                f"{_of_another_node(name, holder)}. It cannot be renamed, because it has over "
+                f"{RENAMED_TOKENS_MAX} tokens"
+            )
         return disk
     if view.disk_of(name) == disk:  # its join was cut short
         return disk
@@ -156,7 +161,4 @@ def _of_another_node(name: str, holder: Member, *, may_rename: bool = False) -> 
     if not may_rename:
         return why
     command = f"trex ring replace {typed(holder.id)} {typed(name)}"
-    return (
-        f"{why}. To rename it, run `{command}`, and start {name} again. If no other node has that "
-        "data, add --accept-loss: what is on this disk stays"
-    )
+    return f"{why}. To rename it, run `{command}`, and start {name} again"

@@ -18,7 +18,8 @@ from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
 
 REMOVAL_MS: Final = 1000
-"""While a ring removes dead nodes by itself, its runner looks at their times at this interval."""
+"""The runner looks at the times at this interval: of a started plan, and of the nodes that are down
+if the ring removes them by itself."""
 
 
 class Informed(msgspec.Struct, omit_defaults=True):
@@ -59,7 +60,8 @@ class Runner(Part):
             return Wait()
         step = steps.next_step(view, now_ms)
         if step is None:
-            return Wait(None if remove_after_s_of(view.config, view.name) is None else REMOVAL_MS)
+            removes = remove_after_s_of(view.config, view.name) is not None
+            return Wait(REMOVAL_MS if removes or view.started is not None else None)
         return self.informed.question(step.after_slot, step.awaited, me.name) or Send(step.txn)
 
     def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002

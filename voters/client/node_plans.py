@@ -16,9 +16,12 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Member, NodesCompare, NodeUpdate, Txn
 from trex_paxos.core.metadata.nodes import faults, health, steps
+from trex_paxos.core.metadata.nodes.asked_settings import settings_id
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.plans import Plan, PlanError, member_after
+from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, settings_fault
+from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
@@ -57,24 +60,60 @@ def by_themselves(member: str) -> Rejected:
 def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
     """The step that queues ``asked``; the plan, if it is there already. Raises Rejected."""
     member = node_in(view, asked.member)
-    if status_of(member) == "joining":
-        raise refused(f"{member.id} is joining, and has no ranges yet. To undo that, stop it")
-    known = next((plan for plan in view.plans if plan.member == member.id), None)
+    for name in (member.id, *asked.others):
+        if ring_name_of(view.specs, name) != view.name:
+            raise Rejected("invalid", f"{name} is not of the ring of {member.id}. Use two plans")
+        if status_of(node_in(view, name)) == "joining":
+            raise refused(f"{name} is joining, and has no ranges yet. To undo that, stop it")
+    known = plan_with(view, member.id)
     if known is not None and not known.is_automatic:
         if _wish(known) != _wish(asked):
-            raise refused(
-                f"There is another plan for {member.id}: {known.change}. Wait for its end, or "
-                f"cancel it: `trex ring cancel {member.id}`"
-            )
+            raise _another_plan(member.id, known)
         if known.accepts_loss or not asked.accepts_loss:
             return known
     _check_change(view, member, asked)
     # A plan that is written again waits for its turn again, and its earlier reports are deleted.
-    return steps.request(view, replace(asked, slot=0 if known is None else known.slot), now_ms())
+    txn = steps.request(view, replace(asked, slot=0 if known is None else known.slot), now_ms())
+    for name in asked.others:
+        other = plan_with(view, name)
+        if other is not None and other is not known:
+            if not other.is_automatic:
+                raise _another_plan(name, other)
+            undone = steps.cancellation(other)
+            txn = Txn((*txn.compare, *undone.compare), (*txn.then, *undone.then))
+    return txn
+
+
+def requested_settings(view: NodeRing, settings: RingSettings) -> Plan | Txn:
+    """As :func:`requested`, for the ring's ``settings``."""
+    member = settings_id(view.specs, view.name)
+    if fault := settings_fault(view.name, settings):
+        raise Rejected("invalid", fault)
+    if member in view.members or ring_name_of(view.specs, member) != view.name:
+        raise refused(f"This plan needs the id {member}, which a member or another ring has taken")
+    if (known := plan_with(view, member)) is not None:
+        if known.settings != settings:
+            raise _another_plan(member, known)
+        return known
+    if why := steps.why_unfit(view, settings):
+        raise refused(why)
+    return steps.request_settings(view, settings, now_ms())
+
+
+def plan_with(view: NodeRing, name: str) -> Plan | None:
+    """The plan of the member ``name``, or the one by which it leaves with others."""
+    return next((plan for plan in view.plans if name in (plan.member, *plan.others)), None)
+
+
+def _another_plan(name: str, known: Plan) -> Rejected:
+    return refused(
+        f"There is another plan for {name}: {known.change}. Wait for its end, or cancel it: "
+        f"`trex ring cancel {name}`"
+    )
 
 
 def _wish(plan: Plan) -> tuple[object, ...]:
-    return plan.change, plan.weight, plan.zone, plan.tokens, plan.successor
+    return plan.change, plan.weight, plan.zone, plan.tokens, plan.successor, plan.leavers
 
 
 def node_in(view: NodeRing, name: str) -> Member:
@@ -93,7 +132,13 @@ def _check_change(view: NodeRing, member: Member, asked: Plan) -> None:
         member_after(member, asked.last)
     except PlanError as error:
         raise Rejected("invalid", f"{member.id}: {error}") from error
-    is_needed = ring.members <= ring.settings.replication_factor
+    left = ring.members - len(asked.leavers)
+    is_needed = left < ring.settings.replication_factor
+    if asked.others and is_needed and not asked.accepts_loss:
+        raise refused(
+            f"The ring would have {left} nodes for {ring.settings.replication_factor} copies. "
+            "Name fewer nodes, or first lower the copies with `trex ring set`"
+        )
     if asked.change == "leave" and is_needed and not asked.accepts_loss:
         raise refused(
             f"{member.id} is needed: the ring has {ring.members} nodes for "
@@ -126,12 +171,12 @@ def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Tx
     nodes = [each.id for each in returning if health.return_obstacle(view, each)]
     for wait in health.plan_waits(view):
         plan = wait.plan
-        is_absent = plan.successor and not plan.places
-        if plan.accepts_loss or is_absent or steps.obstacle_of(view, plan) is None:
+        is_of_use = steps.obstacle_of(view, replace(plan, accepts_loss=True)) is None
+        if not is_of_use or steps.obstacle_of(view, plan) is None:
             continue
         if plan.change == "join":
             nodes += (place.id for place in plan.places if place.id in view.members)
-        elif not names or plan.member in names:
+        elif not names or not {plan.member, *plan.others}.isdisjoint(names):
             again = replace(plan, step="prepared", places=(), accepts_loss=True, is_automatic=False)
             return (plan.member,), steps.request(view, again, now_ms())
     chosen = tuple(name for name in nodes if not names or name in names)
@@ -152,6 +197,8 @@ async def run(
         nodes = view.nodes
         wait = _wait_for(nodes, plan)
         if wait is None:
+            if plan.settings is not None:  # the settings were read before the plans
+                nodes = (await look(client, member, before=view)).nodes
             return _ended(nodes, plan)
         left_s = ends - anyio.current_time()
         if left_s <= 0:
@@ -172,9 +219,8 @@ async def run(
 
 def _plan_for(view: NodeRing, name: str) -> Plan:
     """The plan of the member ``name``. A join and a return stand for themselves."""
-    for plan in view.plans:
-        if plan.member == name:
-            return plan
+    if (plan := plan_with(view, name)) is not None:
+        return plan
     if name not in view.members or status_of(node_in(view, name)) in ("current", "down"):
         raise Rejected("not_found", f"There is no plan for {name}: it has ended, or none was made")
     return Plan("join", "prepared", (), member=name, ring=view.name, of_nodes=True)
@@ -192,7 +238,10 @@ def _wait_for(view: NodeRing, plan: Plan) -> health.PlanWait | health.NodeWait |
 def _ended(view: NodeRing, plan: Plan) -> Plan:
     """``plan``, which is gone. Raises Rejected unless it has finished."""
     row = view.members.get(plan.member)
-    if plan.change == "join":
+    if plan.settings is not None:
+        if plan.settings != view.layout.ring.settings:
+            raise refused("The plan of the settings was cancelled. The ring is as it was")
+    elif plan.change == "join":
         if row is None or status_of(row) != "current":
             report = health.report_of(view, plan.member)
             why = "Start it again" if report is None else faults.in_words(plan.member, report)

@@ -167,6 +167,9 @@ class RingView(msgspec.Struct, frozen=True):
     def plan(self, member: str) -> Plan:
         """The plan for ``member``. Raises Rejected if there is none."""
         if member not in self.plans:
+            for plan in self.plans.values():
+                if member in plan.others:
+                    return plan
             why = f"There is no plan for {member}: it has ended, or none was prepared"
             raise Rejected("not_found", why)
         return self.plans[member]
@@ -340,7 +343,8 @@ async def _view(
     by_id = {member.id: member for member in members}
     config = {entry.key: entry for entry in (*plans, *fetched)}
     if any(member.node for member in members):
-        for part in NODE_SETTINGS:
+        is_setting = any(plan.settings for plan in found)  # the factor's slot proves such a plan
+        for part in (*NODE_SETTINGS, *(["replication_factor"] if is_setting else ())):
             if entry := await client.get(key_of(name, part), deadline_s=deadline_s):
                 config[entry.key] = entry
     own = plans_of_nodes(found, specs, name)

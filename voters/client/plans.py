@@ -10,16 +10,19 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from types import NoneType
 from typing import TYPE_CHECKING, Final
 
 import anyio
 import msgspec
 
-from trex_paxos.core.metadata.commands import MemberUpdate, Txn
-from trex_paxos.core.metadata.nodes.steps import cancellation
+from trex_paxos.core.levels import STAMPS_LEVEL
+from trex_paxos.core.metadata.commands import TOKENS_MAX, MemberUpdate, Txn
+from trex_paxos.core.metadata.nodes.asked_settings import settings_id
+from trex_paxos.core.metadata.nodes.steps import LEAVES_MAX, cancellation
 from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
-from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of, ring_name_of
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import holds, may_stop, node_plans
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
@@ -59,8 +62,9 @@ class Plans:
     not repeated. A step that is not possible yet raises Rejected, with what has to come first.
 
     The nodes of a store (:func:`trex_paxos.open_node`) join, copy and take all steps by themselves.
-    In their ring a client only asks for :meth:`leave`, :meth:`move` or :meth:`replace`. Such a plan
-    waits for its turn without a deadline, and :meth:`run` waits for its end.
+    In their ring a client only asks for :meth:`leave`, :meth:`move`, :meth:`replace` or
+    :meth:`set`. Such a plan waits for its turn without a deadline, and :meth:`run` waits for its
+    end.
     """
 
     def __init__(self, client: Client) -> None:
@@ -104,21 +108,78 @@ class Plans:
     async def leave(
         self,
         member: str,
-        *,
+        *others: str,
         wait_s: float = 0.0,
         accept_loss: bool = False,
         deadline_s: float | None = None,
     ) -> Plan:
         """Prepare a plan that removes ``member``. It keeps its ranges until the plan is finished.
-        With ``accept_loss`` the plan does not wait for ranges that have no source."""
+        With ``accept_loss`` the plan does not wait for ranges that have no source.
+
+        In a ring of nodes, ``others`` leave by the same plan, so their data moves only once. That
+        needs feature level 8."""
         asked = Plan("leave", "prepared", (), member=member, accepts_loss=accept_loss)
+        if others and len(names := sorted({member, *others})) > 1:
+            if len(names) > LEAVES_MAX:
+                raise Rejected("quota", f"At most {LEAVES_MAX} nodes can leave by one plan")
+            await self._need_level("A plan for several nodes", deadline_s)
+            asked = msgspec.structs.replace(asked, member=names[0], others=tuple(names[1:]))
         return await self._prepare(asked, None, wait_s, deadline_s)
+
+    async def set(
+        self,
+        *,
+        ring: str = "",
+        replicas: int | None = None,
+        spread: str | None = None,
+        tokens_per_weight: int | None = None,
+        deadline_s: float | None = None,
+    ) -> Plan | None:
+        """Prepare a plan that changes the settings of a ring of nodes. Returns None if the ring has
+        them already. Give the plan's ``member`` to :meth:`run` or :meth:`cancel`. With other
+        ``tokens_per_weight``, nodes that have explicit tokens get derived ones.
+
+        It needs feature level 8, and the right to write the ring's settings."""
+        parts = zip(SETTINGS, (replicas, spread, tokens_per_weight), strict=True)
+        given = {part: value for part, value in parts if value is not None}
+        if not given:
+            raise Rejected(
+                "invalid", "Say what is to change: replicas, spread or tokens per weight"
+            )
+        if any(type(each) not in (int, NoneType) for each in (replicas, tokens_per_weight)):
+            raise TypeError("replicas and tokens_per_weight must be int")
+        await self._need_level("A plan of settings", deadline_s)
+        first = await look_at_ring(self._client, ring, deadline_s)
+        member = settings_id(first.specs, ring)
+        elsewhere = 0
+        if (tokens_per_weight or 0) > first.ring.settings.tokens_per_weight:
+            elsewhere = await self._tokens_outside(ring, deadline_s)
+
+        def decide(view: RingView) -> Plan | Edit:
+            settings = msgspec.structs.replace(view.ring.settings, **given)
+            asked = Plan("settings", "prepared", (), member=member, settings=settings)
+            if settings == view.ring.settings and member not in view.plans:
+                return asked
+            if not view.has_nodes:
+                raise refused(
+                    "This ring has no nodes of a store, so no plan can move its data. While it "
+                    f"has no data, use `trex config put {key_of(ring, next(iter(given)))} VALUE`"
+                )
+            decided = node_plans.requested_settings(view.nodes, settings)
+            own = settings.tokens_per_weight * sum(each.weight for each in view.nodes.nodes)
+            if elsewhere and own + elsewhere > TOKENS_MAX:
+                raise Rejected("quota", f"All rings would have over {TOKENS_MAX} tokens. Use fewer")
+            return _shown(view, asked, decided)
+
+        plan = await self._step(member, decide, deadline_s)
+        return plan if plan.slot else None
 
     async def replace(
         self, member: str, by: str, *, accept_loss: bool = False, deadline_s: float | None = None
     ) -> Plan:
         """Prepare a plan in which the new node ``by`` takes the place of the node ``member``. Start
-        that node afterwards. ``accept_loss`` is as for :meth:`leave`."""
+        that node afterwards. If it has the disk of ``member``, that is only a new name, and nothing
+        moves. ``accept_loss`` is as for :meth:`leave`."""
         asked = Plan("replace", "prepared", (), member=member, successor=by)
 
         def decide(view: RingView) -> Plan | Edit:
@@ -332,6 +393,24 @@ class Plans:
 
     # --- internals --------------------------------------------------------------------------
 
+    async def _need_level(self, what: str, deadline_s: float | None) -> None:
+        level = (await self._client.driver.find_leader(deadline_s)).level
+        if level < STAMPS_LEVEL:
+            raise Rejected(
+                "level",
+                f"{what} needs feature level {STAMPS_LEVEL}, because older nodes cannot read it. "
+                f"The cluster is at {level}. Raise it with `trex upgrade raise`",
+            )
+
+    async def _tokens_outside(self, ring: str, deadline_s: float | None) -> int:
+        """How many tokens the other rings have, as far as this client may read them."""
+        count = 0
+        for info in await self._client.rings.list(deadline_s=deadline_s):
+            if info.name != ring:
+                for each in await self._client.members(ring=info.name, deadline_s=deadline_s):
+                    count += len(each.tokens or ()) or each.weight * info.tokens_per_weight
+        return count
+
     async def _prepare(
         self, asked: Plan, given: MemberUpdate | None, wait_s: float, deadline_s: float | None
     ) -> Plan:
@@ -398,9 +477,15 @@ def _by_hand(view: RingView, member: str) -> RingView:
 
 def _prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
     """The first step of a plan, in either kind of ring."""
+    if asked.others and not view.has_nodes and asked.member in view.members:
+        raise refused("Only the nodes of a store can leave by one plan. Name one member at a time")
     if not view.has_nodes or asked.change == "join":
         return prepared(_by_hand(view, asked.member), asked, given)
-    decided = node_plans.requested(view.nodes, asked)
+    return _shown(view, asked, node_plans.requested(view.nodes, asked))
+
+
+def _shown(view: RingView, asked: Plan, decided: Plan | Txn) -> Plan | Edit:
+    """What was ``decided`` about a plan of nodes, with the moves of that plan."""
     if isinstance(decided, Plan):
         return view.with_moves(decided)
     plan = msgspec.structs.replace(asked, of_nodes=True, ring=view.name)
@@ -448,6 +533,7 @@ class BlockingPlans:
     join = blocking(Plans.join)
     leave = blocking(Plans.leave)
     move = blocking(Plans.move)
+    set = blocking(Plans.set)
     replace = blocking(Plans.replace)
     start = blocking(Plans.start)
     fetched = blocking(Plans.fetched)

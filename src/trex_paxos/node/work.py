@@ -15,21 +15,24 @@ from anyio.abc import TaskGroup
 from anyio.lowlevel import RunVar
 
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+from trex_paxos.core.metadata.nodes.steps import SILENT_TURN_MS
 from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.plans import progress_key
 from trex_paxos.core.node import actions
 from trex_paxos.core.node.actions import Action, Outcome
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.part import Part
-from trex_paxos.listeners.listener import DeadlineError, replica_of
+from trex_paxos.listeners.listener import DeadlineError, replica_of, report_soon
+from trex_paxos.node.copies import CopyCall
 from trex_paxos.node.lease import NodeLease, log
-from trex_paxos.node.peers import Peer, answer_of, peer_of, text_of
+from trex_paxos.node.peers import Peer, answer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.voters.client import node_plans
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.plan_steps import look_at_ring, now_ms
-from trex_paxos.voters.driver.errors import Rejected
+from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 STREAM_S: Final = 1.0
 """The interval at which a node looks whether its listener follows the log."""
@@ -75,12 +78,14 @@ class NodeWork:
 
     def start(self) -> None:
         """Work until the tasks are cancelled. That waits for a deletion."""
+        self._position.wakes_parts = self._machine.is_woken
         for part in self._machine.parts:
             self._tasks.start_soon(self._run, part)
         self._tasks.start_soon(self._watch_stream)
 
     async def _run(self, part: Part) -> None:
         position, woken, waits_for = self._position, asyncio.Event(), ""
+        position.of_parts.add(woken.set)
         with position.watching(woken.set):
             while True:
                 action: Action = actions.Wait()
@@ -126,7 +131,8 @@ class NodeWork:
             async with lock:
                 view = position.view
                 if (wanted := machine.preparation(view)) != self._prepared:
-                    await call_aside(partial(machine.prepare, view))
+                    if await call_aside(partial(machine.prepare, view)):
+                        report_soon(position.listener)
                     self._prepared = wanted
         return position.view
 
@@ -138,7 +144,7 @@ class NodeWork:
             case actions.Grant():
                 return await self._lease.grant()
             case actions.AskVoters():
-                await position.listener.barrier(BARRIER_S)
+                await self._catch_up(BARRIER_S)
             case actions.ReadRing():
                 return (await look_at_ring(self._client, position.view.name)).nodes
             case actions.Copy():
@@ -159,16 +165,26 @@ class NodeWork:
                 raise AssertionError(f"the program has no function for {action}")
         return None
 
+    async def _catch_up(self, deadline_s: float) -> None:
+        """Wait until the view has all that was committed before. The listener's barrier would open
+        connections to the voters, while the client has one to the leader already."""
+        ends_s = anyio.current_time() + deadline_s
+        slot = await self._client.driver.settled_slot(deadline_s)
+        await self._position.listener.wait_applied(slot, max(0.0, ends_s - anyio.current_time()))
+
     async def _copy(self, action: actions.Copy) -> actions.Copied:
-        """Have the program copy, from one source after the other. A copy that is given up is not
-        cancelled: only its own end shows that no thread of it is left to disturb a deletion."""
+        """Have the program copy, from one source after the other. If it deletes, a copy that is
+        given up is not cancelled: only its own end shows that no thread of it is left to disturb a
+        deletion."""
         position, outcome = self._position, actions.Copied({}, {})
         me = position.me
 
-        async def copy(peer: Peer, ranges: TokenRanges) -> None:
+        async def copy(call: CopyCall, peer: Peer, ranges: TokenRanges) -> None:
             try:
-                await self._calls.copy(peer, ranges)
-                outcome.answers[peer.id] = answer_of(peer, "copy")
+                with call.scope:
+                    await self._calls.copy(peer, ranges)
+                    outcome.answers[peer.id] = answer_of(peer, "copy")
+                    call.answers += 1
             except Exception as error:  # noqa: BLE001 - whatever the program's code raises
                 outcome.errors[peer.id] = error_text(error)
             finally:
@@ -179,14 +195,31 @@ class NodeWork:
             has_ended = each.source in outcome.answers or each.source in outcome.errors
             return has_ended or not self._machine.transfers.wants(me, position.view, each)
 
-        for each in action.copies:
-            if not is_over(each):
-                source = position.view.members[each.source]
-                peer = peer_of(source, each.stamp, carries_stamps=me.carries_stamps)
-                me.copies += 1
-                self._tasks.start_soon(copy, peer, TokenRanges(each.ranges))
-                await position.until(partial(is_over, each))
+        calls: list[CopyCall] = []
+        async with anyio.create_task_group() as showing:
+            showing.start_soon(self._show_progress, calls)
+            for each in action.copies:
+                if not is_over(each):
+                    calls.append(call := CopyCall())
+                    source = position.view.members[each.source]
+                    peer = call.peer(source, each.stamp, carries_stamps=me.carries_stamps)
+                    me.copies += 1
+                    self._tasks.start_soon(copy, call, peer, TokenRanges(each.ranges))
+                    await position.until(partial(is_over, each))
+                    call.give_up(may_cancel=self._calls.delete is None)
+            showing.cancel_scope.cancel()
         return outcome
+
+    async def _show_progress(self, calls: list[CopyCall]) -> None:
+        """While ``calls`` get answers, say so, or their plan would have to let others pass."""
+        shown, me = 0, self._position.me
+        while True:
+            await anyio.sleep(SILENT_TURN_MS / 3000)
+            answers, view = sum(call.answers for call in calls), self._position.view
+            if answers > shown and view.started is not None:
+                with suppress(TrexError):
+                    await self._client.put(progress_key(me.name), str(now_ms()), lease=me.lease)
+                    shown = answers
 
     async def _watch_stream(self) -> None:
         position = self._position
@@ -204,13 +237,12 @@ class NodeWork:
                 position.wake()
 
     async def _is_following(self) -> bool:
-        listener = self._position.listener
-        replica = replica_of(listener)
+        replica = replica_of(self._position.listener)
         behind_s = replica.lateness.ms(replica.now_ms()) / 1000
-        if max(time.monotonic() - replica.led_s, behind_s) < SILENCE_S:
+        if replica.is_building or max(time.monotonic() - replica.led_s, behind_s) < SILENCE_S:
             return True
-        with suppress(DeadlineError):
-            await listener.barrier(STREAM_S)
+        with suppress(DeadlineError, TrexError):
+            await self._catch_up(STREAM_S)
             return True
         return False
 

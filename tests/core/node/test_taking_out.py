@@ -107,7 +107,8 @@ def test_a_ring_does_not_remove_a_node_that_is_held_out():
     log = StampLog("abcd", remove_after_s=1)
     log.blame("a", is_held=True)
     log.expire("a")
-    assert log.next(now_ms=10**12) is None
+    log.must(log.next(now_ms=10**12).txn)  # a note of the hold
+    assert log.next(now_ms=10**12) is None and not log.view.plans
 
 
 # --- stepping down

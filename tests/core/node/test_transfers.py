@@ -211,7 +211,7 @@ def test_the_runner_finishes_a_plan_after_those_that_lose_ranges_have_seen_it():
     runner = Process.live(log, "a")
     log.ask("leave", "b")
     assert Process.live(log, "c").next("runner") == Wait()
-    assert runner.until("runner") == Wait() and log.view.started
+    assert runner.until("runner") == Wait(REMOVAL_MS) and log.view.started
     log.fetch()
     question = runner.next("runner")
     assert names(question) == "be" and question.slot == log.view.started.slot

@@ -313,6 +313,22 @@ def leave(history: History, name: str) -> None:
     history.world.ask(Plan("leave", "prepared", (), member=name))
 
 
+def leave_together(history: History, name: str) -> None:
+    other = history.chance.choice([each for each in NAMES if each != name])
+    history.world.ask(Plan("leave", "prepared", (), member=name, others=(other,)))
+
+
+def change_settings(history: History, _: str) -> None:
+    chance = history.chance
+    settings = {
+        "replication_factor": chance.choice((1, 2, 3, 3, 4)),
+        "spread": chance.choice(("none", "zone", "balanced")),
+        "tokens_per_weight": chance.randint(1, 3),
+    }
+    chosen = chance.sample(sorted(settings.items()), chance.randint(1, 3))
+    history.world.ask_for_settings(**dict(chosen))
+
+
 def replace(history: History, name: str) -> str:
     """Returns the successor; "" if there is no free name."""
     world = history.world
@@ -401,6 +417,8 @@ EVENTS = {
     fill_disk: 1,
     lose_data: 0.3,
     leave: 2,
+    leave_together: 1.5,
+    change_settings: 2,
     replace: 2,
     move: 2,
     cancel: 1,
@@ -416,7 +434,7 @@ WITH_LABELS = {
     mount_foreign_disk: 0.4,
     swap_disks: 0.3,
     back_up_or_restore: 1,
-    rename: 0.3,
+    rename: 1,
 }
 """The events that a store survives only if all its programs carry stamps and keep labels."""
 

@@ -16,6 +16,7 @@ from tests.node.simulation.voters import Voters
 from trex_paxos.core.metadata.nodes.copying import accepts_loss
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.plans import Plan
 
 
 class Promise(NamedTuple):
@@ -31,6 +32,13 @@ class Shown(NamedTuple):
 
     disk: Disk
     wipes: int
+
+
+def _renaming(before: NodeRing, view: NodeRing) -> Plan | None:
+    """The plan of ``before`` that has ended without having been started, if there is one."""
+    gone = (plan for plan in before.plans if plan.member not in view.members)
+    renamings = (plan for plan in gone if plan.successor and plan.step == "prepared")
+    return next((plan for plan in renamings if plan.member in before.members), None)
 
 
 class Judge:
@@ -145,7 +153,9 @@ class Judge:
             if row.lease in self.shown:
                 self._take_disk(row.id, self.shown.pop(row.lease))
         has_moved = view.layout is not before.layout and bool(before.nodes)
-        if has_moved and (before.started or view.layout.ring.members):
+        if has_moved and (plan := _renaming(before, view)) is not None:
+            self._after_renaming(before, plan)
+        elif has_moved and (before.started or view.layout.ring.members):
             self._after_plan(before)
         for key in KEYS:
             owners = view.layout.ring.replicas(key)
@@ -164,11 +174,26 @@ class Judge:
         plan = before.started
         assert plan is not None, "the ring has changed without a plan"
         self._tasks.note(f"finished {plan.change}")
+        if plan.others:
+            self._tasks.note("several have left")
+        if self._view.min_current > before.min_current:
+            self._tasks.note("m has risen by a plan")
         if plan.is_automatic:
             self._tasks.note("removed by the ring")
         for name in before.layout.outcome(plan).gainers:
             if (status := status_of(before.members[name])) in ("down", "returning"):
                 self._tasks.note(f"finished with a gainer that is {status}")
+        self._remove_disks(plan)
+
+    def _after_renaming(self, before: NodeRing, plan: Plan) -> None:
+        self._tasks.note("renamed")
+        for key in KEYS:
+            owners = before.layout.ring.replicas(key)
+            renamed = {plan.successor if name == plan.member else name for name in owners}
+            assert set(self._view.layout.ring.replicas(key)) == renamed, f"{key} has moved"
+        self._remove_disks(plan)
+
+    def _remove_disks(self, plan: Plan) -> None:
         for disk in self.disks:
             if disk.node in plan.leavers and not disk.removed_slot:
                 disk.removed_slot = self._view.slot

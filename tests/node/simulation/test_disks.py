@@ -24,7 +24,8 @@ from trex_paxos.core.node.holding import LABEL_MS
 
 def rename(world, name, heir):
     """Ask for that plan, and move the disk. Returns the disk."""
-    stop(world, name)
+    if name in world.running:
+        stop(world, name)
     disk = world.disks[heir] = world.disks.pop(name)
     disk.heir = heir
     world.ask(Plan("replace", "prepared", (), member=name, successor=heir))
@@ -86,12 +87,12 @@ def test_an_operator_gives_a_node_a_new_name():
 def test_a_node_whose_renaming_is_cancelled_does_not_join_with_the_data_of_another():
     with store() as world:
         disk = rename(world, "c", "d")
-        hang(world, "copy")
+        hang(world, "runner")
         world.start("d")
-        world.run_until(lambda: world.running["d"].me.copies)
-        world.cancel(world.view.started)
+        reach(world, "d", "joining")
+        world.cancel(world.view.plans[0])
         world.tasks.run(20)
-        release(world, "copy")
+        release(world, "runner")
         world.settle()
         assert status(world, "d") == "joining" and len(disk.rows) == len(KEYS)
 
@@ -140,10 +141,13 @@ def test_a_disk_that_is_wiped_while_its_label_is_renewed_is_no_source():
     with store(2, 1, 2) as world:
         stop(world, "a")
         disk = rename(world, "b", "d")
+        hang(world, "runner")
         world.start("d")
         world.run_until(lambda: world.running["d"].me.label)
         world.running["d"].stop()
         world.cancel(world.view.plans[0])
+        world.tasks.run(20)
+        release(world, "runner")
         world.disks["b"], world.may_need_consent = world.disks.pop("d"), True
         world.start("b")
         world.run_until(lambda: world.running["b"].lease)

@@ -12,7 +12,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_nodes
 from trex_paxos.core.metadata.places import place_of
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
-from trex_paxos.core.metadata.ring import EMPTY_RING, Ring
+from trex_paxos.core.metadata.ring import EMPTY_RING, Ring, settings_of
 from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.node.actions import AskApplied
@@ -60,7 +60,8 @@ class Voters:
         machine, ring, number = self._machine, self.slots[-1].ring, len(self.slots)
         result = c.decode_result(machine.apply(number, c.encode_command(command)))
         state, changes = machine.state, machine.changes
-        if not ring.members or any(place_of(each.old) != place_of(each.new) for each in changes):
+        has_moved = any(place_of(each.old) != place_of(each.new) for each in changes)
+        if not ring.members or has_moved or ring.settings != settings_of(state.config):
             ring = ring_of(state)
         slot = Slot(state, ring, self._plans.of(state), any(map(concerns_nodes, changes)), changes)
         self.slots.append(slot)

@@ -8,6 +8,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 
+from msgspec.structs import replace
+
 from tests.node.simulation.disks import KEYS, Disk
 from tests.node.simulation.gateway import DEADLINE_MS, Gateway
 from tests.node.simulation.judge import Judge
@@ -151,6 +153,13 @@ class World:
         with suppress(Rejected):
             step = node_plans.requested(self.view, plan)
             if isinstance(step, c.Txn):
+                self.send(step)
+
+    def ask_for_settings(self, **settings: object) -> None:
+        wanted = replace(self.view.layout.ring.settings, **settings)
+        with suppress(Rejected):
+            step = node_plans.requested_settings(self.view, wanted)
+            if isinstance(step, c.Txn) and self.view.nodes:
                 self.send(step)
 
     def cancel(self, plan: Plan) -> None:

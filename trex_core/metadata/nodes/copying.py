@@ -24,6 +24,7 @@ from trex_paxos.core.metadata.commands import (
     Txn,
 )
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
@@ -160,7 +161,8 @@ def deletable(view: NodeRing, name: str, since_slot: int) -> TokenRanges | None:
     ranges since ``since_slot``. A return that began before that may be copying others from it."""
     if view.started is not None or not view.is_current(name):
         return None
-    for other in view.nodes:
-        if status_of(other) == "returning" and state_of_node(other).since_slot <= since_slot:
-            return None
+    if why_not_deleting(view):
+        return None
+    if view.returning and state_of_node(view.returning[0]).since_slot <= since_slot:
+        return None
     return TokenRanges((each.start, each.end) for each in view.layout.ranges_of(name)).rest()

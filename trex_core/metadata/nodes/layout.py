@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Final, TypeAlias
 
 from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.metadata.nodes.asked_settings import changes_to
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.metadata.ring import Move, Range, Ring, moves
 
@@ -25,6 +26,8 @@ class PlanOutcome:
         for place in plan.places:
             row = Member(place.id, None, place.zone, place.weight, "up", {}, place.tokens, 0, 0, 0)
             self._changes.append(Change("member", place.id, None, row))
+        if plan.settings is not None:
+            self._changes += changes_to(plan.settings)
         self._gains: dict[str, tuple[Range, ...]] = {}
 
     @cached_property
@@ -71,7 +74,7 @@ class RingLayout:
 
     def outcome(self, plan: Plan) -> PlanOutcome:
         """What ``plan`` does to the ring."""
-        key = plan.places, plan.leavers
+        key = plan.places, plan.leavers, plan.settings
         found = self._outcomes.get(key)
         if found is None:
             if len(self._outcomes) >= OUTCOMES_MAX:

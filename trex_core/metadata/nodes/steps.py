@@ -2,7 +2,8 @@
 
 One plan of a ring is *started* at a time. The others are *prepared*, and wait in the order of their
 slots. A joining node asks for a plan by being there, and all that wait join by one plan. A plan
-that cannot go on lets those behind it pass, since one of them may be what it waits for.
+that cannot go on lets those behind it pass, since one of them may be what it waits for. So does one
+whose copies fail or stand still. Its next turn is twice as long, so a slow copy ends at last.
 
 Every step is a transaction that holds only if what it was decided from is unchanged. So any client
 may take it.
@@ -19,6 +20,8 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import (
     MEMBER_TOKENS_MAX,
+    RENAMED_TOKENS_MAX,
+    TOKENS_MAX,
     Compare,
     ConfigCompare,
     ConfigDelete,
@@ -28,17 +31,20 @@ from trex_paxos.core.metadata.commands import (
     Member,
     MemberLeave,
     MemberUpdate,
+    NodeRename,
     NodesCompare,
     NodeUpdate,
     Operation,
+    SettingsApply,
     Txn,
     prefix_end,
     range_of,
 )
+from trex_paxos.core.metadata.nodes import asked_settings
 from trex_paxos.core.metadata.nodes.copying import Obstacle, accepts_loss, has_fetched, no_source
 from trex_paxos.core.metadata.nodes.faults import fault_key, fault_of, unchanged
 from trex_paxos.core.metadata.nodes.layout import Owners
-from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
+from trex_paxos.core.metadata.nodes.settings import min_current_of, remove_after_s_of
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key, named
 from trex_paxos.core.metadata.places import RingPlace, places_unchanged
@@ -46,15 +52,23 @@ from trex_paxos.core.metadata.plans import (
     FETCHED_PREFIX,
     PLAN_PREFIX,
     Plan,
+    failure_key,
     fetched_prefix,
     member_after,
     plan_text,
+    progress_key,
 )
-from trex_paxos.core.metadata.ring import member_tokens
+from trex_paxos.core.metadata.ring import RingSettings, member_tokens
 from trex_paxos.core.metadata.rings.specs import spans_of
 
-JOINS_MAX: Final = 64
+JOINS_MAX: Final = 512
 """Maximum number of nodes that join by one plan. If one of them stops, all begin again."""
+LEAVES_MAX: Final = 256
+"""Maximum number of nodes that leave by one plan. Its last step must fit into a transaction."""
+FAILING_TURN_MS: Final = 10_000
+SILENT_TURN_MS: Final = 60_000
+"""How long the first turn of a plan lasts while others wait: if one of its copies has failed, and
+if none has shown progress."""
 _HELD: Final = "held"
 
 
@@ -73,23 +87,51 @@ def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
         if _is_void(view, each):
             return PlanStep(cancellation(each))
     plan = view.started
-    if plan is not None and not all(_is_node(view, place.id) for place in plan.places):
-        return PlanStep(Txn(cancellation(plan).compare, _put_back(plan)))  # a joining node is gone
-    obstacle = None if plan is None else obstacle_of(view, plan)
-    if plan is not None and obstacle is None and not fetching(view, plan):
+    step = _next_start(view, now_ms, ()) if plan is None else _step_of(view, plan, now_ms)
+    after_s = remove_after_s_of(view.config, view.name)
+    if step is None and after_s is not None:
+        removals = (_removal_step(view, member, after_s, now_ms) for member in view.down)
+        return next((PlanStep(txn) for txn in removals if txn is not None), None)
+    return step
+
+
+def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
+    """The next step while ``plan`` is started."""
+    has_lost_a_node = not all(_is_node(view, place.id) for place in plan.places)
+    if has_lost_a_node or _renamed_place(view, plan) is not None:
+        return PlanStep(Txn(cancellation(plan).compare, _put_back(plan)))
+    if (obstacle := obstacle_of(view, plan)) is not None:
+        return _next_start(view, now_ms, _put_back(plan)) if obstacle.needs_operator else None
+    names = fetching(view, plan)
+    if not names:
         # A node that has not seen the plan would not know that it loses ranges (rule 9).
         return PlanStep(_finish(view, plan), plan.slot, _awaited(view, plan))
-    if plan is None or (obstacle is not None and obstacle.needs_operator):
-        for other in waiting(view):
-            if obstacle_of(view, other) is None:
-                return PlanStep(_start(view, other, now_ms))
-    after_s = remove_after_s_of(view.config, view.name)
-    if after_s is not None:
-        for member in view.nodes:
-            if status_of(member) == "down" and (
-                txn := _removal_step(view, member, after_s, now_ms)
-            ):
-                return PlanStep(txn)
+    if _is_turn_over(view, plan, names, now_ms):
+        return _next_start(view, now_ms, _queued_again(replace(plan, passes=plan.passes + 1)))
+    return None
+
+
+def _is_turn_over(view: NodeRing, plan: Plan, names: tuple[str, ...], now_ms: int) -> bool:
+    """Whether ``plan``, for which the nodes ``names`` are fetching, must let another pass."""
+    has_failed = any(failure_key(name) in view.config for name in names)
+    turn_ms = FAILING_TURN_MS if has_failed else SILENT_TURN_MS
+    working = (name for name in names if failure_key(name) not in view.config)
+    since_ms = max([plan.time_ms, *(_time_in(view, progress_key(name)) for name in working)])
+    # Progress is reported seldom, so it always counts for the longer turn.
+    if since_ms > plan.time_ms:
+        turn_ms = SILENT_TURN_MS
+    return now_ms - since_ms >= turn_ms << min(max(plan.passes, 0), 20)
+
+
+def _next_start(view: NodeRing, now_ms: int, first: tuple[Operation, ...]) -> PlanStep | None:
+    """The step for the first waiting plan that can go on. ``first`` ends the turn of the started
+    one."""
+    for plan in waiting(view):
+        if obstacle_of(view, plan) is None:
+            if _renamed_place(view, plan) is not None:
+                return PlanStep(_rename(view, plan, first))
+            started = plan_text(replace(plan, step="started", time_ms=now_ms))
+            return PlanStep(Txn(_its_turn(view, plan), (*first, ConfigPut(plan.key, started))))
     return None
 
 
@@ -104,13 +146,20 @@ def _awaited(view: NodeRing, plan: Plan) -> tuple[Member, ...]:
 
 def waiting(view: NodeRing) -> list[Plan]:
     """The plans that wait for their turn, in order, each with the places that it would give now."""
-    queue = [_with_places(view, plan) for plan in view.plans if plan.step == "prepared"]
     taken = {plan.successor for plan in view.plans}
     if view.started is not None:
         taken.update(place.id for place in view.started.places)
-    joining = [each for each in view.nodes if each.state == "joining" and each.id not in taken]
-    joining = _with_own_disks(view, joining)
-    if joining := sorted(joining, key=lambda each: each.joined_slot)[:JOINS_MAX]:
+    joining = _with_own_disks(view, [each for each in view.joining if each.id not in taken])
+    free = {each.id: each for each in sorted(joining, key=lambda each: each.joined_slot)}
+    queue = []
+    for plan in view.plans:
+        if plan.step == "started":
+            continue
+        if plan.change != "join":
+            queue.append(_with_places(view, plan))
+        elif rows := [free.pop(place.id) for place in plan.places if place.id in free]:
+            queue.append(replace(plan, places=tuple(map(_place, rows))))  # it has let others pass
+    if joining := list(free.values())[:JOINS_MAX]:
         first = joining[0]
         join = Plan("join", "prepared", (), member=first.id, slot=first.joined_slot, ring=view.name)
         places = tuple(map(_place, joining))
@@ -146,17 +195,48 @@ def obstacle_of(view: NodeRing, plan: Plan) -> Obstacle | None:
     """What keeps ``plan`` from finishing, beside the nodes that are still fetching."""
     if plan.successor and not plan.places:
         return Obstacle((plan.successor,), f"{plan.successor} is not running. Start it")
-    if accepts_loss(view, plan):
+    if plan.settings is not None and (obstacle := _against_settings(view, plan.settings)):
+        return obstacle
+    if accepts_loss(view, plan) or _renamed_place(view, plan) is not None:
         return None
     ring = view.layout.ring
-    if plan.change == "leave" and ring.members <= ring.settings.replication_factor:
-        return Obstacle((), f"The ring needs all its {ring.members} nodes. Start another first")
-    if all(_will_be_current(view, each.id) for each in view.nodes):
+    copies = ring.settings.replication_factor
+    if plan.change == "leave" and ring.members - len(plan.leavers) < copies:
+        needed_nodes = f"all its {ring.members}" if ring.members <= copies else f"{copies} of its"
+        return Obstacle((), f"The ring needs {needed_nodes} nodes. Start another first")
+    if not view.down and not view.returning:
         return None
     handovers = view.layout.outcome(plan).handovers
     unfetched = set(fetching(view, plan))
     needed = {before for before, after in handovers if unfetched & (after - before)}
     return no_source(view, needed) or _too_few(view, plan)
+
+
+def why_unfit(view: NodeRing, settings: RingSettings) -> str:
+    """Why the ring's nodes cannot have ``settings``, whatever their status; "" if they can."""
+    ring, copies = view.layout.ring, settings.replication_factor
+    if copies > max(ring.members, ring.settings.replication_factor):
+        return (
+            f"The ring has {ring.members} nodes, too few for {copies} copies. Start another first"
+        )
+    if settings.tokens_per_weight != ring.settings.tokens_per_weight:
+        tokens = settings.tokens_per_weight * sum(each.weight for each in view.nodes)
+        if tokens > TOKENS_MAX:
+            return f"The nodes would have {tokens} tokens, over {TOKENS_MAX}. Choose fewer"
+    return ""
+
+
+def _against_settings(view: NodeRing, settings: RingSettings) -> Obstacle | None:
+    """What no consent to a loss can overrule. With a greater m more owners count as sources, also
+    of the ranges that do not move, so none may have missed a write (rule 5)."""
+    if why := why_unfit(view, settings):
+        return Obstacle((), why)
+    wanted = min_current_of(view.config, view.name, settings)
+    names = tuple(sorted(each.id for each in (*view.down, *view.returning)))
+    if wanted <= view.min_current or not names:
+        return None
+    why = f"Writes will need {wanted} owners, so all nodes must be current. Not current: "
+    return Obstacle(names, why + named(names), bool(view.down))
 
 
 def _will_be_current(view: NodeRing, name: str) -> bool:
@@ -167,9 +247,10 @@ def _will_be_current(view: NodeRing, name: str) -> bool:
 def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
     """The owners, before and after ``plan``, of the ranges that would have too few current ones. An
     owner that has missed writes would count as their source (rule 8)."""
+    needed = min_current_of(view.config, view.name, plan.settings or view.layout.ring.settings)
     for before, after in view.layout.outcome(plan).handovers:
         current = sum(_will_be_current(view, name) for name in after)
-        if current < min(view.min_current, len(after)):
+        if current < min(needed, len(after)):
             yield before, after
 
 
@@ -192,6 +273,14 @@ def _place(member: Member) -> RingPlace:
 
 def _with_places(view: NodeRing, plan: Plan) -> Plan:
     """The prepared ``plan`` with the places that it gives."""
+    if plan.settings is not None:
+        if plan.settings.tokens_per_weight == view.layout.ring.settings.tokens_per_weight:
+            return plan
+        # A node that has kept the tokens of another would else keep their number, too.
+        given = (each for each in view.nodes if each.tokens and each.state != "joining")
+        return replace(plan, places=tuple(replace(_place(each), tokens=None) for each in given))
+    if (renamed := _renamed_place(view, plan)) is not None:
+        return replace(plan, places=(renamed,))
     member, successor = view.members.get(plan.member), view.members.get(plan.successor)
     if member is not None and plan.change == "move":
         moved = member_after(member, plan.last)
@@ -209,9 +298,39 @@ def _with_places(view: NodeRing, plan: Plan) -> Plan:
     return replace(plan, places=(place,))
 
 
+def _renamed_place(view: NodeRing, plan: Plan) -> RingPlace | None:
+    """The place of the successor of ``plan``, if that has the disk of the node that it replaces,
+    and gets exactly its ranges. Such a plan needs no copy, so it takes a single step."""
+    old, new = view.members.get(plan.member), view.members.get(plan.successor)
+    if old is None or new is None or old.node is None or new.node is None:
+        return None
+    if (status_of(old), status_of(new)) != ("down", "joining") or old.node.disk != new.node.disk:
+        return None
+    # Without a label, the id proves nothing. And if the old node has run since, its disk may be a
+    # twin of this one.
+    if not view.carries_stamps(new) or old.node.since_slot > new.joined_slot:
+        return None
+    tokens = tuple(sorted(member_tokens(old, view.layout.ring.settings.tokens_per_weight)))
+    if len(tokens) > RENAMED_TOKENS_MAX:
+        return None
+    place = RingPlace(new.id, old.zone, old.weight, tokens)
+    # Among members with an equal token, the names decide.
+    handovers = view.layout.outcome(replace(plan, places=(place,))).handovers
+    is_same = all(before ^ after == {old.id, new.id} for before, after in handovers)
+    return place if is_same else None
+
+
 def _is_void(view: NodeRing, plan: Plan) -> bool:
     """Whether ``plan`` has lost its purpose."""
-    if not _is_node(view, plan.member):
+    if plan.settings is not None:
+        proven = asked_settings.proven(view.config, view.specs, view.name)
+        is_own = plan.member == asked_settings.settings_id(view.specs, view.name)
+        return not is_own or proven != asked_settings.text_of(plan.settings)
+    if not all(_is_node(view, name) for name in (plan.member, *plan.others)):
+        return True
+    if any(view.members[name].state == "joining" for name in plan.others):
+        return True  # it has left by another plan, and is back
+    if plan.change == "join" and view.members[plan.member].state != "joining":
         return True
     return plan.is_automatic and not _may_remove(view, view.members[plan.member])
 
@@ -250,7 +369,7 @@ def _why_kept(view: NodeRing, member: Member) -> str:
     if _is_held(view, member.id):
         return "An operator holds it out"
     ring = view.layout.ring
-    down = sum(each.state == "down" for each in view.nodes)
+    down = len(view.down) + len(view.returning)
     if 4 * down > ring.members:
         return f"More than a quarter of the nodes are not current: {down} of {ring.members}"
     if ring.members <= ring.settings.replication_factor:
@@ -307,11 +426,13 @@ def _hold_key(name: str) -> str:
 
 def _let_in_ms(view: NodeRing, name: str, now_ms: int) -> int:
     note = view.config.get(_hold_key(name))
-    if note is None:
-        return 0
-    if note.value == _HELD:
-        return now_ms
-    return int(note.raw) if note.raw.isdigit() and len(note.raw) < 20 else 0
+    return now_ms if note is not None and note.value == _HELD else _time_in(view, _hold_key(name))
+
+
+def _time_in(view: NodeRing, key: str) -> int:
+    """The time that ``key`` holds; 0 if it holds none. Any writer can put any text there."""
+    text = view.config[key].raw if key in view.config else b""
+    return int(text) if text.isdigit() and len(text) < 20 else 0
 
 
 # --- transactions ------------------------------------------------------------------------------
@@ -323,14 +444,29 @@ def request(view: NodeRing, asked: Plan, now_ms: int) -> Txn:
     plan = replace(asked, of_nodes=True, ring=view.name, time_ms=asked.time_ms or now_ms)
     same = ConfigCompare(plan.key, slot=0 if entry is None else entry.slot)
     then = ConfigPut(plan.key, plan_text(plan)), _without_reports(plan)
-    return Txn((same, NodesCompare((plan.member,), view.slot)), then)
+    names = () if plan.settings is not None else (plan.member, *plan.others)
+    return Txn((same, NodesCompare(names, view.slot)), then)
+
+
+def request_settings(view: NodeRing, settings: RingSettings, now_ms: int) -> Txn:
+    """The step that queues a plan of ``settings``. It needs the right to write them."""
+    member = asked_settings.settings_id(view.specs, view.name)
+    txn = request(view, Plan("settings", "prepared", (), member=member, settings=settings), now_ms)
+    asking = asked_settings.asking(view.specs, view.name, view.layout.ring.settings, settings)
+    same = asked_settings.settings_unchanged(view.name, view.slot)
+    return Txn((*txn.compare, *same), (*txn.then, *asking))
 
 
 def cancellation(plan: Plan) -> Txn:
     """The step that deletes ``plan``. The ring stays as it is."""
-    return Txn(
-        (ConfigCompare(plan.key, slot=plan.slot),), (ConfigDelete(plan.key), _without_reports(plan))
-    )
+    then: tuple[Operation, ...] = ConfigDelete(plan.key), _without_reports(plan)
+    if plan.settings is not None:
+        then += (_without_key(asked_settings.asked_key(plan.member)),)
+    return Txn((ConfigCompare(plan.key, slot=plan.slot),), then)
+
+
+def _without_key(key: str) -> ConfigDeleteRange:
+    return ConfigDeleteRange(key, key + "\0")
 
 
 def _without_reports(plan: Plan) -> ConfigDeleteRange:
@@ -341,24 +477,49 @@ def _put_back(plan: Plan) -> tuple[Operation, ...]:
     """The writes that make a started plan wait again."""
     if plan.change == "join":  # its nodes ask for the next one
         return cancellation(plan).then
-    text = plan_text(replace(plan, step="prepared", places=()))
+    return _queued_again(plan)
+
+
+def _queued_again(plan: Plan) -> tuple[Operation, ...]:
+    """The writes that put a started plan last in the queue. A join keeps its nodes, so that those
+    that come later do not wait for them."""
+    places = plan.places if plan.change == "join" else ()
+    text = plan_text(replace(plan, step="prepared", places=places))
     return ConfigPut(plan.key, text), _without_reports(plan)
 
 
-def _start(view: NodeRing, plan: Plan, now_ms: int) -> Txn:
-    """The step from which on writes also go to the next owners."""
-    compare: list[Compare] = [*places_unchanged(view.own_members, view.specs, view.name)]
+def _same_ring(view: NodeRing) -> tuple[Compare, ...]:
+    """The comparisons that the ring places data as in ``view``."""
+    return (
+        *places_unchanged(view.own_members, view.specs, view.name),
+        *asked_settings.settings_unchanged(view.name, view.slot),
+    )
+
+
+def _its_turn(view: NodeRing, plan: Plan) -> tuple[Compare, ...]:
+    """The comparisons that the waiting ``plan`` may go ahead, and no other has meanwhile."""
+    compare = list(_same_ring(view))
     for start, end in spans_of(view.specs, view.name):
         last = PLAN_PREFIX + end if end else prefix_end(PLAN_PREFIX)
         compare.append(ConfigRangeCompare(PLAN_PREFIX + start, last, slot_max=view.slot))
-    then: list[Operation] = []
     if plan.change != "join":  # it may have been cancelled
         compare.append(ConfigCompare(plan.key, slot=plan.slot))
     if view.started is not None:
         compare.append(ConfigCompare(view.started.key, slot=view.started.slot))
-        then += _put_back(view.started)
-    then.append(ConfigPut(plan.key, plan_text(replace(plan, step="started", time_ms=now_ms))))
-    return Txn(tuple(compare), tuple(then))
+    return tuple(compare)
+
+
+def _rename(view: NodeRing, plan: Plan, first: tuple[Operation, ...]) -> Txn:
+    """The step that gives a node its new name. Nobody needs to see it coming: the old node is down,
+    and the new one returns as the old one would."""
+    same = NodesCompare((plan.member, plan.successor), view.slot)
+    then = NodeRename(plan.successor, plan.member), *_leaving(plan.member)
+    return Txn((*_its_turn(view, plan), same), (*first, *then, *cancellation(plan).then))
+
+
+def _leaving(name: str) -> tuple[Operation, ...]:
+    keys = holder_key(name), fault_key(name), _hold_key(name)
+    return MemberLeave(name), *map(_without_key, keys)
 
 
 def _finish(view: NodeRing, plan: Plan) -> Txn:
@@ -368,22 +529,25 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
     involved.update(place.id for place in plan.places)
     if plan.is_automatic:
         involved.update(each.id for each in view.nodes)
+    if plan.settings is not None:  # m may rise
+        involved.update(each.id for each in view.nodes if each.state != "joining")
     compare: tuple[Compare, ...] = (
         ConfigCompare(plan.key, slot=plan.slot),
         NodesCompare(tuple(sorted(involved)), view.slot),
-        *places_unchanged(view.own_members, view.specs, view.name),
+        *_same_ring(view),
     )
     if plan.is_automatic:  # an operator may have held its node out meanwhile
         compare += (unchanged(view, plan.member),)
-    then: list[Operation] = [MemberLeave(name) for name in plan.leavers]
-    for name in plan.leavers:
-        keys = holder_key(name), fault_key(name), _hold_key(name)
-        then += (ConfigDeleteRange(key, key + "\0") for key in keys)
+    then: list[Operation] = [each for name in plan.leavers for each in _leaving(name)]
     for place in plan.places:
-        zone, tokens = place.zone or "", place.tokens or ()
+        # A renamed node may have more tokens than an update can give.
+        keeps_tokens = len(place.tokens or ()) > MEMBER_TOKENS_MAX
+        zone, tokens = place.zone or "", None if keeps_tokens else place.tokens or ()
         then.append(MemberUpdate(place.id, zone=zone, weight=place.weight, tokens=tokens))
         if status_of(view.members[place.id]) == "joining":
             then.append(NodeUpdate(place.id, "current"))
+    if plan.settings is not None:
+        then.append(SettingsApply(asked_settings.asked_key(plan.member)))
     returning = [name for name in outcome.gainers if status_of(view.members[name]) == "returning"]
     then += (NodeUpdate(name, "new_epoch") for name in returning)  # they have more to copy now
     then += (NodeUpdate(name, "no_source") for name in sorted(_stale(view, plan)))

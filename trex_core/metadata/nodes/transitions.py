@@ -1,15 +1,19 @@
 """The state machine's rules for nodes: their rows after each command, and what is rejected.
 
-The texts of the rejections are a part of level 7.
+The texts of the rejections are a part of levels 7 and 8.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
+from trex_paxos.core.levels import STAMPS_LEVEL
+from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
+    RENAMED_TOKENS_MAX,
     Change,
     Command,
     Member,
@@ -20,13 +24,14 @@ from trex_paxos.core.metadata.commands import (
     PlacesCompare,
     Reason,
     Rejection,
+    SettingsApply,
     Txn,
     with_node,
 )
 from trex_paxos.core.metadata.nodes.settings import min_current_of
 from trex_paxos.core.metadata.nodes.status import gone_down, in_status, status_of
 from trex_paxos.core.metadata.places import place_of
-from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, member_tokens
 from trex_paxos.core.metadata.rings.specs import (
     ids_in,
     members_of,
@@ -34,7 +39,11 @@ from trex_paxos.core.metadata.rings.specs import (
     ring_name_of,
     settings_in,
 )
-from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.metadata.state import MetadataState, tokens_of
+
+NODES_MAX: Final = 4096
+"""Maximum number of nodes in all rings together, down or not; a part of level 8. The voters have
+connections for that many."""
 
 
 def nodes_of(state: MetadataState, ring: str) -> Iterator[Member]:
@@ -59,8 +68,29 @@ def joined(state: MetadataState, member: Member, hold: NodeHold) -> Member:
             "this ring has members that are not nodes of a store, and would not copy for its "
             "plans; give the nodes a ring of their own (trex ring create)",
         )
+    if state.level >= STAMPS_LEVEL:
+        _check_capacity(state, member, ring)
     node = NodeState(state.slot, state.slot, listens=hold.listens, disk=_new_disk(hold))
     return with_node(member, node)
+
+
+def _check_capacity(state: MetadataState, member: Member, ring: str) -> None:
+    """Reject the new node ``member`` if the cluster has no capacity for it."""
+    if len(state.nodes) >= NODES_MAX:
+        raise Rejection(
+            Reason.QUOTA,
+            f"the cluster has {NODES_MAX} nodes, which is its limit, and those that are down count "
+            "too; remove one first (trex ring leave), or use another cluster",
+        )
+    needed = member.weight * settings_in(state, ring).tokens_per_weight
+    left = max(0, limits.TOKENS_MAX - tokens_of(state))
+    if needed > left and member.weight <= limits.WEIGHT_MAX:  # else its weight is the fault
+        raise Rejection(
+            Reason.QUOTA,
+            f"this node needs {needed} ring tokens, and {left} of the cluster's "
+            f"{limits.TOKENS_MAX} are left; give it less weight, or lower the ring's "
+            "tokens_per_weight (trex ring set)",
+        )
 
 
 def returned(old: Member, hold: NodeHold, slot: int) -> Member:
@@ -83,6 +113,22 @@ def returned(old: Member, hold: NodeHold, slot: int) -> Member:
 def _new_disk(hold: NodeHold) -> str:
     """A disk that its program does not name is named after its first lease."""
     return hold.disk or f"lease-{hold.lease}"
+
+
+def renamed(state: MetadataState, old: Member, new: Member) -> Member:
+    """The joining node ``new`` in the place of ``old``. It is as if ``old`` had begun a return, so
+    its disk is a source exactly where it would have been (rule 5)."""
+    was, node, ring = old.node, new.node, ring_name_of(state.rings, new.id)
+    if was is None or node is None or (status_of(old), status_of(new)) != ("down", "joining"):
+        raise Rejection(Reason.INVALID, "only a joining node can get the place of one that is down")
+    if was.disk != node.disk or ring_name_of(state.rings, old.id) != ring:
+        raise Rejection(Reason.INVALID, "the nodes have different disks, or are of different rings")
+    tokens = tuple(sorted(member_tokens(old, settings_in(state, ring).tokens_per_weight)))
+    if len(tokens) > RENAMED_TOKENS_MAX:
+        raise Rejection(Reason.QUOTA, f"tokens: over {RENAMED_TOKENS_MAX}")
+    placed = replace(new, zone=old.zone, weight=old.weight, tokens=tokens)
+    node = replace(node, epoch=state.slot, current_until=was.current_until, has_data=was.has_data)
+    return in_status(placed, state.slot, "down", new.lease, node)
 
 
 def after_event(old: Member, event: NodeEvent, slot: int) -> Member | None:
@@ -156,12 +202,14 @@ def check_changes(
     The last step of a plan is known by its :class:`PlacesCompare`."""
     compares = command.compare if isinstance(command, Txn) else ()
     is_planned = any(isinstance(each, PlacesCompare) for each in compares)
+    operations = command.then if isinstance(command, Txn) else ()
+    applies = is_planned and any(isinstance(each, SettingsApply) for each in operations)
     for change in changes:
         if change.kind == "member":
             _check_member(after, change, is_planned=is_planned)
         elif change.kind == "config" and change.key.startswith(SETTING_PREFIX):
             parts = parts_of(change.key)
-            _check_settings(before, after, parts[0] if parts else "")
+            _check_settings(before, after, parts[0] if parts else "", is_planned=applies)
 
 
 def _check_member(after: MetadataState, change: Change, *, is_planned: bool) -> None:
@@ -187,20 +235,26 @@ def check_leave(old: Member) -> None:
         raise Rejection(Reason.INVALID, "a joining node leaves when you stop its program")
 
 
-def _check_settings(before: MetadataState, after: MetadataState, ring: str) -> None:
+def _check_settings(
+    before: MetadataState, after: MetadataState, ring: str, *, is_planned: bool
+) -> None:
     if ring and (ring not in before.rings or ring not in after.rings):
         return  # it has no members
     owners = [each for each in nodes_of(before, ring) if place_of(each)]
     if not owners:
         return
-    settings = settings_in(before, ring)
-    if settings != settings_in(after, ring):
+    if settings_in(before, ring) != settings_in(after, ring) and not is_planned:
+        advice = "copy the data to a new ring instead (trex ring create)"
+        if before.level >= STAMPS_LEVEL:
+            advice = "use a plan: trex ring set" + (f" --ring {ring}" if ring else "")
         raise Rejection(
             Reason.INVALID,
-            "this setting would give the keys of a store to members that do not have them; copy "
-            "the data to a new ring instead (trex ring create)",
+            "this setting would give the keys of a store to members that do not have them; "
+            + advice,
         )
-    was, now = (min_current_of(each.config, ring, settings) for each in (before, after))
+    was, now = (
+        min_current_of(each.config, ring, settings_in(each, ring)) for each in (before, after)
+    )
     if now > was and any(status_of(each) != "current" for each in owners):
         # More owners would count as sources, among them one that has missed writes (rule 5).
         raise Rejection(Reason.INVALID, "min_current can rise only while all nodes are current")

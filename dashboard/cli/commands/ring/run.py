@@ -127,6 +127,8 @@ def ring_replace(
 
     Run this first, and then start NEW without data. It copies the ranges from the nodes that have
     them, so OLD may be dead. This command waits for the end. If you stop it, the plan goes on.
+
+    To give OLD a new name, stop it, and start NEW on its disk. Then no data moves.
     """
     again = f"The plan goes on. `trex ring run {shlex.quote(old)}` waits for its end"
     plan: Plan | None = None
@@ -177,7 +179,10 @@ async def _has_finished(client: Client, plan: Plan) -> bool:
     """Whether ``plan``, which is gone, has had its effect."""
     from trex_paxos.core.metadata.places import place_of
     from trex_paxos.core.metadata.plans import member_after
+    from trex_paxos.voters.client.plan_steps import look
 
+    if plan.settings is not None:
+        return (await look(client, plan.member)).ring.settings == plan.settings
     row = await client.member(plan.member)
     if row is None:
         return bool(plan.leavers)

@@ -18,6 +18,7 @@ from trex_paxos.dashboard.cli.common import (
     Rows,
     if_readable,
     on_cluster,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -180,6 +181,7 @@ async def ring_leave(
     client: Client,
     call: Call,
     member: MemberId,
+    others: Annotated[list[str] | None, typer.Argument(metavar="[MEMBER]...")] = None,
     wait: Wait = 0.0,
     accept_loss: AcceptLoss = False,
     name: RingName = None,
@@ -187,9 +189,46 @@ async def ring_leave(
     """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them.
 
     The nodes of a store carry out the plan by themselves. `trex ring run` only waits for its end.
+    Several nodes leave by one plan, so their data moves only once.
     """
     await check_ring(client, member, name)
-    return after_step(call, await client.plans.leave(member, wait_s=wait, accept_loss=accept_loss))
+    plan = await client.plans.leave(member, *(others or ()), wait_s=wait, accept_loss=accept_loss)
+    return after_step(call, plan)
+
+
+@app.command("set")
+@on_cluster()
+async def ring_set(
+    client: Client,
+    call: Call,
+    replicas: Annotated[
+        int | None, typer.Option("--replicas", help="How many nodes hold each key.")
+    ] = None,
+    spread: Annotated[
+        str | None,
+        typer.Option("--spread", help="How copies are spread over zones: zone, none or balanced."),
+    ] = None,
+    tokens_per_weight: Annotated[
+        int | None,
+        typer.Option(
+            "--tokens-per-weight",
+            help="Tokens for each unit of weight. More make the shares more even.",
+        ),
+    ] = None,
+    name: RingName = None,
+) -> Rows:
+    """Prepare a plan that changes the settings of a ring of nodes, while it serves.
+
+    The nodes carry out the plan by themselves. Its MEMBER is the ring's prefix and `@settings`, so
+    for the default ring `trex ring run @settings` waits for its end.
+    """
+    plan = await client.plans.set(
+        ring=name or "", replicas=replicas, spread=spread, tokens_per_weight=tokens_per_weight
+    )
+    if plan is None:
+        say("The ring has these settings already")
+        return []
+    return after_step(call, plan)
 
 
 @app.command("move")

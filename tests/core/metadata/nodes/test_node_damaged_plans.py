@@ -28,7 +28,7 @@ def text_of(**fields):
         {"tokens": [-1]},
         {"tokens": [1 << 64]},
         {"tokens": [7, 7]},
-        {"tokens": [*range(c.MEMBER_TOKENS_MAX + 1)]},
+        {"tokens": [*range(c.RENAMED_TOKENS_MAX + 1)]},
     ],
 )
 def test_a_plan_that_gives_an_impossible_place_is_no_plan(wrong):

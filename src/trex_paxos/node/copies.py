@@ -1,0 +1,49 @@
+"""One call of a program's ``copy``: its signs of progress, and its end once nobody wants it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import anyio
+import msgspec
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.node.peers import Peer, peer_of
+
+
+class CopyEndedError(BaseTrexError):
+    """A copy is no longer wanted. Let this error end it."""
+
+
+class CopyCall:
+    """What the call for one source and its node know of each other."""
+
+    def __init__(self) -> None:
+        self.scope: Final = anyio.CancelScope()
+        self.is_wanted = True
+        self.answers = 0
+
+    def peer(self, source: Member, stamp: str, *, carries_stamps: bool) -> Peer:
+        """``source`` as the program gets it."""
+        peer = peer_of(source, stamp, carries_stamps=carries_stamps)
+        return _Source(*msgspec.structs.astuple(peer), _call=self) if carries_stamps else peer
+
+    def give_up(self, *, may_cancel: bool) -> None:
+        """End the call at its next answer, or if ``may_cancel``, at once."""
+        self.is_wanted = False
+        if may_cancel:
+            self.scope.cancel()
+
+
+class _Source(Peer, frozen=True, array_like=True, tag=41):
+    _call: CopyCall = msgspec.field(default_factory=CopyCall)
+
+    def answered(self, stamp: str | bytes | None) -> None:
+        if not self._call.is_wanted:
+            raise CopyEndedError(
+                f"The copy from {self.id} is no longer wanted: its plan, or the lease of one of "
+                "the two nodes, has ended"
+            )
+        self._call.answers += 1
+        super().answered(stamp)

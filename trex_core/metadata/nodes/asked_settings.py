@@ -1,0 +1,104 @@
+"""The settings that an operator has asked for, until the plan that applies them has finished.
+
+Nodes finish plans, but may not write the settings of their ring. So the operator leaves the new
+settings in a key, and in the same command writes the ring's ``replication_factor`` again, with the
+value that it has. That needs the right to change the settings. While both keys have the same slot,
+they prove that somebody with this right has asked for exactly these settings. This is a part of
+level 8.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from trex_paxos.core.metadata.commands import (
+    Change,
+    ConfigEntry,
+    ConfigPut,
+    ConfigRangeCompare,
+    Reason,
+    Rejection,
+    SettingsApply,
+    Txn,
+)
+from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.specs import SETTINGS, RingSpecs, key_of, ring_name_of
+from trex_paxos.core.metadata.state import MetadataState
+
+SETTINGS_ID: Final = "@settings"
+"""After the prefix of a ring, this stands in the place of a member in the plan of its settings."""
+_KEY_PREFIX: Final = "ring-fetched/"
+
+
+def settings_id(specs: RingSpecs, ring: str) -> str:
+    """The ``member`` of the plan of a ring's settings."""
+    return (specs[ring].prefix if ring else "") + SETTINGS_ID
+
+
+def asked_key(member: str) -> str:
+    """The key with the settings for the plan that has this :func:`settings_id`."""
+    return _KEY_PREFIX + member
+
+
+def proof_key(ring: str) -> str:
+    """The setting that is written together with an :func:`asked_key`."""
+    return key_of(ring, "replication_factor")
+
+
+def text_of(settings: RingSettings) -> str:
+    """The value of an :func:`asked_key`."""
+    return " ".join(str(getattr(settings, part)) for part in SETTINGS)
+
+
+def changes_to(settings: RingSettings) -> list[Change]:
+    """The changes that give a ``Ring`` these settings."""
+    values = ((key_of("", part), str(getattr(settings, part))) for part in SETTINGS)
+    return [Change("config", key, None, ConfigEntry(key, value, 0)) for key, value in values]
+
+
+def asking(
+    specs: RingSpecs, ring: str, now: RingSettings, wanted: RingSettings
+) -> tuple[ConfigPut, ConfigPut]:
+    """The writes that ask for the settings ``wanted``."""
+    return (
+        ConfigPut(asked_key(settings_id(specs, ring)), text_of(wanted)),
+        ConfigPut(proof_key(ring), str(now.replication_factor)),
+    )
+
+
+def proven(config: Mapping[str, ConfigEntry], specs: RingSpecs, ring: str) -> str:
+    """The :func:`text_of` the settings that were asked for with the right to do so, or ""."""
+    asked, proof = config.get(asked_key(settings_id(specs, ring))), config.get(proof_key(ring))
+    if asked is None or proof is None or asked.slot != proof.slot:
+        return ""
+    return asked.value or ""
+
+
+def writes_of(state: MetadataState, key: str) -> list[tuple[str, str]]:
+    """The keys and values that a ``SettingsApply`` of ``key`` writes. Raises :class:`Rejection`."""
+    ring = ring_name_of(state.rings, key.removeprefix(_KEY_PREFIX))
+    values = proven(state.config, state.rings, ring).split(" ")
+    is_own_key = key == asked_key(settings_id(state.rings, ring))
+    if not is_own_key or len(values) != len(SETTINGS) or _is_written_now(state, key):
+        raise Rejection(Reason.INVALID, "nobody has asked for these settings; use trex ring set")
+    writes = zip(SETTINGS, values, strict=True)
+    return [(key_of(ring, part), value) for part, value in writes]
+
+
+def check_not_asked_again(after: MetadataState, txn: Txn) -> None:
+    """Reject ``txn``, which has led to ``after``, if it applies settings and asks for the next.
+    Applying writes the :func:`proof_key` without the right to, so that must prove nothing."""
+    for each in (*txn.then, *txn.otherwise):
+        if isinstance(each, SettingsApply) and _is_written_now(after, each.key):
+            raise Rejection(Reason.INVALID, "one command cannot apply settings and ask for others")
+
+
+def _is_written_now(state: MetadataState, key: str) -> bool:
+    return key in state.config and state.config[key].slot == state.slot
+
+
+def settings_unchanged(ring: str, slot: int) -> tuple[ConfigRangeCompare, ...]:
+    """The comparisons that no plan has changed the settings of a ring after ``slot``."""
+    keys = (key_of(ring, part) for part in SETTINGS)
+    return tuple(ConfigRangeCompare(key, key + "\0", slot_max=slot) for key in keys)
