@@ -253,6 +253,7 @@ MUTANTS = (
         "    if not isinstance(peer, Peer) or not peer.stamp:",
         "    if not isinstance(peer, Peer) or not peer._answers:",
         MISUSE + "a_function_that_does_not_pass_on_the_stamp_of_its_answer[blocking]",
+        dies_of="NotAcknowledged",
     ),
     one(
         "node-shell-delete-cancelled",
