@@ -7,7 +7,7 @@ import re
 import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -95,9 +95,16 @@ class Fleet:
         """The voting processes."""
         return [self.cluster.voter(voter).pid for voter in self.cluster.voter_ids]
 
+    def leader(self) -> Child:
+        """The voting process that leads."""
+        with connect_blocking(self.cluster.config_path, deadline_s=SOON_S) as client:
+            client.get("any")  # waits for a leader
+            return self.cluster.voter(client.status(1).leader)
+
     def leases_lost(self) -> int:
-        """How often a running node has lost its lease. Any loss means an overloaded machine."""
-        return sum(child.output.count("client.member.lost") for child in self.names)
+        """How often a node has lost its lease while it ran."""
+        logs = (self.cluster.directory / LOGS_FOLDER).glob(f"{RING}-*.log")
+        return sum(log.read_text().count("client.member.lost") for log in logs)
 
 
 def zone_of(names: Sequence[str]) -> str:
@@ -117,13 +124,18 @@ def wait_serving(children: Iterable[Child]) -> None:
 
 
 @contextmanager
-def open_fleet(ttl_ms: int, every_s: float) -> Iterator[Fleet]:
-    """Three voters with an empty ring of three copies, spread evenly over the zones."""
+def open_fleet(
+    ttl_ms: int, every_s: float, tokens: int | None = None, timing: Mapping[str, int] | None = None
+) -> Iterator[Fleet]:
+    """Three voters with an empty ring of three copies, spread evenly over the zones. Each node has
+    ``tokens``, or the default of a named ring."""
     with (
         tempfile.TemporaryDirectory(prefix="trex-nodes-") as scratch,
-        LocalCluster(Path(scratch), 3) as cluster,
+        LocalCluster(Path(scratch), 3, timing=timing) as cluster,
     ):
         cluster.start_voters()
         with connect_blocking(cluster.config_path, deadline_s=SOON_S) as client:
-            client.rings.create(RING, prefix=f"{RING}-", replicas=3, spread="balanced")
+            client.rings.create(
+                RING, prefix=f"{RING}-", replicas=3, spread="balanced", tokens_per_weight=tokens
+            )
         yield Fleet(cluster, ttl_ms, every_s)

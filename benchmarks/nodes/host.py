@@ -1,7 +1,8 @@
 """A process with one or many nodes that have no data. It prints what its listener sees.
 
 Its listeners share one replica, so a line stands for all of them. At SIGUSR1 the first node changes
-its attribute ``mark``. This imports no more than a user's program would, since its start is timed.
+its attribute ``mark``. After SIGUSR2 it says when each node has renewed its lease. This imports no
+more than a user's program would, since its start is timed.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ import asyncio
 import itertools
 import json
 import random
+import resource
 import signal
 import socket
 import sys
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -22,15 +25,22 @@ import anyio
 from tests.stream_server import StreamServer
 from trex_paxos import open_node
 from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.node.stamps import StampedAnswer, answer_text
 from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges
+from trex_paxos.runtime.portable import raise_limit
 from trex_paxos.voters import TrexError
 
 START_S = 300.0
+POLL_S = 0.1
 
 
 async def copy_nothing(source: Peer, _ranges: TokenRanges) -> None:
-    """The ``copy`` of a store without keys. It only carries the stamps, as a line each way."""
-    reader, writer = await asyncio.open_connection(*(source.address or "").split(":"))
+    """The ``copy`` of a store without keys. It only carries the stamps, as a line each way.
+    A node without an address is only a row at the voters, so its answer is made up here."""
+    if source.address is None:
+        source.answered(answer_text(StampedAnswer(0), source.stamp))
+        return
+    reader, writer = await asyncio.open_connection(*source.address.split(":"))
     with closing(writer):
         writer.write(f"{source.stamp}\n".encode())
         source.answered(await reader.readline())
@@ -83,6 +93,22 @@ async def mark_at_signals(node: Node) -> None:
             await node.client.update(node.name, attributes={"mark": str(next(marks))})
 
 
+def sure_until_s(node: Node) -> float:
+    """Until when ``node`` relies on its lease. A program has no need to know."""
+    lease = node._position.lease  # noqa: SLF001
+    return 0.0 if lease is None else lease.sure_until_s
+
+
+async def print_renewals(nodes: Sequence[Node]) -> None:
+    """After each SIGUSR2, say when all ``nodes`` have had an answer that extends their leases."""
+    with anyio.open_signal_receiver(signal.SIGUSR2) as signals:
+        async for _ in signals:
+            for node, before_s in [(each, sure_until_s(each)) for each in nodes]:
+                while sure_until_s(node) <= before_s:
+                    await anyio.sleep(POLL_S)
+            print("renewed")
+
+
 async def report_load(node: Node, every_s: float) -> None:
     """Update an attribute at that interval, from a random moment on."""
     due_s = anyio.current_time() + random.uniform(0, every_s)
@@ -95,7 +121,7 @@ async def report_load(node: Node, every_s: float) -> None:
 
 async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder: str) -> None:
     """Run the nodes ``names`` until the process is killed."""
-    waiting = set(names)
+    current: list[Node] = []
 
     async def run(name: str) -> None:
         disk, port = Disk(Path(folder), name), socket.create_server(("127.0.0.1", 0))
@@ -119,12 +145,13 @@ async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder:
             if every_s:
                 tasks.start_soon(report_load, node, every_s)
             await node.wait_current()
-            waiting.remove(name)
-            if not waiting:
+            current.append(node)
+            if len(current) == len(names):
                 print("serves")
             await anyio.sleep_forever()
 
     async with anyio.create_task_group() as nodes:
+        nodes.start_soon(print_renewals, current)
         for name in names:
             nodes.start_soon(run, name)
 
@@ -132,4 +159,5 @@ async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder:
 def main() -> None:
     """Run :func:`host` with the JSON list in the first argument."""
     print("imported")
+    raise_limit(resource.RLIMIT_NOFILE)
     anyio.run(host, *json.loads(sys.argv[1]))

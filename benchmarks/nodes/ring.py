@@ -146,7 +146,7 @@ def look_ups(fleet: Fleet, name: str) -> None:
 
 def measure(asked: argparse.Namespace) -> None:
     """Print a line for each case."""
-    with open_fleet(asked.ttl_ms, asked.every) as fleet:
+    with open_fleet(asked.ttl_ms, asked.every, asked.tokens) as fleet:
         found_ring(fleet, asked.nodes, asked.processes)
         spare = die_and_return(fleet, asked.rounds)
         look_ups(fleet, spare[0])

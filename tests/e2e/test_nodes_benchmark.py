@@ -11,8 +11,8 @@ import pytest
 from tests.e2e.test_client import run
 
 
-def cases_of(part):
-    ran = run("-m", "benchmarks.nodes", "--small", "--only", part, timeout_s=200)
+def cases_of(part, *options):
+    ran = run("-m", "benchmarks.nodes", "--small", "--only", part, *options, timeout_s=200)
     assert ran.returncode == 0, ran.stderr
     return {line["case"]: line for line in map(json.loads, ran.stdout.splitlines())}
 
@@ -38,3 +38,17 @@ def test_both_systems_are_measured_alike():
         assert cases["trex"][figure] > 0
         assert cases["serf"][figure] > 0
         assert figure in cases["trex / serf"]
+
+
+@pytest.mark.slow
+def test_each_event_gets_its_costs():
+    cases = cases_of("costs")
+    assert list(cases) == ["death", "join", "return", "removal"]
+    assert all({"leader_ms", "bystander_times"} <= line.keys() for line in cases.values())
+
+
+@pytest.mark.long
+def test_each_storm_ends_with_all_nodes_current():
+    cases = cases_of("storms", "--ttl-ms", "5000")
+    assert list(cases) == ["all start", "leader lost", "voters lost", "power failure", "joins"]
+    assert all(line["current"] == line["nodes"] > 0 for line in cases.values())
