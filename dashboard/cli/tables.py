@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.health.ring_verdict import RingVerdicts
     from trex_paxos.dashboard.health.rules import Health
     from trex_paxos.voters.driver.errors import Unavailable
 
@@ -306,12 +307,13 @@ def status_table(
     found: Mapping[int, Status | Unavailable],
     judged: Health,
     columns_max: int,
+    rings: RingVerdicts | None = None,
 ) -> RenderableType:
     """The status as something Rich can draw, in ``columns_max`` columns of a terminal."""
     from rich.console import Group
     from rich.text import Text
 
-    from trex_paxos.dashboard.health.status_report import status_rows, status_words
+    from trex_paxos.dashboard.health.status_report import status_rows
 
     rows = status_rows(config, found, judged)
     shown = list(rows[0])
@@ -325,26 +327,43 @@ def status_table(
         table = [Text.assemble(*_records(rows, verbatim=False), end="")]
     elif missing := [name for name in rows[0] if name not in shown]:
         table.append(Text(f"A wider terminal also shows: {', '.join(missing)}.", "dim"))
-    first, *rest = (Text(visible(each)) for each in status_words(found, judged))
-    first.stylize("green" if judged.serves else "bold red")
+    first, *rest = map(Text, _status_summary(found, judged, rings))
+    is_well = judged.serves and not (rings and rings.is_bad)
+    first.stylize("green" if is_well else "bold red")
     return Group(*table, Text(), first, *rest)
 
 
+def _status_summary(
+    found: Mapping[int, Status | Unavailable], judged: Health, rings: RingVerdicts | None
+) -> list[str]:
+    """The paragraphs below the status. A ring that does not work comes before all else."""
+    from trex_paxos.dashboard.health.status_report import status_words
+
+    lines = status_words(found, judged)
+    if rings is not None:
+        at = 0 if rings.is_bad else 1
+        lines[at:at] = rings.sentences()
+    return [visible(each) for each in lines]
+
+
 def show_status(
-    config: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
+    config: ClusterConfig,
+    found: Mapping[int, Status | Unavailable],
+    judged: Health,
+    rings: RingVerdicts | None = None,
 ) -> None:
     """Print the status once."""
-    from trex_paxos.dashboard.health.status_report import status_rows, status_words
+    from trex_paxos.dashboard.health.status_report import status_rows
 
     width = 0 if sys.stdout.isatty() else _plain_width()  # a terminal gets colours
     rows = status_rows(config, found, judged)
     lines = _lines(list(rows[0]), rows, width, verbatim=False)
-    summary = [visible(each) for each in status_words(found, judged)]
+    summary = _status_summary(found, judged, rings)
     if lines and all(_width(each) <= width for each in summary):
         print("\n".join([*lines, "", *summary]))
         return
     console = _console()
-    console.print(status_table(config, found, judged, console.width))
+    console.print(status_table(config, found, judged, console.width, rings))
 
 
 def show_lines(lines: Callable[[int], Iterable[Text]]) -> None:

@@ -308,15 +308,22 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
         more = _in_short(each for each in ours if each not in first and each.code != "stuck")
         text = f"{text or f'{state}: {judged.why}'}. Nothing is lost{more}"
         return Verdict("bad", state, text, judged.leader, 0)
+    rings = [each for each in wrong if each.code == "ring"]
     if ours or state == "degraded":
         state = "degraded"
         level = "warn" if judged.can_lose or len(judged.voters) == 1 else "bad"
+    elif rings:
+        state, level = "degraded", "warn"
     elif mixed:
         state, level = "degraded", "note"
     elif wrong:
         level = "note"
     spare = f"can lose {judged.can_lose} more" if judged.can_lose else "can lose no more"
     leads = f"voter {judged.leader} leads since ballot {judged.ballot}, {spare}"
+    if stopped := [each for each in rings if each.level == "bad"]:
+        others = _in_short(each for each in (*wrong, *mixed) if each not in stopped)
+        text = f"{_in_short(stopped).removeprefix('. ')}. {leads.capitalize()}{others}"
+        return Verdict("bad", state, text, judged.leader, judged.can_lose)
     return Verdict(
         level,  # type: ignore[arg-type]
         state,
@@ -335,6 +342,8 @@ def _in_short(found: Iterable[Finding]) -> str:
     grouped: dict[tuple[str, str], list[str]] = {}
     for each in found:
         kind, _, name = each.subject.partition(" ")
+        if each.code == "ring":
+            kind = each.subject
         grouped.setdefault((kind, each.short or each.words), []).append(name)
     parts = []
     for (kind, short), names in grouped.items():
@@ -390,6 +399,7 @@ def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]
     causes = {(each.subject, each.code) for each in found}
     found += (each for each in topics.findings(facts) if (each.subject, each.code) not in causes)
     found += _about_listeners(view)
+    found += view.rings
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return tuple(found)
 

@@ -147,6 +147,8 @@ class Evidence(msgspec.Struct, frozen=True):
     """The rings that have nodes, plans or failing members."""
     rings_unread: str = ""
     """Why the rings, or some of them, could not be read."""
+    have_rings_failed: bool = False
+    """Whether the reason is that the leader has not sent them. Then keys may be unreadable."""
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -274,7 +276,7 @@ def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tup
     if seen.state == "healthy" and faults and all(each.subject == "here" for each in faults):
         text = words.removeprefix("healthy: ")
         words = f"the cluster is healthy; this machine is not. {text[:1].upper()}{text[1:]}"
-    elif seen.state == "healthy" and any(each.check == ring_words.CHECK for each in faults):
+    elif seen.state == "healthy" and any(map(_is_of_a_ring, faults)):
         text = words.removeprefix("healthy: ")
         words = f"the voters are healthy; a ring is not. {text[:1].upper()}{text[1:]}"
     if faults:
@@ -283,6 +285,10 @@ def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tup
     if judged.leader:
         code = WRONG if level in ("warn", "bad") else ALL_WELL
     return Finding("verdict", level, "cluster", words, judged.advice), code
+
+
+def _is_of_a_ring(fault: Finding) -> bool:
+    return fault.check == ring_words.CHECK and fault.subject != "cluster"
 
 
 def _unprobed(evidence: Evidence, found: Iterable[Finding]) -> Iterator[Finding]:
@@ -766,7 +772,8 @@ def _rings(evidence: Evidence) -> Iterator[Finding]:
     for report in evidence.rings:
         yield from ring_words.findings(report, evidence.view.now_ms)
     if evidence.rings_unread:
-        yield Finding(ring_words.CHECK, "note", "cluster", f"not checked: {evidence.rings_unread}")
+        level: Level = "warn" if evidence.have_rings_failed else "note"
+        yield Finding(ring_words.CHECK, level, "cluster", f"not checked: {evidence.rings_unread}")
     nodes = sum(len(report.view.nodes) for report in evidence.rings)
     words = f"{plural(nodes, 'node')}, all current" if nodes else "no nodes of a store"
     yield Finding(ring_words.CHECK, "ok", "cluster", f"{words}; no plan waits")

@@ -45,7 +45,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
 from trex_paxos.dashboard.health.revoked import has_own_machine, missed_revocations, revoked_voters
-from trex_paxos.dashboard.health.ring_probe import active_rings, read_report
+from trex_paxos.dashboard.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
 from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Silence
 from trex_paxos.dashboard.health.status_report import silence_of, why_silent
@@ -79,7 +79,7 @@ stream, it also waits for them."""
 PROBE_S: Final = 2.0
 """Time limit of each local probe, so that a hanging disk does not block the doctor."""
 RINGS_S: Final = 3.0
-"""Time limit for reading the rings."""
+"""Time limit for each request that reads the rings."""
 SYNCS: Final = 32
 SYNC_BYTES: Final = 512
 SYNCING_S: Final = 0.3
@@ -119,7 +119,7 @@ async def gather(
     answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
     best = max(receivers, key=lambda each: len(each.heard))  # multicast, if it brought as much
     # Last, since a large ring keeps the loop busy, which would make the voters look slow.
-    rings, rings_unread = await _rings(today, credentials, answers)
+    rings, rings_unread, have_rings_failed = await _rings(today, credentials, answers)
     return Evidence(
         cluster=today,
         source=source,
@@ -141,6 +141,7 @@ async def gather(
         no_stream=no_stream,
         rings=rings,
         rings_unread=rings_unread,
+        have_rings_failed=have_rings_failed,
         unfollowed="; ".join(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
@@ -272,25 +273,24 @@ class _MachineProbe:
 
 async def _rings(
     cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
-) -> tuple[tuple[RingReport, ...], str]:
-    """The rings that may have a problem, and why the others could not be read ("": all were)."""
+) -> tuple[tuple[RingReport, ...], str, bool]:
+    """The rings that may have a problem, why the others could not be read ("": all were), and
+    whether the leader has failed to send them. Laying out a large ring may take longer than a
+    request, so there is no limit for the whole."""
     if has_own_machine(answers.values()):
-        return (), ""
+        return (), "", False
     if not any(each.role == "leader" for each in answers.values()):
-        return (), "no leader answers"
+        return (), "no leader answers", False
     reports: list[RingReport] = []
-    unread = f"the voters did not send all rings in {RINGS_S:g} s"
     try:
         async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
-            with anyio.move_on_after(RINGS_S):
-                names = await active_rings(client)
-                for name in names:
-                    reports.append(await read_report(client, name))  # noqa: PERF401 - keep a part
-                is_blind = not names and grant_held_by(client.driver).read_prefixes
-                unread = "this certificate may read no ring" if is_blind else ""
+            names = await active_rings(client)
+            for name in names:
+                reports.append(await read_report(client, name))  # noqa: PERF401 - keep a part
+            is_blind = not names and grant_held_by(client.driver).read_prefixes
     except TrexError as error:
-        unread = str(error)
-    return tuple(reports), unread
+        return tuple(reports), str(error), is_failure(error)
+    return tuple(reports), NO_RIGHTS if is_blind else "", False
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:

@@ -1,18 +1,36 @@
-"""Reading rings for ``trex ring`` and ``trex doctor``, as far as the certificate allows."""
+"""Reading rings for ``trex ring``, ``status`` and ``doctor``, as far as the certificate allows."""
 
 from __future__ import annotations
 
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.levels import NODES_LEVEL
+from trex_paxos.core.metadata.commands import RingInfo
 from trex_paxos.core.metadata.nodes.health import reported_in
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, failure_key
-from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.specs import RingSpecs, key_of, ring_name_of
+from trex_paxos.core.wire.messages import Status
+from trex_paxos.dashboard.health.revoked import has_own_machine
 from trex_paxos.dashboard.health.ring_report import RingReport
-from trex_paxos.voters.client import Client
+from trex_paxos.dashboard.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
+from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.plan_steps import look_at_ring, read_ring, specs_of
 from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import Rejected, Unauthorized
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
+
+FRESH_S: Final = 2.0
+"""``trex status --watch`` reads the rings at most at this interval."""
+NO_RIGHTS: Final = "this certificate may read no ring"
 
 
 async def read_report(client: Client, name: str) -> RingReport:
@@ -47,3 +65,63 @@ async def active_rings(client: Client) -> list[str]:
     ids += reported_in(notes)
     specs = specs_of(infos)
     return sorted({ring_name_of(specs, each) for each in ids})
+
+
+def is_failure(error: TrexError) -> bool:
+    """Whether ``error`` means that the voters have not answered, and not that they refuse."""
+    return not isinstance(error, Unauthorized | Rejected)
+
+
+class VerdictReader:
+    """Reads the verdicts for ``trex status`` with the credentials in ``folder``."""
+
+    def __init__(self, folder: Path, deadline_s: float) -> None:
+        self._folder = folder
+        self._deadline_s = deadline_s
+        self._judge = RingJudge()
+        self._last = RingVerdicts()
+        self._fresh_until_s = 0.0
+
+    async def read(
+        self, cluster: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
+    ) -> RingVerdicts:
+        """The verdicts on the rings of the voters that have answered as ``found``."""
+        statuses = [each for each in found.values() if isinstance(each, Status)]
+        is_too_old = bool(statuses) and all(each.level < NODES_LEVEL for each in statuses)
+        if is_too_old or has_own_machine(statuses):
+            return RingVerdicts()
+        if not judged.serves:
+            return RingVerdicts(None)
+        if time.monotonic() >= self._fresh_until_s:
+            self._last = await self._read(cluster)
+            self._fresh_until_s = time.monotonic() + FRESH_S
+        return self._last
+
+    async def _read(self, cluster: ClusterConfig) -> RingVerdicts:
+        rings: list[RingVerdict] = []
+        try:
+            async with connect(cluster, self._folder, deadline_s=self._deadline_s) as client:
+                infos = await client.rings.list()
+                if not infos and grant_held_by(client.driver).read_prefixes:
+                    return RingVerdicts(None, NO_RIGHTS)
+                specs = specs_of(infos)
+                for info in infos:
+                    if info.members and (verdict := await self._verdict(client, specs, info)):
+                        rings.append(verdict)  # noqa: PERF401 - keep a part
+        except TrexError as error:
+            return RingVerdicts(tuple(rings) or None, str(error), is_failure(error))
+        return RingVerdicts(tuple(rings))
+
+    async def _verdict(
+        self, client: Client, specs: RingSpecs, info: RingInfo
+    ) -> RingVerdict | None:
+        members = (await client.members(ring=info.name)).rows
+        if not any(member.node for member in members):
+            return None
+        config = {}
+        with suppress(Unauthorized):  # the members alone show whether keys have owners
+            if entry := await client.get(key_of(info.name, "min_current")):
+                config[entry.key] = entry
+            config |= {each.key: each for each in await client.list(FETCHED_PREFIX + info.prefix)}
+        settings = RingSettings(info.replication_factor, info.spread, info.tokens_per_weight)
+        return self._judge.verdict(info.name, specs, settings, members, config)

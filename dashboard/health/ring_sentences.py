@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeAlias
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, TypeAlias
 
-from trex_paxos.core.metadata.nodes.health import ShortShares
-from trex_paxos.core.metadata.nodes.view import named
+from trex_paxos.core.metadata.nodes.health import ShortShares, kept_nodes
+from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.dashboard.fmt import plural
 
 PercentFormat: TypeAlias = Callable[[float], str]
 """Writes a share from 0 to 1 as the table beside the sentence does."""
+NOT_FORMED: Final = "no node has finished its join, so no key can be read or written"
 
 
 def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: PercentFormat) -> str:
@@ -54,10 +55,31 @@ def crowded_zone(crowded: float, percent: PercentFormat) -> str:
     return f"For {percent(crowded)} of the ring, one zone holds more copies than it must"
 
 
+def kept(view: NodeRing, now_ms: int) -> Iterator[str]:
+    """Why the ring has not removed nodes by itself, although their time is up."""
+    for why, names in kept_nodes(view, now_ms).items():
+        yield f"The automatic removal of {named(names)} is held back. {why}"
+
+
+def in_other_zones(view: NodeRing, zones: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """That nodes run in other ``zones`` than their own, each with the first node that it names."""
+    names = list(zones)
+    for name in names[:NAMES_SHOWN]:
+        own = view.members[name].zone
+        placed = f"in zone {own}" if own else "without a zone"
+        yield f"{name} runs in zone {zones[name]}, but its copies are placed as if {placed}", name
+    if others := names[NAMES_SHOWN:]:
+        yield f"Also in another zone than their own: {named(others)}", others[0]
+
+
 def plan_title(plan: Plan) -> str:
     """What ``plan`` does, and to whom."""
     if plan.change == "replace":
         return f"Replacement of {plan.member} by {plan.successor}"
     if plan.change == "join" and plan.places:
         return f"Join of {named(place.id for place in plan.places)}"
-    return f"{plan.change.capitalize()} of {plan.member}"
+    if plan.settings is not None:
+        copies, spread = plan.settings.replication_factor, plan.settings.spread
+        tokens = plan.settings.tokens_per_weight
+        return f"Change to replicas {copies}, spread {spread}, tokens per weight {tokens}"
+    return f"{plan.change.capitalize()} of {named((plan.member, *plan.others))}"

@@ -10,6 +10,7 @@ from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, NodeWait, ShortShares
+from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.places import place_of
@@ -70,10 +71,12 @@ def member_rows(
     """The table of ``trex ring``. ``owned`` is from :func:`owned_ranges`."""
     view, rows = report.view, []
     reported = {wait.id: wait for wait in report.reported(now_ms)}
+    stored = health.stored_shares(view) if view.nodes else {}
     for name, (count, tokens) in sorted(owned.items()):
         member, share = view.members[name], f"{tokens / ALL_TOKENS:.4%}"
         row: dict[str, object] = {"member": name, "ranges": count, "share": share}
         if view.nodes:
+            row["stores"] = f"{stored.get(name, 0):.4%}"
             row |= {"zone": member.zone, **status_cells(member, now_ms, as_json=as_json)}
         elif not as_json:
             row |= {"zone": member.zone, "status": member.state}
@@ -90,7 +93,7 @@ def member_rows(
 
 def _failed_join_row(wait: NodeWait, now_ms: int, *, as_json: bool) -> dict[str, object]:
     since = {"since_ms": wait.since_ms} if as_json else {"for": age(now_ms - wait.since_ms)}
-    nothing = {"ranges": 0, "share": f"{0:.4%}", "zone": None}
+    nothing = {"ranges": 0, "share": f"{0:.4%}", "stores": f"{0:.4%}", "zone": None}
     return {"member": wait.id, **nothing, "status": wait.status, **since}
 
 
@@ -124,10 +127,14 @@ def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
         yield words, advice
     if down := report.down(now_ms):
         yield down
+    yield from _kept(view, now_ms)
     for wait in (*report.returns, *report.plans):
         yield wait.words(now_ms), wait.advice
     for failure in report.failures():
         yield failure, RETRIES
+    yield from _other_zones(view)
+    if why := why_not_deleting(view):
+        yield one_line(why), ""
     if report.unread:
         yield f"Plans and reports are not shown: {report.unread}", ""
     if names := report.without_stamps:
@@ -148,6 +155,18 @@ def _reports(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]
     if others := [wait.id for wait in waits[NAMES_SHOWN:]]:
         words = one_line(f"Also reported or held out: {named(others)}")
         yield "warn", words, f"`{command(view.name, '--json')}` has each report."
+
+
+def _kept(view: NodeRing, now_ms: int) -> Iterator[tuple[str, str]]:
+    return ((one_line(words), "") for words in ring_sentences.kept(view, now_ms))
+
+
+def _other_zones(view: NodeRing) -> Iterator[tuple[str, str]]:
+    zones = health.other_zones(view)
+    for words, name in ring_sentences.in_other_zones(view, zones):
+        move = command("", "move", name, "--zone", zones[name])
+        advice = f"If {name} is to stay there: `{move}`. Otherwise start it in its own zone."
+        yield one_line(words), one_line(advice)
 
 
 def _has_down(view: NodeRing) -> bool:
@@ -187,10 +206,13 @@ def _balance(view: NodeRing) -> str:
 
 def findings(report: RingReport, now_ms: int) -> Iterator[Finding]:
     """What is wrong with a ring, or worth knowing."""
-    name = report.view.name
-    subject = f"ring {name}" if name else "default ring"
     for level, words, advice in _problems(report, now_ms):
-        yield Finding(CHECK, level, subject, words, advice)
+        yield Finding(CHECK, level, subject_of(report.view.name), words, advice)
+
+
+def subject_of(ring: str) -> str:
+    """The subject of a finding on ``ring``."""
+    return f"ring {ring}" if ring else "default ring"
 
 
 def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
@@ -200,11 +222,14 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
         advice = _too_few_nodes(view) or f"`{command(view.name)}` shows each node."
         is_bad = ring_sentences.stops_requests(short, report.knows_writes)
         yield "bad" if is_bad else "warn", _copies(report, short), advice
+    if view.nodes and not view.layout.ring.members:
+        yield "bad", ring_sentences.NOT_FORMED, ""
     yield from _reports(report, now_ms)
     if down := report.down(now_ms):
         yield "warn", *down
-    for wait in report.returns:
-        yield "warn", wait.words(now_ms), wait.advice
+    for words, advice in (*_kept(view, now_ms), *_other_zones(view)):
+        yield "warn", words, advice
+    yield from _returns(report, now_ms)
     for wait in report.plans:
         if wait.is_stuck:
             yield "warn", wait.words(now_ms), wait.advice
@@ -215,6 +240,8 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
             yield "note", wait.words(now_ms), ""
     for failure in report.failures():
         yield "warn", failure, RETRIES
+    if why := why_not_deleting(view):
+        yield "note", one_line(why), ""
     if report.is_damaged:
         yield "warn", report.unread, ""
     elif report.unread:
@@ -223,6 +250,16 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
             "its plans and reports were not checked: this certificate may not read them",
             "",
         )
+
+
+def _returns(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
+    """After an outage all nodes return, and each may wait for another."""
+    waits = sorted(report.returns, key=lambda each: not each.is_stuck)
+    for wait in waits[:NAMES_SHOWN]:
+        yield "warn", wait.words(now_ms), wait.advice
+    if others := [name for wait in waits[NAMES_SHOWN:] for name in wait.members]:
+        words = one_line(f"Also returning: {named(others)}")
+        yield "warn", words, f"`{command(report.view.name)}` says what each waits for."
 
 
 def _is_overdue(wait: RingWait, now_ms: int) -> bool:

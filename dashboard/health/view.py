@@ -27,6 +27,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health.service_view import ServiceView, with_page
+from trex_paxos.dashboard.health.topics import Finding
 
 SPANS_MAX: Final = 4_000
 """Maximum number of spans kept for the ballot timeline."""
@@ -188,6 +189,13 @@ class Trouble(msgspec.Struct, frozen=True, tag=True):
     text: str
 
 
+class RingsJudged(msgspec.Struct, frozen=True, tag=True):
+    """The ``findings`` on the rings of nodes that are not healthy now."""
+
+    at_ms: int
+    findings: tuple[Finding, ...]
+
+
 class Did(msgspec.Struct, frozen=True, tag=True):
     """The operator performed an action in the dashboard. ``words`` describes it and its outcome."""
 
@@ -207,6 +215,7 @@ Event: TypeAlias = (
     | PastLed
     | Clock
     | Trouble
+    | RingsJudged
     | Did
 )
 
@@ -349,6 +358,8 @@ class View(msgspec.Struct, frozen=True):
     """When the observer resumed after its last pause, which lasted ``paused_ms``."""
     paused_ms: int = 0
     service: ServiceView | None = None
+    rings: tuple[Finding, ...] = ()
+    """On the rings of nodes that are not healthy."""
 
     def voter(self, voter: int) -> VoterView | None:
         """The voter with that id."""
@@ -420,6 +431,8 @@ def reduce(view: View, event: Event) -> View:
             return _past_led(view, event)
         case Trouble():
             return _trouble(view, event)
+        case RingsJudged():
+            return _with(view, rings=event.findings)
         case Did():
             level = "good" if event.good else "bad"
             return _log(view, event.at_ms, level, "dashboard", _cut(event.words))

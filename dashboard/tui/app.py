@@ -26,11 +26,12 @@ from textual.worker import Worker, WorkerCancelled, WorkerFailed, WorkerState
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.view import Did, Event, View, reduce
+from trex_paxos.dashboard.health.view import Did, Event, RingsJudged, View, reduce
 from trex_paxos.dashboard.tui import actions
 from trex_paxos.dashboard.tui.ending import ending_with_terminal
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
+from trex_paxos.dashboard.tui.ring_watch import RingWatch
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane
 from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
@@ -143,6 +144,7 @@ class DashApp(App[None]):
         self._leaving = asyncio.Event()
         self._speed = 1.0
         self._live: Worker[None] | None = None
+        self._rings = RingWatch(lambda found: self.tell(RingsJudged(self.view.now_ms, found)))
         self.theme = theme
         self.bind("h", "hand_over", description="Hand over", show=admin)
         self.bind("s", "snapshot", description="Snapshot", show=admin)
@@ -186,6 +188,10 @@ class DashApp(App[None]):
         self._live = self.run_worker(self._follow(), name="feed", exit_on_error=False)
         self.set_interval(FOLD_S, self.fold)
         self.show()
+
+    def on_unmount(self) -> None:
+        """Stop the thread that judges the rings."""
+        self._rings.close()
 
     def on_resize(self, event: events.Resize) -> None:
         """Show a notice in place of the screen if the window is too small."""
@@ -240,6 +246,8 @@ class DashApp(App[None]):
             return
         for event in self.feed.take():
             self.view = reduce(self.view, event)
+        if self._rings.takes(self.feed.listener.state):
+            self.run_worker(self._rings.judge(), group="rings", exit_on_error=True)
         if not self.delay.busy(monotonic()):
             self.show()
             self.call_after_refresh(self._ask_terminal)

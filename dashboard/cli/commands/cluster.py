@@ -7,7 +7,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 
 import typer
 
@@ -32,10 +32,14 @@ if TYPE_CHECKING:
     from trex_paxos.core.machine import Machine
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.admin.successor import OldCluster, Witness
+    from trex_paxos.dashboard.health.ring_verdict import RingVerdicts
     from trex_paxos.dashboard.health.rules import Health
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
     from trex_paxos.voters.driver.errors import Unavailable
+
+    _Seen: TypeAlias = tuple[dict[int, Status | Unavailable], Health, RingVerdicts]
+    """What one update of ``trex status`` shows."""
 
 app = typer.Typer()
 
@@ -347,11 +351,11 @@ def status(
         ),
     ] = 0,
 ) -> None:
-    """Show the leader, whether writes succeed, the problems of each voter, and which voter can be
-    stopped safely.
+    """Show the leader, whether writes succeed, the problems of each voter and of each ring of
+    nodes, and which voter can be stopped safely.
 
-    Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
-    not answer.
+    Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, at the voters or
+    for some keys of a ring of nodes, or the leader does not answer.
 
     Without credentials/admin, it uses the credentials of this machine's node.
 
@@ -370,6 +374,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.dashboard.health.revoked import revoked_voters
+    from trex_paxos.dashboard.health.ring_probe import VerdictReader
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
     from trex_paxos.voters.driver.errors import Unavailable
@@ -377,6 +382,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     cluster, base = call.read_cluster()
     folder = reading_credentials(base, call.credentials)
     driver = Driver(cluster, folder)
+    reader = VerdictReader(folder, call.deadline_s)
 
     async def judge(found: dict[int, Status | Unavailable]) -> Health:
         revoked = await revoked_voters(driver.cluster, folder, found)
@@ -409,26 +415,31 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
                 group.start_soon(ask_again, voter)
         return found, await judge(found)
 
-    def show(found: dict[int, Status | Unavailable], judged: Health) -> None:
+    async def ask_all() -> _Seen:
+        found, judged = await (ask() if watch else ask_until_current())
+        return found, judged, await reader.read(driver.cluster, found, judged)
+
+    def show(found: dict[int, Status | Unavailable], judged: Health, rings: RingVerdicts) -> None:
         if call.as_json:
-            call.show(status_report.status_json(found, judged))
+            rows = status_report.status_json(found, judged)
+            call.show([row | {"rings": rings.as_json()} for row in rows])
         else:
-            tables.show_status(driver.cluster, found, judged)
+            tables.show_status(driver.cluster, found, judged, rings)
 
     if watch:
-        anyio.run(_watch_status, driver, ask, show, *watch, call.as_json)
+        anyio.run(_watch_status, driver, ask_all, show, *watch, call.as_json)
         return
-    found, judged = anyio.run(ask_until_current)
+    found, judged, rings = anyio.run(ask_all)
     with reader_may_leave():
-        show(found, judged)
-    if not judged.serves:
+        show(found, judged, rings)
+    if not judged.serves or rings.is_bad:
         raise typer.Exit(NO_QUORUM)
 
 
 async def _watch_status(
     driver: Driver,
-    ask: Callable[[], Awaitable[tuple[dict[int, Status | Unavailable], Health]]],
-    show: Callable[[dict[int, Status | Unavailable], Health], None],
+    ask: Callable[[], Awaitable[_Seen]],
+    show: Callable[[dict[int, Status | Unavailable], Health, RingVerdicts], None],
     interval_s: float,
     count: int,
     as_json: bool,
@@ -453,8 +464,8 @@ async def _watch_status(
     with Live(console=console, auto_refresh=False) as live:
         while count == 0 or updates < count:
             updates += 1
-            found, judged = await ask()
-            drawn = tables.status_table(driver.cluster, found, judged, console.width)
+            found, judged, rings = await ask()
+            drawn = tables.status_table(driver.cluster, found, judged, console.width, rings)
             live.update(drawn, refresh=True)
             if updates != count:
                 await anyio.sleep(interval_s)

@@ -45,7 +45,7 @@ class FindingsStrip(Lines):
         found = self._found
         return found if found is not None and found.describes(placement) else None
 
-    def follow(self, placement: ShownRing, newest: MetadataState) -> None:
+    def follow(self, placement: ShownRing, newest: MetadataState, now_ms: int) -> None:
         """Examine ``placement``, if it or the plans in the ``newest`` state may have changed."""
         if self._working or placement is NOWHERE:
             return
@@ -53,16 +53,17 @@ class FindingsStrip(Lines):
         found = self._found
         if found is not None and found.placement.name == placement.name:
             is_same = found.placement is placement and found.state.config is state.config
-            if is_same or time.monotonic() < self._next_s:
+            if (is_same and not found.is_outdated(now_ms)) or time.monotonic() < self._next_s:
                 return
         self._working = True
-        self.run_worker(self._examine(placement, state), group="findings", exit_on_error=True)
+        work = self._examine(placement, state, now_ms)
+        self.run_worker(work, group="findings", exit_on_error=True)
 
-    async def _examine(self, placement: ShownRing, state: MetadataState) -> None:
+    async def _examine(self, placement: ShownRing, state: MetadataState, now_ms: int) -> None:
         began_s = time.monotonic()
         try:
             self._found = await self._thread.run(
-                self._examiner.examine, placement, state, abandon_on_cancel=True
+                self._examiner.examine, placement, state, now_ms, abandon_on_cancel=True
             )
         finally:
             self._next_s = time.monotonic() + pause_after(time.monotonic() - began_s)

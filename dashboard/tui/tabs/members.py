@@ -90,7 +90,11 @@ NODE_COLUMNS: Final = (
     Column("state", "status", 11),
     Column("for", "for", 7, right=True),
     Column("id", "id", 12, grows=41),
-    *COLUMNS[3:],
+    COLUMNS[3],
+    Column("share", "share", 7, rank=1, right=True),
+    COLUMNS[5],
+    Column("held", "stores", 7, right=True),
+    *COLUMNS[7:],
 )
 """The columns for the ring of a store."""
 
@@ -163,8 +167,9 @@ out. While it is still current, it has the sign `✗`, or `!` if it is held out.
 
 ## The lines at the bottom
 They say what share of the ring lacks current copies, who is reported and why, who is down, whom
-each return and each plan waits for, and what the loss of a zone would cost, for the zone where it
-costs most. A member that is no node counts as current while it is up. `e` lists all of these lines.
+each return and each plan waits for, why an automatic removal is held back, who runs in another zone
+than its own, and what the loss of a zone would cost, for the zone where it costs most. A member
+that is no node counts as current while it is up. `e` lists all of these lines.
 
 ## Moves in progress
 What every draining member has to hand over, and what every joining member will take once it is
@@ -174,8 +179,8 @@ from members to others while you looked. TRex says who must copy what; copying i
 
 ## The table
 **share** of the ring owned, in so many **ranges**; **copies** counts all it keeps, so it adds up to
-the replication factor. **lease**: the member leaves by itself if that lease expires. A node goes
-down instead.
+the replication factor. For nodes that column is called **stores**. **lease**: the member leaves by
+itself if that lease expires. A node goes down instead.
 
 ## Keys
 `o` sort by share, id or state, `r` reverse, `/` only ids that begin so, `k` who owns a key,
@@ -251,7 +256,7 @@ selected. A click on the band selects its owner.
                 self.refresh_bindings()
             self._draw_summary()
         self._work()
-        self._findings.follow(self._placement, self._state)
+        self._findings.follow(self._placement, self._state, view.now_ms)
         if self._placement.has_nodes:  # the times that are shown go on
             self._fill_table()
             self._draw_findings()
@@ -295,7 +300,7 @@ selected. A click on the band selects its owner.
             self._next_s = began_s + took_s + pause_after(took_s)
             self._working = False
         self._picture.letters.give(self._placement.holdings)
-        self._findings.follow(self._placement, self._state)
+        self._findings.follow(self._placement, self._state, self._view.now_ms)
         self._draw()
 
     def _draw(self) -> None:

@@ -13,6 +13,8 @@ import msgspec
 
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import NodeWait, PlanWait, ShortShares
+from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
+from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, named
 from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_name_of
@@ -31,6 +33,8 @@ from trex_paxos.dashboard.tui.widgets.lines import Piece
 
 SIGNS: Final = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
 """The sign at the beginning of a finding, by its style."""
+KEPT_MS: Final = 1000
+"""The interval at which it looks again why removals are held back."""
 
 
 class CopyShares(msgspec.Struct, frozen=True):
@@ -58,6 +62,17 @@ class RingFindings(msgspec.Struct, frozen=True):
     """The ids that have a report, and are no members of any ring."""
     planned: Passing
     """What the started plan of its nodes moves, unless that is a join."""
+    other_zones: dict[str, str]
+    """The nodes that run in another zone than their own, each with that zone."""
+    kept: Sequence[str]
+    """Why automatic removals are held back, as of ``now_ms``."""
+    now_ms: int
+
+    def is_outdated(self, now_ms: int) -> bool:
+        """Whether time alone may have changed :attr:`kept`."""
+        removes = remove_after_s_of(self.view.config, self.view.name) is not None
+        has_down = any(each.status == "down" for each in self.nodes.values())
+        return removes and has_down and abs(now_ms - self.now_ms) >= KEPT_MS
 
     def describes(self, placement: ShownRing) -> bool:
         """Whether the shares hold for ``placement``, which may be newer."""
@@ -75,7 +90,7 @@ class RingExaminer:
         self._plans = KeptPlans()
         self._last: RingFindings | None = None
 
-    def examine(self, placement: ShownRing, state: MetadataState) -> RingFindings:
+    def examine(self, placement: ShownRing, state: MetadataState, now_ms: int = 0) -> RingFindings:
         """The findings for ``placement``. ``state`` has the same members, but may have newer
         plans."""
         name, plans = placement.name, self._plans.of(state)
@@ -93,8 +108,20 @@ class RingExaminer:
             each.id: health.report_words(view, each) for each in nodes.values() if each.report
         }
         absent = [each for each in health.reported_in_state(state) if each not in state.members]
+        zones, kept = health.other_zones(view), list(ring_sentences.kept(view, now_ms))
         self._last = RingFindings(
-            placement, state, view, copies, waits, nodes, reports, absent, planned
+            placement,
+            state,
+            view,
+            copies,
+            waits,
+            nodes,
+            reports,
+            absent,
+            planned,
+            zones,
+            kept,
+            now_ms,
         )
         return self._last
 
@@ -113,6 +140,10 @@ def in_words(findings: RingFindings, now_ms: int) -> list[Piece]:
     """The findings, each with its sign and style. What needs an operator comes first."""
     waits = [*_reports(findings, now_ms), *_waits(findings, now_ms)]
     waits.sort(key=lambda each: each[1] != "bad")
+    elsewhere = ring_sentences.in_other_zones(findings.view, findings.other_zones)
+    waits += ((words, "warn") for words, _ in elsewhere)
+    if why := why_not_deleting(findings.view):
+        waits.append((why, "note"))
     found = (*_copies_now(findings), *waits, *_zones(findings))
     return [(f"{SIGNS[style]} {words}", style) for words, style in found]
 
@@ -167,6 +198,7 @@ def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
             returns.setdefault((why_waiting(each), each.is_stuck), []).append(each)
     if down:
         yield f"Down: {_with_times(down, now_ms)}", "warn"
+        yield from ((words, "warn") for words in findings.kept)
     for (why, is_stuck), nodes in returns.items():
         yield f"Returning: {_with_times(nodes, now_ms)}. {why}", "bad" if is_stuck else "note"
     for wait in findings.plans:

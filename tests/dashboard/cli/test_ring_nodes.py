@@ -23,6 +23,7 @@ from tests.node.stores import SOON_S, open_stores
 from trex_paxos import connect
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.nodes.notes import zone_key
 from trex_paxos.dashboard.cli.commands import watch
 from trex_paxos.dashboard.health import probes
 from trex_paxos.testing import open_cluster
@@ -133,6 +134,47 @@ def test_a_node_that_is_down_is_shown_and_replaced(portal, stores):
     started.result()
     assert statuses() == dict.fromkeys(("s/b", "s/c", "s/d"), "current")
     assert stores.values() == {"old"}
+
+
+def test_the_status_counts_the_ring(portal, stores):
+    def status():
+        ran = Ran("status", "--json")
+        (voter,) = json.loads(ran.out)
+        (ring,) = voter["rings"]
+        assert voter["writes"] is True and ring["ring"] == "s"
+        return ran.code, ring["state"]
+
+    assert status() == (0, "healthy") and "ring" not in said("status")
+    rows = Ran("ring", "--json").rows
+    assert {row["stores"] for row in rows} == {"100.0000%"} != {row["share"] for row in rows}
+    portal.call(stores.stop, "a")
+    assert status() == (0, "degraded")
+    assert "The ring s is degraded: 1 of 3 nodes not current." in said("status")
+    portal.call(stores.stop, "b")
+    assert status() == (4, "unwritable")
+    text = " ".join(Ran("status").out.split())
+    assert "The ring s does not work: 100% of the keys cannot be written" in text
+    assert "Start s/a and s/b again" in said(*advised(text, "--ring"))
+    assert Ran("doctor", "--seconds", "1.2").code == 1
+
+
+def test_a_removal_that_is_held_back_and_another_zone_are_shown(portal, stores):
+    portal.call(stores.client.put, "ring/s/remove_after_s", "1")
+    portal.call(stores.stop, "a")
+    kept = "The automatic removal of s/a is held back. More than a quarter"
+    patient("ring", until=lambda ran: kept in " ".join(ran.out.split()))
+    assert any(level == "warn" and kept in words for level, words in doctor())
+
+    portal.call(partial(stores.start, "a", zone="x"))
+    portal.call(partial(stores.client.wait_changed, zone_key("s/a"), 0, deadline_s=SOON_S))
+    portal.call(stores.current, "a")
+    elsewhere = "s/a runs in zone x, but its copies are placed as if in zone a"
+    assert elsewhere in said("ring")
+    ((level, words),) = doctor()
+    assert level == "warn" and elsewhere in words
+    assert Ran(*advised(words, "move")).code == 0
+    Ran("ring", "run", "s/a")  # it finds no plan if the nodes were quicker
+    assert "runs in zone" not in said("ring")
 
 
 def test_a_transaction_shows_the_status_of_nodes(stores, tmp_path):

@@ -13,6 +13,7 @@ from textual.widgets import Input, Markdown
 from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, opens
 from tests.dashboard.pictures import screen_text
+from tests.listeners.nodes import NodeFeed
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.topics import SIGNS
 from trex_paxos.dashboard.health.view import Clock, Opened, Trouble
@@ -67,6 +68,29 @@ async def settled(stage, pilot):
 
 
 # --- opening and leaving --------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+async def test_the_first_line_counts_the_rings():
+    nodes = NodeFeed()
+    stage, test = staged(size=(160, 24))
+
+    async def first_line_begins(words):
+        stage.feed.listener.state = nodes.metadata
+        with anyio.fail_after(90):
+            while not stage.text().lstrip().startswith(words):
+                await pilot.pause()
+
+    async with test as pilot:
+        names = nodes.form("abc")
+        nodes.down(names[0])
+        await first_line_begins("! degraded: voter")
+        assert "Ring s: 1 of 3 nodes not current" in stage.text()
+        nodes.down(names[1])
+        await first_line_begins("✗ Ring s: 100% of the keys cannot be written")
+        nodes = NodeFeed()
+        nodes.form("abc")
+        await first_line_begins("✓ healthy")
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from tests.dashboard.stage import on_stage, shown
 from tests.dashboard.tui.test_members_tab import after, ids, joined, words
 from tests.listeners.nodes import NOW_MS, NodeFeed
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, MemberUpdate, NodeUpdate, Txn
-from trex_paxos.core.metadata.nodes import faults, health
+from trex_paxos.core.metadata.nodes import faults, health, notes
 from trex_paxos.core.metadata.nodes.steps import request
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, plan_of, plan_text
 from trex_paxos.core.metadata.ring import Move
@@ -40,7 +40,7 @@ def store(zones, down=()):
 
 
 def findings(state, ring="s"):
-    found = RingExaminer().examine(place(state, None, ring), state)
+    found = RingExaminer().examine(place(state, None, ring), state, LATER.now_ms)
     return [text for text, _ in in_words(found, LATER.now_ms)]
 
 
@@ -100,6 +100,21 @@ def test_a_return_without_a_source_comes_first_and_names_whom_it_waits_for():
     feed.hold("s/a0")
     stuck = findings(feed.metadata)[1]
     assert stuck.startswith("✗ Returning: s/a0 for 5 min. ") and "s/b1 and s/c2" in stuck
+
+
+def test_a_wait_another_zone_and_a_removal_that_is_held_back_are_named():
+    feed = store("abcabc", ["s/a0", "s/a3"])
+    feed.accepted(ConfigPut("ring/s/remove_after_s", "60"))
+    feed.hold("s/a0")
+    row = feed.view().members["s/a0"]
+    feed.accepted(notes.wait_step(row, notes.WaitNote("Copying from s/b1", ("s/b1",))))
+    feed.accepted(notes.zone_step(row, "x"))
+    why = "More than a quarter of the nodes are not current: 2 of 6"
+    assert findings(feed.metadata)[2:5] == [
+        f"! The automatic removal of s/a3 is held back. {why}",
+        "· Returning: s/a0 for 5 min. Copying from s/b1",
+        "! s/a0 runs in zone x, but its copies are placed as if in zone a",
+    ]
 
 
 def test_a_plan_in_the_queue_names_the_one_before_it():

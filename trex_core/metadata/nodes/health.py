@@ -10,10 +10,10 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes import faults, notes
 from trex_paxos.core.metadata.nodes.copying import Obstacle, no_source
 from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, status_of
-from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting
+from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting, why_not_removed
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.places import place_of
 from trex_paxos.core.metadata.plans import (
@@ -93,6 +93,15 @@ def zone_losses(view: NodeRing) -> dict[str, ShortShares]:
     return {zone: _shares_of(view, each) for zone, each in tokens.items()}
 
 
+def stored_shares(view: NodeRing) -> dict[str, float]:
+    """For each member that has ranges, the share of the ring (0 to 1) of which it keeps a copy."""
+    tokens: Counter[str] = Counter()
+    for owners, count in view.layout.shares.items():
+        for name in owners:
+            tokens[name] += count
+    return {name: count / ALL_TOKENS for name, count in tokens.items()}
+
+
 def _current(view: NodeRing) -> set[str]:
     return {each.id for each in view.own_members if each.state == "up"}
 
@@ -131,6 +140,12 @@ def crowded_share(view: NodeRing) -> float:
         if max(copies.values(), default=0) > most:
             crowded += count
     return crowded / ALL_TOKENS
+
+
+def other_zones(view: NodeRing) -> dict[str, str]:
+    """The nodes that run in another zone than their own, each with that zone."""
+    zones = ((each.id, notes.other_zone_of(view, each)) for each in view.nodes)
+    return {name: zone for name, zone in zones if zone}
 
 
 def _zones(view: NodeRing) -> dict[str, list[str]]:
@@ -183,10 +198,16 @@ def _wait_of(view: NodeRing, plan: Plan) -> PlanWait:
         return PlanWait(plan, ahead, "Waiting for its turn")
     if names := fetching(view, plan):
         failure = next(_failures(view, names), "")
-        return PlanWait(
-            plan, names, failure or f"Waiting for {named(names)} to copy", bool(failure)
-        )
+        return PlanWait(plan, names, failure or _fetching_words(view, names), bool(failure))
     return PlanWait(plan, (), "Waiting for all nodes to see it")
+
+
+def _fetching_words(view: NodeRing, names: Collection[str]) -> str:
+    words = f"Waiting for {named(names)} to copy"
+    for name in names:
+        if name in view.members and (note := notes.wait_of(view, view.members[name])):
+            return f"{words}. {name}: {note.why}"
+    return words
 
 
 def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str]) -> PlanWait:
@@ -225,6 +246,15 @@ def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:
     return found
 
 
+def kept_nodes(view: NodeRing, now_ms: int) -> dict[str, list[str]]:
+    """The nodes whose automatic removal is due and held back, by the reason."""
+    alike: dict[str, list[str]] = {}
+    for member in view.nodes:
+        if why := why_not_removed(view, member, now_ms):
+            alike.setdefault(why, []).append(member.id)
+    return alike
+
+
 def return_obstacle(view: NodeRing, member: Member) -> Obstacle | None:
     """The lack of a source that keeps the returning node ``member`` from becoming current."""
     if state_of_node(member).accepts_loss:
@@ -234,6 +264,9 @@ def return_obstacle(view: NodeRing, member: Member) -> Obstacle | None:
 
 def _copying(view: NodeRing, member: Member) -> Obstacle:
     failure = next(_failures(view, (member.id,)), "")
+    if not failure and (note := notes.wait_of(view, member)):
+        members = tuple(name for name in note.members if name in view.members)
+        return Obstacle(members, note.why, needs_operator=False)
     return Obstacle((), failure or "Copying its ranges", bool(failure))
 
 
@@ -304,6 +337,13 @@ def report_words(view: NodeRing, wait: NodeWait) -> str:
     if holds_up_writes(wait):
         now += ". Writes of its keys may fail or wait"
     return f"{name} {now}. {faults.in_words(name, report)}"
+
+
+def failing(view: NodeRing) -> list[str]:
+    """The nodes that :func:`holds_up_writes` is true of. This needs no layout."""
+    current = (each for each in view.nodes if status_of(each) == "current")
+    reports = ((each.id, report_of(view, each.id)) for each in current)
+    return [name for name, report in reports if report is not None and not report.is_held]
 
 
 def holds_up_writes(wait: NodeWait) -> bool:

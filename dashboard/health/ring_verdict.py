@@ -1,0 +1,149 @@
+"""One sentence on each ring of nodes, for the dashboard's first line and for ``trex status``.
+
+Pure. Laying out a large ring takes seconds. So that is done only if counting the nodes does not
+show that every key has enough current owners.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import ConfigEntry, Member
+from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes.layout import RingLayout
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.ring import RingSettings, built
+from trex_paxos.core.metadata.rings.specs import RingSpecs
+from trex_paxos.dashboard.fmt import count, plural
+from trex_paxos.dashboard.health.ring_report import command
+from trex_paxos.dashboard.health.ring_sentences import NOT_FORMED
+from trex_paxos.dashboard.health.ring_words import CHECK, percent, subject_of
+from trex_paxos.dashboard.health.topics import Finding
+
+RingState: TypeAlias = Literal["healthy", "degraded", "unwritable", "unreadable"]
+"""The last two mean that some keys are."""
+CODE: Final = "ring"
+"""The code of the findings."""
+
+
+class RingVerdict(msgspec.Struct, frozen=True):
+    """The ``state`` of the ``ring`` of nodes ("": the default ring), and ``why`` in words."""
+
+    ring: str
+    state: RingState
+    why: str = ""
+
+    @property
+    def stops_requests(self) -> bool:
+        """Whether some keys cannot be read or written."""
+        return self.state in ("unwritable", "unreadable")
+
+    @property
+    def finding(self) -> Finding:
+        """The same as a finding, unless the ring is healthy."""
+        subject, advice = subject_of(self.ring), f"`{command(self.ring)}` says what to do."
+        level: Literal["bad", "warn"] = "bad" if self.stops_requests else "warn"
+        return Finding(CHECK, level, subject, self.why, advice, CODE)
+
+
+class RingJudge:
+    """Judges rings, and keeps their layouts. Only one thread may use it at a time."""
+
+    def __init__(self) -> None:
+        self._layouts: dict[str, tuple[object, RingLayout]] = {}
+
+    def verdict(
+        self,
+        name: str,
+        specs: RingSpecs,
+        settings: RingSettings,
+        members: Sequence[Member],
+        config: Mapping[str, ConfigEntry],
+        *,
+        only_counts: bool = False,
+    ) -> RingVerdict:
+        """The verdict on the ring ``name``, which has nodes. ``config`` has its reports and its
+        ``min_current``. With ``only_counts`` it is quick, and may say "degraded" of a worse one."""
+        by_id = {member.id: member for member in members}
+        unplaced = RingLayout(built(settings, ()))
+        view = NodeRing(name, specs, 0, unplaced, by_id, Ordered.of(by_id), config, ())
+        owners = [member for member in members if place_of(member)]
+        if not owners:
+            return RingVerdict(name, "unreadable", NOT_FORMED)
+        absent = sum(member.state != "up" for member in owners)
+        failing = health.failing(view)
+        causes = _causes(len(owners), settings.replication_factor, absent, len(failing))
+        fewest = min(settings.replication_factor, len(owners)) - absent - len(failing)
+        if fewest >= view.min_current or only_counts:
+            return RingVerdict(name, "degraded" if causes else "healthy", causes)
+        view = msgspec.structs.replace(view, layout=self._layout(name, settings, owners))
+        state, loss = _loss(view, failing)
+        return RingVerdict(name, state, f"{loss} ({causes})" if loss else causes)
+
+    def _layout(self, name: str, settings: RingSettings, owners: Sequence[Member]) -> RingLayout:
+        places = settings, [place_of(member) for member in owners]
+        if name not in self._layouts or self._layouts[name][0] != places:
+            self._layouts[name] = places, RingLayout(built(settings, owners))
+        return self._layouts[name][1]
+
+
+def _causes(nodes: int, wanted: int, absent: int, failing: int) -> str:
+    causes = []
+    if nodes < wanted:
+        causes.append(f"only {plural(nodes, 'node')} for {wanted} copies")
+    if absent:
+        causes.append(f"{count(absent)} of {plural(nodes, 'node')} not current")
+    if failing:
+        causes.append(f"{plural(failing, 'node')} reported")
+    return ", ".join(causes)
+
+
+def _loss(view: NodeRing, failing: Sequence[str]) -> tuple[RingState, str]:
+    short = health.short_shares(view)
+    if short.unreadable:
+        words = f"{percent(short.unreadable)} of the keys cannot be read"
+        if short.unwritable == short.unreadable:
+            return "unreadable", f"{words} or written"
+        return "unreadable", f"{words}, and {percent(short.unwritable)} cannot be written"
+    if short.unwritable:
+        return "unwritable", f"{percent(short.unwritable)} of the keys cannot be written"
+    if failing and (share := health.short_shares(view, failing).unwritable):
+        return "unwritable", f"writes of {percent(share)} of the keys need a node that fails"
+    return "degraded", ""
+
+
+class RingVerdicts(msgspec.Struct, frozen=True):
+    """What ``trex status`` knows of the ``rings`` of nodes; None if nothing. ``unread`` says why
+    some may be missing. It ``has_failed`` if the voters have not answered."""
+
+    rings: tuple[RingVerdict, ...] | None = ()
+    unread: str = ""
+    has_failed: bool = False
+
+    @property
+    def is_bad(self) -> bool:
+        """Whether some keys cannot be read or written, or the voters did not tell."""
+        return self.has_failed or any(each.stops_requests for each in self.rings or ())
+
+    def sentences(self) -> list[str]:
+        """One for each ring that is not healthy, the worst first."""
+        lines = []
+        for each in sorted(self.rings or (), key=lambda each: not each.stops_requests):
+            if each.state != "healthy":
+                found = each.finding
+                is_so = "does not work" if each.stops_requests else "is degraded"
+                lines.append(f"The {found.subject} {is_so}: {found.words}. {found.advice}")
+        if self.unread:
+            lines.append(f"The rings were not checked: {self.unread}")
+        return lines
+
+    def as_json(self) -> list[dict[str, object]] | None:
+        """An object for each ring; None if they are not known."""
+        if self.rings is None:
+            return None
+        return [msgspec.structs.asdict(each) for each in self.rings]

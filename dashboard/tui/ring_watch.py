@@ -1,0 +1,67 @@
+"""Judging all rings of nodes for the dashboard's first line, in a thread of its own."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from trex_paxos.core.metadata.nodes.transitions import has_nodes
+from trex_paxos.core.metadata.rings import members_of, settings_in
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.dashboard.health.ring_verdict import RingJudge
+from trex_paxos.dashboard.health.topics import Finding
+from trex_paxos.dashboard.tui.placement import pause_after
+from trex_paxos.runtime.aio.thread_pool import Workers
+
+
+class RingWatch:
+    """Gives ``tell`` the findings on the rings that are not healthy, whenever they change."""
+
+    def __init__(self, tell: Callable[[tuple[Finding, ...]], None]) -> None:
+        self._tell = tell
+        self._judge: Final = RingJudge()
+        self._thread: Final = Workers("trex-rings")
+        self._state = EMPTY
+        self._found: tuple[Finding, ...] = ()
+        self._next_s = 0.0
+        """The monotonic time before which no state is judged; infinite while one is."""
+
+    def close(self) -> None:
+        """Stop the thread."""
+        self._thread.close()
+
+    def takes(self, state: MetadataState) -> bool:
+        """Whether ``state`` is to be judged now. If so, :meth:`judge` must follow."""
+        is_same = state.members is self._state.members and state.config is self._state.config
+        if is_same or not (state.nodes or self._found) or time.monotonic() < self._next_s:
+            return False
+        self._state, self._next_s = state, float("inf")
+        return True
+
+    async def judge(self) -> None:
+        """Judge the state that was taken."""
+        began_s = time.monotonic()
+        if not self._found:  # the line must not stay "healthy" while a large ring is laid out
+            await self._publish(only_counts=True)
+        if self._found:
+            await self._publish(only_counts=False)
+        self._next_s = time.monotonic() + pause_after(time.monotonic() - began_s)
+
+    async def _publish(self, *, only_counts: bool) -> None:
+        work = partial(self._findings, self._state, only_counts=only_counts)
+        found = await self._thread.run(work, abandon_on_cancel=True)
+        if found != self._found:
+            self._found = found
+            self._tell(found)
+
+    def _findings(self, state: MetadataState, *, only_counts: bool) -> tuple[Finding, ...]:
+        found = []
+        for name in ("", *state.rings):
+            if has_nodes(state, name):
+                ring = name, state.rings, settings_in(state, name), list(members_of(state, name))
+                verdict = self._judge.verdict(*ring, state.config, only_counts=only_counts)
+                if verdict.state != "healthy":
+                    found.append(verdict.finding)
+        return tuple(found)
