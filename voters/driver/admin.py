@@ -16,6 +16,7 @@ import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError, VoterEntry
+from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.wire.messages import (
     Answer,
     AppliedWait,
@@ -183,8 +184,8 @@ class Admin:
                     if has_voters and not leader.level_pending:
                         return leader
                     contact.trouble = f"voter {leader.voter} leads, but has committed nothing yet"
-                await anyio.sleep(pause_s)
-                pause_s = min(self._pacing.pause_s_max, pause_s * 2)
+                await anyio.sleep(self._pacing.jittered(pause_s))
+                pause_s = self._pacing.grown(pause_s)
         raise contact.not_done(since)
 
     # --- requests to one voter --------------------------------------------------------------
@@ -231,9 +232,18 @@ class Admin:
         deadline_s: float,
         holders: tuple[LeaseHolder, ...],
     ) -> tuple[str, ...]:
-        """The listeners among ``names`` that have not applied ``slot``, according to ``voter``."""
-        request = AppliedWait(1, slot, names, round(wait_s * 1000), holders)
-        reply = await self._ask_voter(voter, request, deadline_s)
+        """The listeners among ``names`` that have not applied ``slot``, according to ``voter``.
+        0 stands for the leader, on the connection that the driver has to it already."""
+
+        def request(number: int) -> AppliedWait:
+            return AppliedWait(number, slot, names, round(wait_s * 1000), holders)
+
+        if voter:
+            reply = await self._ask_voter(voter, request(1), deadline_s)
+        elif self._contact.has_leader and self._topology.level >= NODES_LEVEL:
+            reply = await self._ask_leader(PendingRequest(request), deadline_s)
+        else:  # an older voter might not know the request, and would close that connection
+            raise Unavailable("this client has no connection on which it can ask the leader")
         return msgspec.msgpack.decode(answer_of(reply).body, type=tuple[str, ...])
 
     async def _ask_voter(
