@@ -32,6 +32,7 @@ def test_the_histories_repeat_and_have_the_hard_cases():
     wanted |= {"acknowledged", "read", "deleted", "needed consent", "given up", "taken out"}
     wanted |= {"refused", "repeated", "lease revived", "clock stood still", "jumped to a snapshot"}
     wanted |= {f"finished {change}" for change in ("join", "leave", "move", "replace")}
+    wanted |= {"finished settings", "several have left", "renamed"}
     wanted |= {f"finished with a gainer that is {status}" for status in ("down", "returning")}
     seen = Counter()
     for seed in range(SEEDS):

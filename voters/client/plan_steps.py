@@ -177,9 +177,8 @@ class RingView(msgspec.Struct, frozen=True):
     def waits_for(self, plan: Plan) -> tuple[str, ...]:
         """The members that still have to fetch ranges of ``plan``."""
         if plan.of_nodes:
-            return next(
-                each.members for each in plan_waits(self.nodes) if each.plan.key == plan.key
-            )
+            waits = (each for each in plan_waits(self.nodes) if each.plan.key == plan.key)
+            return next((each.members for each in waits), ())
         return unreported(plan, self.fetched)
 
     def with_moves(self, plan: Plan) -> Plan:

@@ -27,7 +27,9 @@ class CopyCall:
     def peer(self, source: Member, stamp: str, *, carries_stamps: bool) -> Peer:
         """``source`` as the program gets it."""
         peer = peer_of(source, stamp, carries_stamps=carries_stamps)
-        return _Source(*msgspec.structs.astuple(peer), _call=self) if carries_stamps else peer
+        if not carries_stamps:
+            return peer
+        return msgspec.structs.replace(_Source(*msgspec.structs.astuple(peer)), _call=self)
 
     def give_up(self, *, may_cancel: bool) -> None:
         """End the call at its next answer, or if ``may_cancel``, at once."""

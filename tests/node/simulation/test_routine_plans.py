@@ -10,7 +10,7 @@ from tests.node.simulation.scenes import A_LEAVES, hang, reach, release, status,
 from tests.node.simulation.test_disks import rename
 from tests.node.simulation.voters import BEGAN_MS
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import asked_settings, steps
+from trex_paxos.core.metadata.nodes import asked_settings, restoring, steps
 from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import Plan, failure_key, progress_key
 from trex_paxos.core.metadata.ring import RingSettings
@@ -173,6 +173,15 @@ def test_a_disk_is_no_source_under_a_new_name_if_it_was_none(why):
         assert status(world, "c") == "returning"
 
 
+def test_a_disk_that_was_current_last_is_the_source_under_its_new_name():
+    with store(2, 1, nodes=2) as world:
+        stop(world, "a")
+        world.write_all(world.gateway())
+        rename(world, "b", "c")
+        world.start("c")
+        reach(world, "c", "current")
+
+
 def test_only_the_disk_of_a_node_that_is_down_gets_its_place():
     with store() as world:
         hang(world, "runner")
@@ -225,6 +234,17 @@ def test_a_plan_whose_copy_does_not_end_lets_a_later_one_pass(fails):
         assert status(world, "f") == "current"
 
 
+def test_a_node_whose_copy_fails_does_not_hold_up_those_that_join_with_it():
+    with store() as world:
+        join_with_a_hanging_copy(world)
+        reach(world, "e", "joining")
+        world.cancel(world.view.started)
+        world.run_until(lambda: world.view.started and len(world.view.started.places) == 2)
+        world.voters.commit(c.ConfigPut(failure_key("d"), "the disk is full"))
+        reach(world, "e", "current")
+        assert status(world, "d") == "joining"
+
+
 def test_a_copy_that_shows_progress_keeps_its_turn():
     with store() as world:
         join_with_a_hanging_copy(world)
@@ -255,3 +275,18 @@ def test_the_time_to_a_removal_begins_again(event):
         assert "d" in world.view.members
         assert event in steps.why_not_removed(world.view, world.view.members["d"], now_ms(world))
         world.run_until(lambda: "d" not in world.view.members, 5000)
+
+
+# --- a restore ---------------------------------------------------------------------------------
+
+
+def test_nothing_is_deleted_after_a_restore():
+    with store(1, 1, nodes=1) as world:
+        key = restoring.restored_key(world.view.specs, "")
+        world.voters.commit(c.ConfigPut(key, ""))
+        world.start("b")
+        world.settle()
+        assert len(world.disks["a"].rows) == len(KEYS)
+        world.voters.commit(c.ConfigDelete(key))
+        world.settle()
+        assert len(world.disks["a"].rows) < len(KEYS)

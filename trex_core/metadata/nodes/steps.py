@@ -100,19 +100,27 @@ def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
     has_lost_a_node = not all(_is_node(view, place.id) for place in plan.places)
     if has_lost_a_node or _renamed_place(view, plan) is not None:
         return PlanStep(Txn(cancellation(plan).compare, _put_back(plan)))
-    if (obstacle := obstacle_of(view, plan)) is not None:
-        return _next_start(view, now_ms, _put_back(plan)) if obstacle.needs_operator else None
-    names = fetching(view, plan)
+    obstacle = obstacle_of(view, plan)
+    if obstacle is not None and obstacle.needs_operator:
+        return _next_start(view, now_ms, _put_back(plan))
+    # Any other obstacle is a node that is returning, and its copy may fail or hang, too.
+    names = fetching(view, plan) if obstacle is None else obstacle.members
     if not names:
         # A node that has not seen the plan would not know that it loses ranges (rule 9).
         return PlanStep(_finish(view, plan), plan.slot, _awaited(view, plan))
-    if _is_turn_over(view, plan, names, now_ms):
-        return _next_start(view, now_ms, _queued_again(replace(plan, passes=plan.passes + 1)))
-    return None
+    if not _is_turn_over(view, plan, names, now_ms):
+        return None
+    again = replace(plan, passes=plan.passes + 1)
+    failing = tuple(each for each in plan.places if failure_key(each.id) in view.config)
+    if plan.change == "join" and 0 < len(failing) < len(plan.places):  # the others go ahead
+        ended = cancellation(plan)
+        rest = _queued_again(replace(again, member=failing[0].id, places=failing))
+        return PlanStep(Txn(ended.compare, (*ended.then, *rest)))
+    return _next_start(view, now_ms, _queued_again(again))
 
 
 def _is_turn_over(view: NodeRing, plan: Plan, names: tuple[str, ...], now_ms: int) -> bool:
-    """Whether ``plan``, for which the nodes ``names`` are fetching, must let another pass."""
+    """Whether ``plan``, which waits for the nodes ``names`` to copy, must let another pass."""
     has_failed = any(failure_key(name) in view.config for name in names)
     turn_ms = FAILING_TURN_MS if has_failed else SILENT_TURN_MS
     working = (name for name in names if failure_key(name) not in view.config)

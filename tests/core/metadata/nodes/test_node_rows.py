@@ -9,7 +9,7 @@ from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.cost import QUICK_ROWS, may_take_long
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.nodes.restoring import without_sources
+from trex_paxos.core.metadata.nodes.restoring import why_not_deleting, without_sources
 from trex_paxos.core.metadata.nodes.status import changes_node
 from trex_paxos.core.metadata.places import digest_of, places_unchanged
 
@@ -205,3 +205,5 @@ def test_after_a_restore_no_node_is_live_or_a_source():
         ("down", 1234)
     ] * 4
     assert not view.plans and not view.sources("abc")
+    assert "trex config delete 'ring-fetched/@restored'" in why_not_deleting(view)
+    assert without_sources(log.state, 1234).row_bytes == log.state.row_bytes

@@ -49,8 +49,8 @@ MUTANTS = (
         "disks-joins-with-others-disk",
         "a node with an owner's disk joins only in its place",
         STEPS,
-        "joining = _with_own_disks(view, joining)",
-        "pass",
+        "joining = _with_own_disks(view, ",
+        "joining = (lambda _, rows: rows)(view, ",
         DISKS + "a_node_whose_renaming_is_cancelled_does_not_join_with_the_data_of_another",
     ),
     one(
