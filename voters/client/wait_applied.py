@@ -22,13 +22,13 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.stream.roster import FORGET_INTERVALS, FORGET_MS_MIN, REPORTS_PER_S_MAX
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX, VOTERS_MAX
 from trex_paxos.voters.driver.connection import ROUND_TRIPS
-from trex_paxos.voters.driver.errors import Behind, Rejected, TrexError, Unavailable
+from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, TrexError, Unavailable
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 ASK_S: Final = 2.0
-"""How long the request to the first voter waits. Then the members are read again, and the next
+"""How long the first request waits. Then the members that are behind are read again, and the next
 voter is asked for twice as long."""
 ASK_S_MAX: Final = 8.0
 """The limit of that doubling."""
@@ -38,12 +38,19 @@ voter is tried."""
 ANSWER_S_MIN: Final = 0.2
 """The same when the deadline is reached."""
 PAUSE_S: Final = 0.2
-"""Pause after an answer that came too early."""
+"""The first pause after an answer that came too early. It doubles up to ASK_S."""
+LEADER: Final = 0
+"""In place of a voter: the leader, on the connection that the client has already."""
+OTHER_ONE_IN: Final = 8
+"""The leader may miss reports that other voters receive. So one in this many of its answers that
+name a member is checked at any voter, which takes a new connection."""
+SINGLY_MAX: Final = 32
+"""Maximum number of members behind that are read one by one. For more, a list is cheaper."""
 WATCHED_MAX: Final = 4
 """Maximum number of members that are behind and are watched for a change, such as going down."""
 REREAD_S: Final = 1.0
 """Minimum time that a request waits before such a change ends it. When many members go down one
-after another, each waiting client would otherwise read all members for each of them."""
+after another, each waiting client would otherwise read them again for each of them."""
 
 _random = random.SystemRandom()
 
@@ -59,20 +66,16 @@ async def wait_applied(
     only: Collection[str] | None = None,
 ) -> None:
     """As :meth:`Client.wait_applied`. ``waits`` is called with a message that names the members
-    that are behind. With ``only``, no other members are waited for."""
+    that are behind. ``only`` names the members to wait for, in place of ``ring``."""
     if not isinstance(slot, int):
         raise TypeError(f"slot must be a whole number, not {slot!r:.100}")
     ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
-    applied: set[str] = set()
+    members = await _read(client, ring, only, ends, is_listed=only is None)
+    _check_names(members, where or {})
     was_behind: set[str] = set()
-    patience_s = ASK_S
-    turn = _random.randrange(VOTERS_MAX)  # many wait at once, and should not all ask the same
-    while True:
-        left_s = max(ANSWER_S, ends - anyio.current_time())
-        members = await client.members(ring=ring, deadline_s=min(left_s, client.driver.deadline_s))
-        wanted = [each for each in _matching(members, where or {}, only) if each.id not in applied]
-        if not wanted:
-            return
+    patience_s, pause_s = ASK_S, PAUSE_S
+    turn: int | None = None
+    while wanted := _matching(members, where or {}):
         if len(wanted) > APPLIED_NAMES_MAX:
             raise Rejected(
                 "quota",
@@ -87,24 +90,51 @@ async def wait_applied(
         ask = partial(_behind, client, slot, asked, wait_s, ends, turn)
         behind = await _unless_changed(client, watched[:WATCHED_MAX], ask)
         patience_s = min(2 * patience_s, ASK_S_MAX)
-        turn += 1
-        if behind is None:
-            continue
-        was_behind = set(behind)
-        applied.update(set(asked.names) - was_behind)
-        now = anyio.current_time()
-        if behind and now >= ends:
-            raise Behind(why_behind(behind, slot), behind)
-        if behind:
+        # Many wait at once, and should not all ask the same.
+        turn = _random.randrange(VOTERS_MAX) if turn is None else turn + 1
+        if behind == ():
+            return
+        if behind is not None:
+            was_behind = set(behind)
+            if anyio.current_time() >= ends:
+                raise Behind(why_behind(behind, slot), behind)
             waits(f"Waiting for {named(behind)} to apply slot {slot}")
-            await anyio.sleep(max(0.0, since + PAUSE_S - now))
+            await anyio.sleep_until(min(ends, since + pause_s * _random.uniform(0.5, 1.0)))
+            pause_s = min(2 * pause_s, ASK_S)
+        names = behind or asked.names
+        is_listed = only is None and len(names) > SINGLY_MAX
+        members = await _read(client, ring, names, ends, is_listed=is_listed)
+
+
+async def _read(
+    client: Client,
+    ring: str | None,
+    names: Collection[str] | None,
+    ends: float,
+    *,
+    is_listed: bool,
+) -> list[Member]:
+    """Those of the members ``names`` that exist (None: all of ``ring``), from a list of the ring if
+    it ``is_listed``."""
+    deadline_s = min(max(ANSWER_S, ends - anyio.current_time()), client.driver.deadline_s)
+    if is_listed:
+        chosen = None if names is None else set(names)
+        rows = await client.members(ring=ring, deadline_s=deadline_s)
+        return [each for each in rows if chosen is None or each.id in chosen]
+    found = [await client.member(name, deadline_s=deadline_s) for name in sorted(names or ())]
+    return [each for each in found if each is not None]
 
 
 async def ask_applied(client: Client, slot: int, members: Iterable[Member]) -> tuple[str, ...]:
     """Those of ``members`` that some voter does not know to have applied ``slot`` after a short
     wait. It lists no members, so its cost does not grow with their ring."""
-    turn = _random.randrange(VOTERS_MAX)
-    return await _behind(client, slot, awaited(members), REREAD_S, math.inf, turn)
+    asked, since = awaited(members), anyio.current_time()
+    behind = await _behind(client, slot, asked, REREAD_S, math.inf, None)
+    if behind and not _random.randrange(OTHER_ONE_IN):
+        behind = await _behind(client, slot, asked, 0.0, math.inf, _random.randrange(VOTERS_MAX))
+    if behind:  # a voter with too many waits answers at once, and must not be asked again at once
+        await anyio.sleep_until(since + REREAD_S * _random.uniform(0.5, 1.0))
+    return behind
 
 
 def why_behind(behind: Sequence[str], slot: int) -> str:
@@ -149,14 +179,15 @@ async def _unless_changed(
 
 
 async def _behind(
-    client: Client, slot: int, asked: Awaited, wait_s: float, ends: float, turn: int
+    client: Client, slot: int, asked: Awaited, wait_s: float, ends: float, turn: int | None
 ) -> tuple[str, ...]:
     """Those of ``asked`` that are behind ``slot``, according to one voter. Each ``turn`` asks
-    another voter, since one may miss reports that others receive."""
+    another voter, since one may miss reports that others receive. None asks the leader first."""
     voters = client.driver.cluster.voter_ids
+    first = _random.randrange(VOTERS_MAX) if turn is None else turn
+    order = [voters[(first + number) % len(voters)] for number in range(len(voters))]
     error: Unavailable | Rejected | None = None
-    for number in range(len(voters)):
-        voter = voters[(turn + number) % len(voters)]
+    for voter in [LEADER, *order] if turn is None else order:
         left_s = max(0.0, ends - anyio.current_time())
         wait_s = min(wait_s, left_s)
         answer_s = ANSWER_S + ROUND_TRIPS * client.driver.round_trip_s
@@ -166,8 +197,13 @@ async def _behind(
                 voter, slot, asked.names, wait_s, wait_s + answer_s, asked.holders
             )
         except Unavailable as failure:
-            error = error or failure
+            if voter != LEADER:  # it is asked again as one of the voters
+                error = error or failure
+        except NoQuorum:  # the leader is gone, and any voter can answer this
+            continue
         except Rejected:
+            if voter == LEADER:
+                continue
             error = Rejected(
                 "refused",
                 f"Voter {voter} runs an older version, which cannot say who has applied a slot. "
@@ -176,23 +212,20 @@ async def _behind(
     raise error or Unavailable("the cluster file names no voter")
 
 
-def _matching(
-    members: Iterable[Member], where: Mapping[str, object], only: Collection[str] | None
-) -> list[Member]:
-    """The live members that match ``where`` and ``only``. Raises Rejected for a name in ``where``
-    that no member has."""
-    rows = [(member, _values(member)) for member in members]
+def _check_names(members: Sequence[Member], where: Iterable[str]) -> None:
+    """Raise Rejected for a name in ``where`` that none of ``members`` has."""
     for name in where:
-        if rows and not any(name in values for _, values in rows):
+        if members and not any(name in _values(member) for member in members):
             raise Rejected("invalid", f"No member has an attribute {name!r}")
-    if only is not None:
-        chosen = set(only)
-        rows = [(member, values) for member, values in rows if member.id in chosen]
+
+
+def _matching(members: Iterable[Member], where: Mapping[str, object]) -> list[Member]:
+    """The live members that match ``where``."""
     return [
         member
-        for member, values in rows
+        for member in members
         if is_awaited(member)
-        and all(values.get(name) == str(value) for name, value in where.items())
+        and all(_values(member).get(name) == str(value) for name, value in where.items())
     ]
 
 
