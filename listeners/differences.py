@@ -50,11 +50,16 @@ class Differences:
         """Compare ``replica`` from now on, and forget the one before."""
         self._replica = replica
         self._comparison = ListenerComparison(replica.hashes)
+        self._compared: tuple[Fingerprints | None, int] = None, 0
+        """The hashes that were heard last, and the replica's slot at that time."""
         self._conclude()
 
     def hear(self, agreed: Fingerprints | None) -> None:
         """Take the hashes of a heartbeat. It may read the machine's state."""
         replica = self._replica
+        if not self._states and self._compared == (agreed, replica.applied):
+            return  # an idle cluster repeats them in each heartbeat
+        self._compared = agreed, replica.applied
         self._comparison.hear(agreed)
         self._conclude()
         if self._states and not self._is_resting and self._comparison.wants_state(replica.applied):

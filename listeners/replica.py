@@ -96,6 +96,7 @@ from trex_paxos.listeners.following.learning import Learning
 from trex_paxos.listeners.following.logs import LOG, log
 from trex_paxos.listeners.following.news import ClusterNews
 from trex_paxos.listeners.following.progress import Lateness, Readiness, SlotWaiters
+from trex_paxos.listeners.following.rings import UsedRings
 from trex_paxos.listeners.following.sharing import ReplicaCallbacks, Sharing
 from trex_paxos.listeners.machines import (
     MetadataOnly,
@@ -252,6 +253,9 @@ class ListenerReplica:
         self._plans = KeptPlans()
         self._views = KeptViews()
         self._views.jump(self.state)
+        self.used_rings: Final = UsedRings(lambda: self._replica.machine, self.node_ring)
+        self._unpublished_after: int | None = None
+        """While a ring in use is being built: the slot that was published last."""
         self.planned_slot = 0
         """The last slot that may have changed a plan."""
         self.probed_slot = 0
@@ -305,6 +309,16 @@ class ListenerReplica:
     def ready_slot(self) -> int | None:
         """A slot that includes every write acknowledged before the start; None if not known."""
         return self._readiness.slot
+
+    @property
+    def is_building(self) -> bool:
+        """Whether the applied slots wait for one of the :attr:`used_rings`."""
+        return self._unpublished_after is not None
+
+    @property
+    def published(self) -> int:
+        """The newest slot that the views of nodes have. Only that is reported, or ends a wait."""
+        return self.kept.applied if self._unpublished_after is None else self._unpublished_after
 
     @property
     def led_s(self) -> float:
@@ -427,6 +441,11 @@ class ListenerReplica:
             await source.wait(until_s)
             with self.exclusive:
                 self._turn()
+            if self.is_building:
+                await self.used_rings.make_ready()
+                self._unpublished_after = None
+                with self.exclusive:
+                    self._publish()
             if self.storage is not None:
                 await self._wait_for_store(self.storage)
 
@@ -443,6 +462,7 @@ class ListenerReplica:
         source.done(learning.state.slot)
         enough = learning.state.slot + TURN_SLOTS_MAX
         learning.use_upstream(self._upstream())
+        before = self.kept.applied
         try:
             self._take_catchups(enough)
             self._take_datagrams(enough)
@@ -452,7 +472,10 @@ class ListenerReplica:
             if self._arrived:
                 source.wake()
         finally:
-            self._publish()
+            if self.kept.applied == before or self.used_rings.are_ready():
+                self._publish()
+            else:
+                self._unpublished_after = before
 
     def _take_catchups(self, enough: int) -> None:
         """Process the results of the catch-up task, until the slot ``enough`` is reached."""
@@ -684,7 +707,7 @@ class ListenerReplica:
 
     async def _reach(self, slot: int) -> None:
         """Wait until ``slot`` is applied, even if one of the listeners is closed meanwhile."""
-        if self.kept.applied < slot:
+        if self.published < slot:
             await self._slots.wait(slot)
 
     async def _serve_listeners(self) -> None:

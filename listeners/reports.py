@@ -127,7 +127,7 @@ class Reports:
             ListenerReport(
                 name=self._name,
                 instance=replica.source.instance,
-                applied=kept.applied,
+                applied=replica.published,
                 stored=-1 if storage is None else storage.writer.stored,
                 tip=kept.tip,
                 behind_ms=replica.lateness.ms(now_ms),

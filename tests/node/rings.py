@@ -198,7 +198,7 @@ class Ring:
         """Wait until all running nodes have seen what has happened so far."""
         slot = self.client.put(f"settled/{self.name}", "").slot
         names = self.nodes.keys() - self.cut_off
-        soon(lambda: all(self.listeners[name].applied >= slot for name in names))
+        soon(lambda: all(replica_of(self.listeners[name]).published >= slot for name in names))
 
     def stop(self, *nodes):
         for node in nodes:

@@ -15,7 +15,6 @@ from trex_paxos.core.node import holding
 from trex_paxos.core.node.fitness import STUCK
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.process import NodeProcess
-from trex_paxos.listeners.listener import Listener
 from trex_paxos.node import NotAcknowledged, NotCurrent, work
 
 
@@ -151,21 +150,22 @@ def test_a_node_whose_label_vanishes_answers_no_key_as_absent(store, noticed, mo
 @pytest.mark.slow
 def test_a_node_that_learns_late_of_its_removal_wakes_its_program(store, monkeypatch):
     _, b = store.serve("ab", replicas=2)
-    barrier, prepare, has_asked = Listener.barrier, NodeMachine.prepare, threading.Event()
+    catch_up, prepare, has_asked = work.NodeWork._catch_up, NodeMachine.prepare, threading.Event()
 
-    async def only_after_the_removal(listener, *arguments):
+    async def only_after_the_removal(node_work, deadline_s):
         await until_async(lambda: b.name not in store.listeners[store.id("a")].state.members)
-        await barrier(listener, *arguments)
+        store.holds.pop(b.name, None)
+        await catch_up(node_work, deadline_s)
         asyncio.get_running_loop().call_soon(has_asked.set)
 
     def slowly(machine, view):
         """As in a large ring. So the program is woken before its node knows of the removal."""
         if machine.me.name == b.name and b.name not in view.members:
             has_asked.wait(SOON_S)
-        prepare(machine, view)
+        return prepare(machine, view)
 
     monkeypatch.setattr(NodeMachine, "prepare", slowly)
-    monkeypatch.setattr(Listener, "barrier", only_after_the_removal)
+    monkeypatch.setattr(work.NodeWork, "_catch_up", only_after_the_removal)
     store.holds[b.name] = lambda listener: not listener.state.members[b.name].lease
     waiting = threading.Thread(target=b.wait_removed, daemon=True)
     waiting.start()

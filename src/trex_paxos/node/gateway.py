@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from trex_paxos.core.metadata.commands import Member, Reason
-from trex_paxos.listeners.listener import Listener, open_listener
+from trex_paxos.listeners.listener import Listener, open_listener, replica_of
 from trex_paxos.node.peers import Peer, awaited
 from trex_paxos.node.position import RingPosition
 from trex_paxos.node.requests import CALL_S, read_request, with_tasks, write_request
@@ -93,6 +93,7 @@ async def open_gateway(
         await listener.wait_ready(deadline_s)
         listener.plans_of(ring)  # raises for an unknown name
         known = ring if ring in listener.rings else ""
+        await replica_of(listener).used_rings.build(known)
         position = RingPosition(listener, known, confirms_reads=confirm_reads)
         if position.view.layout.ring.members and not position.view.nodes:
             raise Rejected(

@@ -14,6 +14,7 @@ from trex_paxos.core.levels import NODES_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.metadata.commands import Member, NodeHold, Reason
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
+from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.process import BegunRead, NodeProcess
 from trex_paxos.listeners.listener import DeadlineError, Listener, open_listener, replica_of
@@ -204,6 +205,7 @@ async def open_node(
             carries_stamps=carries_stamps,
             confirms_reads=confirm_reads,
         )
+        await replica_of(listener).used_rings.build(ring_name_of(listener.state.rings, name))
         position = NodePosition(listener, me)
         machine = NodeMachine(me, hold, ttl_ms, deletes=delete is not None)
         lease = NodeLease(client, position, machine.holding, ttl_ms)

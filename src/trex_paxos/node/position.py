@@ -71,13 +71,16 @@ class RingPosition:
         self.view = self._newest_view()
         self._replica.join(self, counts=False)
         try:
-            yield
+            with self._replica.used_rings.using(self.view.name):
+                yield
         finally:
             self._replica.leave(self)
 
     def moved(self, *, plans_changed: bool) -> None:
         """Publish the new view."""
         before = self.view
+        if before.slot == self._replica.state.slot and not plans_changed:  # only a heartbeat
+            return
         with suppress(KeyError):  # a gateway's ring was deleted. Its nodes no longer answer
             self.view = self._newest_view()
         if self.view is before:

@@ -103,7 +103,10 @@ class NodeWork:
                 with position.lock:
                     part.done(position.me, action, outcome, now_ms())
                 self._log_outcome(part, action, outcome)
-                position.wake()
+                # An idle node keeps looking at its label. That is no news while it is the same.
+                is_look = isinstance(action, actions.LoadLabel) and position.me.is_working
+                if not is_look or outcome != position.me.label:
+                    position.wake()
 
     async def _next(self, part: Part) -> Action:
         position, machine = self._position, self._machine

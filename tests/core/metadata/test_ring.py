@@ -163,11 +163,15 @@ def test_a_zone_far_away_is_not_looked_for_beyond_the_limit():
 
 @pytest.mark.parametrize(
     "bad", [{"replication_factor": 0}, {"replication_factor": 17}, {"spread": "x"},
-            {"tokens_per_weight": 0}],
+            {"tokens_per_weight": 0}, {"tokens_per_weight": 513}],
 )  # fmt: skip
 def test_settings_out_of_range_are_refused(bad):
     with pytest.raises(ValueError, match="must be"):
         Ring.of([], **bad)
+
+
+def test_a_ring_may_have_the_tokens_of_a_named_one():
+    assert Ring.of([member("a")], tokens_per_weight=512).tokens == 512
 
 
 @pytest.mark.parametrize("spread", ring.SPREADS)

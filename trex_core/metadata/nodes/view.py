@@ -25,8 +25,8 @@ from trex_paxos.core.metadata.state import MetadataState
 
 NAMES_SHOWN: Final = 5
 """Maximum number of members that a message names. It counts the others."""
-NOTE_SUFFIXES: Final = ("@shown", "@wait", "@zone")
-"""The ends of the keys that nodes write only for operators. No node decides by them."""
+NOTE_SUFFIXES: Final = ("@shown", "@wait", "@zone", "@progress")
+"""The ends of the keys that wake no node. They are for operators, or are read by a timer."""
 _OF_A_PLAN: Final = re.compile(r"(^|@)[0-9]+/")
 
 
