@@ -8,9 +8,10 @@ no part in its plans. All others are ``rows``.
 from __future__ import annotations
 
 import argparse
+import logging
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from statistics import median
 
@@ -28,10 +29,13 @@ from trex_paxos.voters import Client
 Figures = dict[str, float]
 SLOW_TICKS = {"tick_ms": 100}
 """With fewer heartbeats, the idle time hides less of what is measured."""
-DYING_TTL_MS = 2000
+DEATHS = 20
+"""Measured together, because a single one is lost in the idle time."""
+DEATHS_APART_MS = 150
+DYING_TTL_MS = 3000
 RETURNS = 3
 """Of each node that joins."""
-NOISE_MS = 1.0
+NOISE_MS = 0.1
 """The idle time is known no better, so no ratio has a smaller divisor."""
 QUIET_S = 0.4
 QUIET_SHARE = 0.02
@@ -69,8 +73,8 @@ class Meter:
         self._idle = await self._shares(seconds)
 
     @asynccontextmanager
-    async def measuring(self, event: str) -> AsyncIterator[None]:
-        """Measure the block, and all work that follows from it."""
+    async def measuring(self, event: str, count: int = 1) -> AsyncIterator[None]:
+        """Measure a block that causes ``count`` events, and all work that follows from them."""
         await self._until_quiet()
         before, began_s = self._used_s(), time.monotonic()
         yield
@@ -78,7 +82,7 @@ class Meter:
         passed_s = time.monotonic() - began_s
         self.taken[event].append(
             {
-                group: 1000 * (now - before[group] - self._idle[group] * passed_s)
+                group: 1000 * (now - before[group] - self._idle[group] * passed_s) / count
                 for group, now in self._used_s().items()
             }
         )
@@ -111,12 +115,14 @@ class Events:
             deadline_s=SOON_S,
         )
 
-    async def death(self, name: str) -> None:
-        """Let the lease of the row ``name`` expire."""
-        await self._rows.revive(name, DYING_TTL_MS)
-        async with self._meter.measuring("death"):
-            await self._until(lambda view: not view.members[name].lease)
-        await self._rows.revive(name, LONG_TTL_MS)
+    async def deaths(self, names: Sequence[str]) -> None:
+        """Let the leases of the rows ``names`` expire, one after the other."""
+        for number, name in enumerate(names):
+            await self._rows.revive(name, DYING_TTL_MS + number * DEATHS_APART_MS)
+        async with self._meter.measuring("death", len(names)):
+            await self._until(lambda view: len(view.down) == len(names))
+        for name in names:
+            await self._rows.revive(name, LONG_TTL_MS)
 
     async def life(self, name: str) -> None:
         """Let the new node ``name`` join, stop and return, and remove it."""
@@ -154,7 +160,7 @@ async def costs_in(fleet: Fleet, size: int, rounds: int, idle_s: float) -> dict[
         await meter.learn_idle(idle_s)
         events = Events(fleet, client, rows, meter)
         for _ in range(rounds):
-            await events.death(names[-1])
+            await events.deaths(names[-DEATHS:])
             await events.life(fleet.new_names(ZONES[-1], 1)[0])
     return {
         event: {group: median(each[group] for each in taken) for group in taken[0]}
@@ -164,6 +170,7 @@ async def costs_in(fleet: Fleet, size: int, rounds: int, idle_s: float) -> dict[
 
 def measure(asked: argparse.Namespace) -> None:
     """Print a line for each size and event. ``times`` compares with the first size."""
+    logging.getLogger("trex.node").setLevel(logging.ERROR)  # each removal would be logged
     first: dict[str, Figures] = {}
     for size in asked.sizes:
         with open_fleet(LONG_TTL_MS, 0, asked.tokens, SLOW_TICKS) as fleet:

@@ -8,6 +8,7 @@ more than a user's program would, since its start is timed.
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import json
 import random
@@ -16,7 +17,9 @@ import signal
 import socket
 import sys
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 
@@ -26,12 +29,13 @@ from tests.stream_server import StreamServer
 from trex_paxos import open_node
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.node.stamps import StampedAnswer, answer_text
-from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges
+from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges, work
 from trex_paxos.runtime.portable import raise_limit
 from trex_paxos.voters import TrexError
 
 START_S = 300.0
 POLL_S = 0.1
+_OWN_LOCK = ContextVar[anyio.Lock]("computing")
 
 
 async def copy_nothing(source: Peer, _ranges: TokenRanges) -> None:
@@ -119,11 +123,28 @@ async def report_load(node: Node, every_s: float) -> None:
         due_s += every_s
 
 
+def let_nodes_overlap() -> None:
+    """Let the nodes of this process go on side by side, as those of many processes would.
+
+    The nodes of one event loop take turns to compute their ranges, and each turn takes several
+    rounds of the loop. Hundreds would reach the voters one by one, which is no storm. So each gets
+    a lock of its own, and all queue their work at one thread."""
+    thread = ThreadPoolExecutor(1)
+    vars(work).update(
+        _COMPUTING=_OWN_LOCK,
+        call_aside=partial(asyncio.get_running_loop().run_in_executor, thread),
+    )
+    gc.set_threshold(100_000)  # else a third of the time goes into scanning all nodes' objects
+
+
 async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder: str) -> None:
     """Run the nodes ``names`` until the process is killed."""
     current: list[Node] = []
+    if len(names) > 1:
+        let_nodes_overlap()
 
     async def run(name: str) -> None:
+        _OWN_LOCK.set(anyio.Lock())
         disk, port = Disk(Path(folder), name), socket.create_server(("127.0.0.1", 0))
         async with (
             open_node(
