@@ -354,8 +354,8 @@ def status(
     """Show the leader, whether writes succeed, the problems of each voter and of each ring of
     nodes, and which voter can be stopped safely.
 
-    Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, at the voters or
-    for some keys of a ring of nodes, or the leader does not answer.
+    Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
+    not answer. It is about the voters only. That of `trex doctor` counts the rings too.
 
     Without credentials/admin, it uses the credentials of this machine's node.
 
@@ -432,7 +432,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     found, judged, rings = anyio.run(ask_all)
     with reader_may_leave():
         show(found, judged, rings)
-    if not judged.serves or rings.is_bad:
+    if not judged.serves:  # not for a ring: scripts wait for this before they start its nodes
         raise typer.Exit(NO_QUORUM)
 
 

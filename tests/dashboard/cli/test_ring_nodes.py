@@ -151,7 +151,7 @@ def test_the_status_counts_the_ring(portal, stores):
     assert status() == (0, "degraded")
     assert "The ring s is degraded: 1 of 3 nodes not current." in said("status")
     portal.call(stores.stop, "b")
-    assert status() == (4, "unwritable")
+    assert status() == (0, "unwritable"), "scripts wait for 0 before they start the nodes"
     text = " ".join(Ran("status").out.split())
     assert "The ring s does not work: 100% of the keys cannot be written" in text
     assert "Start s/a and s/b again" in said(*advised(text, "--ring"))
