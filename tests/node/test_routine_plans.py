@@ -65,9 +65,8 @@ def test_the_settings_change_under_writes(store):
             ["--replicas=3"],
             ["--replicas=1", "--spread=none", "--tokens-per-weight=99"],
         ):
-            ran = trex(store, "ring", "set", ring, *flags)
-            assert ran.code == 0 and store.id("@settings") in ran.out, ran.err
-            soon(lambda: not store.client.plans.list(ring=store.name))
+            ran = trex(store, "ring", "set", ring, *flags, "--until-done")
+            assert ran.code == 0 and "finished" in ran.out, ran.err
     (info,) = (each for each in store.client.rings.list() if each.name == store.name)
     assert (info.replication_factor, info.spread, info.tokens_per_weight) == (1, "none", 99)
     soon(lambda: copies(store) == 1)
@@ -117,6 +116,8 @@ def test_several_nodes_leave_by_one_plan(store):
         store.client.plans.leave(c.name, d.name, e.name)
         store.client.plans.run(e.name, waits=lambda _: gate.open(), deadline_s=SOON_S)
     assert [each.id for each in store.client.members(ring=store.name)] == [a.name, b.name]
+    (f,) = store.join("f")
+    assert trex(store, "ring", "leave", f.name, "--until-done").code == 0 and not store.row(f)
 
 
 @one_form

@@ -177,12 +177,15 @@ def test_a_store_outlives_its_voters_with_a_backup_and_without_one(nodes, tmp_pa
         nodes.put("a", value)
         nodes.stop("ace")
 
-    def come_back(value):
+    def come_back(value, *, is_restored=False):
         for name in "abce":  # when this is gone, the node has deleted what it does not own
             nodes.sql(name, f"INSERT INTO data VALUES ('{foreign[name]}', '', 'foreign')")
         nodes.start("abce")
         nodes.wait("returning", "abce")
         assert Ran(*advised(section, "run")).code == 0
+        if is_restored:
+            assert all(foreign[name] in nodes.values(name) for name in "abce")
+            assert Ran("config", "delete", "ring-fetched/s/@restored").code == 0
         for name in "abce":
             nodes.children[name].wait_for_line(" serves on port ", SOON_S)
             until(lambda name=name: foreign[name] not in nodes.values(name), SOON_S)
@@ -212,7 +215,7 @@ def test_a_store_outlives_its_voters_with_a_backup_and_without_one(nodes, tmp_pa
 
     with running(tmp_path / "restored", 1, MetadataMachine, "--seed", backup) as cluster:
         nodes.use(cluster)
-        come_back("after the backup")
+        come_back("after the backup", is_restored=True)
         miss_a_write("after the restore")  # its slots are far above those of the next cluster
 
     with running(tmp_path / "new", 1, MetadataMachine) as cluster:

@@ -10,7 +10,7 @@ from tests.node.simulation.scenes import A_LEAVES, hang, reach, release, status,
 from tests.node.simulation.test_disks import rename
 from tests.node.simulation.voters import BEGAN_MS
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import asked_settings, restoring, steps
+from trex_paxos.core.metadata.nodes import asked_settings, faults, restoring, steps
 from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import Plan, failure_key, progress_key
 from trex_paxos.core.metadata.ring import RingSettings
@@ -119,6 +119,14 @@ def test_a_step_from_a_view_with_older_settings_does_not_hold():
         compare = steps._finish(torn, torn.started).compare
         others = tuple(each for each in compare if not isinstance(each, c.NodesCompare))
         assert not world.voters.commit(c.Txn(others)).held
+
+
+def test_a_node_is_not_taken_out_by_a_view_with_older_settings():
+    with store(3, 1) as world:
+        step = faults.taking_out(world.view, world.view.members["c"])
+        world.ask_for_settings(replication_factor=1)
+        world.settle()
+        assert not world.voters.commit(step).held
 
 
 # --- several leave -----------------------------------------------------------------------------

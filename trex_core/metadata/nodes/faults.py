@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.commands import (
     Operation,
     Txn,
 )
+from trex_paxos.core.metadata.nodes.asked_settings import settings_unchanged
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, typed
 from trex_paxos.core.metadata.places import places_unchanged
@@ -168,6 +169,7 @@ def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> T
     )
     if is_current:  # after a plan or with a greater m, they may not be enough
         compare += (_entry_unchanged(view, key_of(view.name, "min_current")),)
+        compare += settings_unchanged(view.name, view.slot)
         compare += tuple(places_unchanged(view.own_members, view.specs, view.name))
     then: tuple[Operation, ...] = () if report is None else reporting(view, member, report).then
     return Txn(compare, (*then, NodeUpdate(member.id, "down")))

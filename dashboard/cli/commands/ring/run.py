@@ -86,7 +86,7 @@ def ring_run(
             plans = await _accept_loss(client, member, name or "")
         if member is not None and not plans:
             plans = [member]
-        return await _run(client, call, plans, given, deadline, again)
+        return await run_plans(client, call, plans, given, deadline, again)
 
     call.run(work, lambda _: again)
 
@@ -137,12 +137,12 @@ def ring_replace(
         nonlocal plan
         await check_ring(client, old, name)
         plan = await client.plans.replace(old, new, accept_loss=accept_loss)
-        return await _run(client, call, [plan], None, deadline, again)
+        return await run_plans(client, call, [plan], None, deadline, again)
 
     call.run(work, lambda uncertain: outcome_text(uncertain) if plan is None else again)
 
 
-async def _run(
+async def run_plans(
     client: Client,
     call: Call,
     plans: Sequence[Plan | str],

@@ -40,6 +40,14 @@ Wait = Annotated[
         help="Seconds to wait for conflicting plans to end.",
     ),
 ]
+UntilDone = Annotated[
+    bool,
+    typer.Option(
+        "--until-done",
+        envvar="TREX_RING_UNTIL_DONE",
+        help="Then wait for the end of the plan, as `trex ring run` does, without a deadline.",
+    ),
+]
 # It has no environment variable: one that was left set would lose data unasked.
 AcceptLoss = Annotated[
     bool,
@@ -184,6 +192,7 @@ async def ring_leave(
     others: Annotated[list[str] | None, typer.Argument(metavar="[MEMBER]...")] = None,
     wait: Wait = 0.0,
     accept_loss: AcceptLoss = False,
+    until_done: UntilDone = False,
     name: RingName = None,
 ) -> Rows:
     """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them.
@@ -193,6 +202,16 @@ async def ring_leave(
     """
     await check_ring(client, member, name)
     plan = await client.plans.leave(member, *(others or ()), wait_s=wait, accept_loss=accept_loss)
+    return await _asked(client, call, plan, until_done=until_done)
+
+
+async def _asked(client: Client, call: Call, plan: Plan, *, until_done: bool) -> Rows:
+    """The row of a plan that was just asked for. A later `trex ring run` may come too late for it,
+    and could not tell then whether it has finished."""
+    from trex_paxos.dashboard.cli.commands.ring.run import run_plans
+
+    if until_done:
+        return await run_plans(client, call, [plan], None, None, "")
     return after_step(call, plan)
 
 
@@ -202,19 +221,28 @@ async def ring_set(
     client: Client,
     call: Call,
     replicas: Annotated[
-        int | None, typer.Option("--replicas", help="How many nodes hold each key.")
+        int | None,
+        typer.Option(
+            "--replicas", envvar="TREX_RING_SET_REPLICAS", help="How many nodes hold each key."
+        ),
     ] = None,
     spread: Annotated[
         str | None,
-        typer.Option("--spread", help="How copies are spread over zones: zone, none or balanced."),
+        typer.Option(
+            "--spread",
+            envvar="TREX_RING_SET_SPREAD",
+            help="How copies are spread over zones: zone, none or balanced.",
+        ),
     ] = None,
     tokens_per_weight: Annotated[
         int | None,
         typer.Option(
             "--tokens-per-weight",
+            envvar="TREX_RING_SET_TOKENS_PER_WEIGHT",
             help="Tokens for each unit of weight. More make the shares more even.",
         ),
     ] = None,
+    until_done: UntilDone = False,
     name: RingName = None,
 ) -> Rows:
     """Prepare a plan that changes the settings of a ring of nodes, while it serves.
@@ -228,7 +256,7 @@ async def ring_set(
     if plan is None:
         say("The ring has these settings already")
         return []
-    return after_step(call, plan)
+    return await _asked(client, call, plan, until_done=until_done)
 
 
 @app.command("move")

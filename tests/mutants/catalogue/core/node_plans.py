@@ -6,6 +6,7 @@ ASKED = "trex_core/metadata/nodes/asked_settings.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
 RULES = "trex_core/metadata/nodes/transitions.py"
 PLANS = "node/simulation/test_routine_plans.py::test_"
+LEVEL = "core/metadata/nodes/test_node_level_8.py::test_"
 RIGHT = PLANS + "only_settings_that_were_asked_for_with_the_right_are_applied"
 NO_SOURCE = PLANS + "a_disk_is_no_source_under_a_new_name_if_it_was_none"
 TURNS = PLANS + "a_plan_whose_copy_does_not_end_lets_a_later_one_pass"
@@ -170,5 +171,21 @@ MUTANTS = (
         "if why_not_deleting(view):",
         "if False:",
         PLANS + "nothing_is_deleted_after_a_restore",
+    ),
+    one(
+        "plans-parts-at-level-7",
+        "a new name and other settings need level 8",
+        "trex_core/metadata/commands.py",
+        "            return STAMPS_LEVEL",
+        "            return NODES_LEVEL",
+        LEVEL + "the_new_parts_of_a_transaction_need_level_8",
+    ),
+    one(
+        "plans-out-by-older-settings",
+        "a node is taken out only under the settings of the view",
+        "trex_core/metadata/nodes/faults.py",
+        "compare += settings_unchanged(view.name, view.slot)",
+        "pass",
+        PLANS + "a_node_is_not_taken_out_by_a_view_with_older_settings",
     ),
 )
