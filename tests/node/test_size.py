@@ -103,7 +103,7 @@ def test_a_return_costs_the_voters_the_same_in_any_ring(cluster, client, costs, 
     assert large["bytes"] < 1.1 * small["bytes"], "only the numbers of slots are longer"
 
 
-def test_only_a_node_that_a_plan_waits_for_reports_early(store, monkeypatch):
+def test_only_a_node_that_a_plan_waits_for_reports_early(store, monkeypatch, caplog):
     a, b, _, d = store.serve("abcd")
     early = set()
     monkeypatch.setattr(Reports, "soon", lambda reports: early.add(reports._name))
@@ -112,10 +112,13 @@ def test_only_a_node_that_a_plan_waits_for_reports_early(store, monkeypatch):
     store.wait_returned(b, lease)
     assert early == {b.name}, "its own report names its new lease"
     early.clear()
+    assert "client.member.lost" in caplog.text
+    caplog.clear()
     store.client.plans.leave(d.name)
     soon(lambda: d.status == "removed")
     store.settle()
     assert d.name in early and a.name not in early
+    assert "client.member.lost" not in caplog.text, "a removal is no loss"
 
 
 def test_wait_applied_lists_no_member_twice_and_opens_no_connection(store, costs):

@@ -82,7 +82,8 @@ class NodeLease:
         if self._announced != (holding.has_started, position.me.is_removed):
             self._announced = holding.has_started, position.me.is_removed
             position.wake()  # it may decide these without an action, whose outcome would wake them
-        if self._was_held and not holding.is_held:
+        is_removed = holding.has_owned and position.name not in view.members
+        if self._was_held and not holding.is_held and not is_removed:
             why = "its lease has ended, or it was taken out of the writes"
             log(logging.WARNING, "client.member.lost", position.name, why=why)
         self._was_held = holding.is_held
