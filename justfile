@@ -102,6 +102,10 @@ bench-peers *args:
 bench-nodes *args:
     .venv/bin/python -m benchmarks.nodes {{args}}
 
+# whether the guide's store serves on during each of eleven faults, and its speed beside 0.3.0
+bench-availability *args:
+    .venv/bin/python -m benchmarks.availability {{args}}
+
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
     .venv/bin/python -m tests.distribution
