@@ -26,8 +26,14 @@ from trex_paxos.core.wire.messages import Status
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
 from trex_paxos.voters.driver.deadlines import loop_time
 
+AGAIN_SILENCES_MIN: Final = 4
+"""The first pause before a further attempt at a voter that has not answered, in ``silence_s``."""
 AGAIN_SILENCES_MAX: Final = 8
-"""The longest pause between two attempts at a voter that answers neither, in ``silence_s``."""
+"""The longest such pause."""
+LATE_WAITS_MAX: Final = 8
+"""How often the wait for an attempt is repeated because this process itself is slow."""
+LATE_FACTOR: Final = 1.25
+"""A wait that took this many times as long as it should shows that."""
 _random = random.SystemRandom()
 
 Greet: TypeAlias = Callable[[VoterEntry], Awaitable[tuple[_Link, Status]]]
@@ -85,7 +91,11 @@ class Dialer:
         another place. After ``silence_s``, return a failed attempt for ``place``."""
         if not self._ended:
             self._begin(place)
-            await self.pause(self._silence_s)
+            for _ in range(LATE_WAITS_MAX):
+                late_at = loop_time() + LATE_FACTOR * self._silence_s
+                await self.pause(self._silence_s)
+                if self._ended or loop_time() < late_at:
+                    break  # else the voter is not to blame, and more handshakes would not help
         if self._ended:
             return self._ended.popleft()
         return Attempt(place, _LinkLost("it does not answer"))
@@ -99,14 +109,16 @@ class Dialer:
 
     def _begin(self, place: VoterEntry) -> None:
         attempt = Attempt(place, _LinkLost("it was not tried"), began=loop_time())
-        if running := [each for each in self._running if each.place == place]:
-            if attempt.began < running[-1].again_at:
-                return
-            # The oldest may only be slow. A new one succeeds at once if the network was repaired.
-            for surplus in running[1:]:
-                surplus.scope.cancel()
-            pause_s = min(attempt.began - running[0].began, AGAIN_SILENCES_MAX * self._silence_s)
-            attempt.again_at = attempt.began + pause_s * _random.uniform(0.5, 1.0)
+        running = [each for each in self._running if each.place == place]
+        if running and attempt.began < running[-1].again_at:
+            return
+        # The oldest may only be slow. A new one succeeds at once if the network was repaired.
+        for surplus in running[1:]:
+            surplus.scope.cancel()
+        waited_s = attempt.began - running[0].began if running else 0.0
+        pause_s = max(waited_s, AGAIN_SILENCES_MIN * self._silence_s)
+        pause_s = min(pause_s, AGAIN_SILENCES_MAX * self._silence_s)
+        attempt.again_at = attempt.began + pause_s * _random.uniform(0.5, 1.0)
         self._running.append(attempt)
         self._group.start_soon(self._run, attempt)
 

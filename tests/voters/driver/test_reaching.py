@@ -80,7 +80,8 @@ async def test_the_wait_grows_for_a_command_that_takes_long_to_arrive():
         fake.lag_s = 0
 
 
-async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter():
+async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter(monkeypatch):
+    monkeypatch.setattr("trex_paxos.voters.driver.dialer.AGAIN_SILENCES_MAX", 0)
     running, answer = [], anyio.Event()
 
     async def greet(place):
@@ -99,7 +100,7 @@ async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter():
             with pytest.raises(_LinkLost, match="does not answer"), await dialer.dial("slow"):
                 pytest.fail("it has not answered")
         await anyio.wait_all_tasks_blocked()
-        assert running == [0, len(started) - 1]
+        assert running == [0, 4]
         dialer._silence_s = NEVER_S
         answer.set()
         attempt = await dialer.dial("next")

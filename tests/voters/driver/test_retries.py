@@ -56,7 +56,23 @@ async def test_attempts_at_a_voter_that_does_not_answer_become_rare(monkeypatch)
             await anyio.lowlevel.checkpoint()
             now_s += 1
         group.cancel_scope.cancel()
-    assert began[:2] == [0, 1] and 8 <= len(began) <= 19
+    assert 2 <= began[1] <= 4 and 8 <= len(began) <= 18
+
+
+@pytest.mark.parametrize(("took_s", "waits"), [(1.0, 1), (3.0, dialer.LATE_WAITS_MAX)])
+async def test_a_process_that_is_slow_itself_waits_longer_for_a_voter(monkeypatch, took_s, waits):
+    pauses = []
+    monkeypatch.setattr(dialer, "loop_time", lambda: took_s * len(pauses))
+
+    async def pause(pause_s):
+        pauses.append(pause_s)
+
+    async with anyio.create_task_group() as group:
+        dialing = dialer.Dialer(group, lambda _place: anyio.sleep_forever(), 1.0)
+        dialing.pause = pause
+        await dialing.dial("slow")
+        group.cancel_scope.cancel()
+    assert len(pauses) == waits
 
 
 async def test_a_renewal_does_not_wait_for_the_pause_after_a_refused_write(monkeypatch):

@@ -31,6 +31,9 @@ GOODBYE_S: Final = 0.5
 ACCEPTS_AT_ONCE: Final = 64
 """Connections that a :class:`QueueingAcceptor` accepts, or finds abandoned, in one pass of the
 loop."""
+CROWD_HANDSHAKE_S: Final = 20.0
+"""Seconds that a handshake may take there. Machines on which all programs start at once are slow,
+and each handshake that is cut off comes again."""
 CROWD: Final = 16
 """This many connections that wait for their handshake are a crowd."""
 LOG: Final = logging.getLogger("trex.accepting")
@@ -90,6 +93,10 @@ class Acceptor:
             why = str(error) or "there is no memory left"
             log_event(LOG, logging.WARNING, "connection.accept.failed", {"why": why})
 
+    def handshake_s(self) -> float:
+        """Seconds that a TLS handshake may take. May be overridden."""
+        return HANDSHAKE_S
+
     def connected(self, transport: asyncio.BaseTransport) -> None:
         """Called when a new connection has got its protocol. May be overridden."""
 
@@ -146,7 +153,7 @@ class Acceptor:
                 self._factory,
                 sock,
                 ssl=self._context,
-                ssl_handshake_timeout=HANDSHAKE_S if self._context else None,
+                ssl_handshake_timeout=self.handshake_s() if self._context else None,
                 ssl_shutdown_timeout=self._goodbye_s,
             )
         except OSError as error:
@@ -237,6 +244,10 @@ class QueueingAcceptor(TlsAcceptor):
         self._waiting: deque[socket.socket] = deque()
         self._waiting_max = waiting_max
         self._takes_newest = False
+
+    def handshake_s(self) -> float:
+        """CROWD_HANDSHAKE_S."""
+        return CROWD_HANDSHAKE_S
 
     async def aclose(self) -> None:
         """Also close the connections that wait."""
