@@ -212,7 +212,8 @@ MUTANTS = (
         TRANSFERS,
         "if task.plan is not None:",
         "if False:",
-        SEEDS,
+        "core/node/test_transfers.py"
+        "::test_a_fetch_for_a_plan_begins_an_epoch_and_is_given_up_with_its_reason",
     ),
     one(
         "nodes-copies-of-old-epoch",
