@@ -19,12 +19,12 @@ EMPTY = "To join as a new node, start it with an empty disk"
 
 def refusal(store, short, disk, **options):
     """Why the node ``short`` does not start on ``disk``. Nothing has changed then."""
-    before = disk.copied(), store.client.members(ring=store.name)
+    before = disk.copied(), store.client.members(ring=store.name).rows
     with pytest.raises(Rejected, match="Nothing was served or deleted") as caught:
         store.start(short, on=disk, **options)
     assert caught.value.reason == "invalid"
     assert (disk.rows, disk.label) == (before[0].rows, before[0].label)
-    assert store.client.members(ring=store.name) == before[1]
+    assert store.client.members(ring=store.name).rows == before[1]
     return str(caught.value)
 
 
