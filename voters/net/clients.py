@@ -69,9 +69,9 @@ OTHER_FILES: Final = 256
 """Files that clients must leave to the journal, the snapshots and the other voters."""
 HANDSHAKES_PER_S: Final = 400
 """Maximum handshakes started per second. They then take about half of the voter's time."""
-HANDSHAKES_MAX: Final = 1024
-"""Maximum number of handshakes in progress; the oldest is closed for a new one. A client on a
-machine that starts many programs may need seconds for its part."""
+HANDSHAKES_MAX: Final = 256
+"""Maximum number of handshakes in progress; the oldest is closed for a new one. They may all end in
+one pass of the loop, which must not take as long as an election timeout."""
 CROWDED_S: Final = 3.0
 """For how long after a crowd its last clients may still be on their way to a first renewal."""
 REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256

@@ -34,6 +34,9 @@ loop."""
 CROWD_HANDSHAKE_S: Final = 20.0
 """Seconds that a handshake may take there. Machines on which all programs start at once are slow,
 and each handshake that is cut off comes again."""
+FULL_PAUSE_S: Final = 0.02
+"""The pause before it closes the oldest handshake for a new one. Slow clients thus slow it down,
+instead of losing their handshakes."""
 CROWD: Final = 16
 """This many connections that wait for their handshake are a crowd."""
 LOG: Final = logging.getLogger("trex.accepting")
@@ -248,6 +251,12 @@ class QueueingAcceptor(TlsAcceptor):
     def handshake_s(self) -> float:
         """CROWD_HANDSHAKE_S."""
         return CROWD_HANDSHAKE_S
+
+    async def pause(self) -> None:
+        """Enforce the limits. If too many handshakes are in progress, first give them more time."""
+        if self._pending_max is not None and len(self.new) > self._pending_max:
+            await asyncio.sleep(FULL_PAUSE_S)
+        await super().pause()
 
     async def aclose(self) -> None:
         """Also close the connections that wait."""
