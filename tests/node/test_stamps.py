@@ -234,6 +234,10 @@ def test_a_node_needs_only_the_rights_that_the_manual_lists(store, tmp_path, cap
     store.client.plans.leave(d.name)
     soon(lambda: d.status == "removed")
     store.stop(d)
+    store.client.plans.set(ring=store.name, tokens_per_weight=4)
+    soon(lambda: not store.client.plans.list(ring=store.name))
+    (ring,) = (each for each in store.client.rings.list() if each.name == store.name)
+    assert ring.tokens_per_weight == 4
     store.report_after(100)
     lease = store.row(c).lease
     store.disk(c).before["write"] = lambda: 1 / 0

@@ -229,3 +229,31 @@ def test_a_store_outlives_its_voters_with_a_backup_and_without_one(nodes, tmp_pa
         for name in "abce":
             nodes.sql(name, re.search(r"`(UPDATE [^`]*)`", section)[1])
         come_back("after the restore")
+
+
+def test_keys_that_have_moved_since_a_backup_come_back_by_the_steps_of_the_manual(nodes, tmp_path):
+    backup = str(tmp_path / "backup")
+    with running(tmp_path / "first", 1, MetadataMachine) as cluster:
+        nodes.use(cluster)
+        said("ring", "create", "s", "--prefix", "s/", "--replicas", "1")
+        nodes.serve("ab")
+        nodes.put("a", "old")
+        said("snapshot", "save", backup)
+        nodes.replace("b", "c")
+        assert nodes.children["b"].wait(SOON_S) == 0
+        nodes.put("a", "new")
+        nodes.stop("ac")
+    assert nodes.values("c"), "the only copies of some keys are on a disk that the backup lacks"
+
+    with running(tmp_path / "restored", 1, MetadataMachine, "--seed", backup) as cluster:
+        nodes.use(cluster)
+        nodes.start("a")
+        nodes.wait("returning", "a")
+        said("ring", "run", "--accept-loss")
+        assert "Nothing was served or deleted" in nodes.refusal("c")
+        nodes.sql("c", "UPDATE label SET text = NULL")
+        with connect_blocking(deadline_s=SOON_S) as client:
+            client.plans.replace("s/b", "s/c", accept_loss=True)
+        nodes.serve("c")
+        said("config", "delete", "ring-fetched/s/@restored")
+        assert {answer(send(nodes.ports["c"], "GET", key)) for key in KEYS} == {"new"}
