@@ -59,6 +59,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="deaths, and returns")
     parser.add_argument("--sizes", type=int, nargs="+", default=[30, 300, 1000, 2000])
     parser.add_argument("--beside", type=int, default=300, help="nodes that the processes join")
+    parser.add_argument("--tick-ms", type=int, default=20, help="of the voters in storms")
     parser.add_argument("--outage", type=float, default=30.0, help="seconds without voters")
     parser.add_argument("--gossip-nodes", type=int, default=50)
     parser.add_argument("--changes", type=int, default=11)

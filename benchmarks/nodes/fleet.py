@@ -56,6 +56,8 @@ class Fleet:
         self.ttl_ms = ttl_ms
         self.names: dict[Child, Sequence[str]] = {}
         """The running processes, and their nodes."""
+        self.has_stand_ins = False
+        """Whether the nodes that share a process are ``stand_ins``."""
         self._every_s = every_s
         self._count = 0
 
@@ -67,7 +69,10 @@ class Fleet:
     def start(self, names: Sequence[str]) -> Child:
         """Start one process with the nodes ``names``, which are of one zone."""
         folder = str(self.cluster.directory)
-        arguments = json.dumps([names, zone_of(names), self.ttl_ms, self._every_s, folder])
+        are_stand_ins = self.has_stand_ins and len(names) > 1
+        arguments = json.dumps(
+            [names, zone_of(names), self.ttl_ms, self._every_s, folder, are_stand_ins]
+        )
         program = "from benchmarks.nodes.host import main; main()"
         child = self.cluster.children[names[0]] = Child(
             names[0],

@@ -8,7 +8,6 @@ more than a user's program would, since its start is timed.
 from __future__ import annotations
 
 import asyncio
-import gc
 import itertools
 import json
 import random
@@ -17,9 +16,7 @@ import signal
 import socket
 import sys
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 
@@ -29,18 +26,17 @@ from tests.stream_server import StreamServer
 from trex_paxos import open_node
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.node.stamps import StampedAnswer, answer_text
-from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges, work
+from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges
 from trex_paxos.runtime.portable import raise_limit
 from trex_paxos.voters import TrexError
 
 START_S = 300.0
 POLL_S = 0.1
-_OWN_LOCK = ContextVar[anyio.Lock]("computing")
 
 
 async def copy_nothing(source: Peer, _ranges: TokenRanges) -> None:
     """The ``copy`` of a store without keys. It only carries the stamps, as a line each way.
-    A node without an address is only a row at the voters, so its answer is made up here."""
+    A node without an address is a stand-in or only a row, so its answer is made up here."""
     if source.address is None:
         source.answered(answer_text(StampedAnswer(0), source.stamp))
         return
@@ -123,28 +119,19 @@ async def report_load(node: Node, every_s: float) -> None:
         due_s += every_s
 
 
-def let_nodes_overlap() -> None:
-    """Let the nodes of this process go on side by side, as those of many processes would.
-
-    The nodes of one event loop take turns to compute their ranges, and each turn takes several
-    rounds of the loop. Hundreds would reach the voters one by one, which is no storm. So each gets
-    a lock of its own, and all queue their work at one thread."""
-    thread = ThreadPoolExecutor(1)
-    vars(work).update(
-        _COMPUTING=_OWN_LOCK,
-        call_aside=partial(asyncio.get_running_loop().run_in_executor, thread),
-    )
-    gc.set_threshold(100_000)  # else a third of the time goes into scanning all nodes' objects
-
-
-async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder: str) -> None:
-    """Run the nodes ``names`` until the process is killed."""
+async def host(
+    names: list[str], zone: str, ttl_ms: int, every_s: float, folder: str, are_stand_ins: bool
+) -> None:
+    """Run the nodes ``names`` until the process is killed. Stand-ins have no address."""
     current: list[Node] = []
-    if len(names) > 1:
-        let_nodes_overlap()
+    if are_stand_ins:
+        from benchmarks.nodes import stand_ins  # here: the start of the others is timed
+
+        stand_ins.lighten()
 
     async def run(name: str) -> None:
-        _OWN_LOCK.set(anyio.Lock())
+        if are_stand_ins:
+            stand_ins.OWN_LOCK.set(anyio.Lock())
         disk, port = Disk(Path(folder), name), socket.create_server(("127.0.0.1", 0))
         async with (
             open_node(
@@ -152,7 +139,7 @@ async def host(names: list[str], zone: str, ttl_ms: int, every_s: float, folder:
                 copy=copy_nothing,
                 load_label=disk.load_label,
                 save_label=disk.save_label,
-                address=f"127.0.0.1:{port.getsockname()[1]}",
+                address=None if are_stand_ins else f"127.0.0.1:{port.getsockname()[1]}",
                 zone=zone,
                 ttl_ms=ttl_ms,
                 deadline_s=START_S,

@@ -22,7 +22,8 @@ AIM_S = 60.0
 
 
 def start_all(fleet: Fleet, nodes: int, processes: int) -> float:
-    """Start new nodes at once. Returns the seconds until all are current."""
+    """Start new stand-ins at once. Returns the seconds until all are current."""
+    fleet.has_stand_ins = True
     watch = Stopwatch(())
     watch.add(start_new(fleet, nodes, processes))
     return watch.until("^serves$")
@@ -108,7 +109,8 @@ def run_storm(fleet: Fleet, case: str, storm: Callable[[], float]) -> bool:
 
 def measure(asked: argparse.Namespace) -> None:
     """Print a line for each storm. Exits with 1 if one has harmed a node."""
-    with open_fleet(asked.ttl_ms, 0, asked.tokens) as fleet:
+    timing = {"tick_ms": asked.tick_ms}
+    with open_fleet(asked.ttl_ms, 0, asked.tokens, timing) as fleet:
         storms = {
             "all start": partial(start_all, fleet, asked.nodes, asked.processes),
             "leader lost": partial(lose_leader, fleet),
@@ -117,7 +119,7 @@ def measure(asked: argparse.Namespace) -> None:
         }
         unharmed = [run_storm(fleet, case, storm) for case, storm in storms.items()]
     if asked.joins:
-        with open_fleet(asked.ttl_ms, 0, asked.tokens) as fleet:
+        with open_fleet(asked.ttl_ms, 0, asked.tokens, timing) as fleet:
             start_all(fleet, asked.beside, 1)
             unharmed.append(run_storm(fleet, "joins", partial(join_singly, fleet, asked.joins)))
     if not all(unharmed):
