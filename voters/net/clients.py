@@ -72,8 +72,9 @@ HANDSHAKES_PER_S: Final = 400
 HANDSHAKES_MAX: Final = 256
 """Maximum number of handshakes in progress; the oldest is closed for a new one. They may all end in
 one pass of the loop, which must not take as long as an election timeout."""
-CROWDED_S: Final = 3.0
-"""For how long after a crowd its last clients may still be on their way to a first renewal."""
+CROWDED_S: Final = 10.0
+"""For how long after a crowd its last clients may still be on their way to a first renewal. One
+whose attempt has failed pauses for up to 8 s."""
 REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
 """A larger request closes its connection. A smaller one above its own limit gets a refusal."""
 INBOX_REQUESTS_MAX: Final = 8192

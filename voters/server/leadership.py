@@ -66,9 +66,9 @@ from trex_paxos.voters.server.watches import Watches
 
 TOO_MANY_READS: Final = "too many reads are waiting"
 """The detail of the refusal of a read that is shed, or does not fit into its queue."""
-RECONNECT_S_MAX: Final = 30.0
-"""For at most this many seconds, a new leader ends no lease while a crowd waits to connect. That is
-three times what 4,096 holders need."""
+RECONNECT_S_MAX: Final = 60.0
+"""For at most this many seconds, a new leader ends no lease while a crowd waits to connect. 4,096
+holders need about 22 s of a core."""
 ROUNDS_IN_FLIGHT_MAX: Final = 2
 """Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
