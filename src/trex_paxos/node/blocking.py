@@ -58,8 +58,8 @@ class BlockingGateway(Closable):
         key: str | bytes,
         send: Callable[[Peer], object],
         *,
-        version_of: Callable[[Peer], str | bytes | int | None] | None = None,
         deadline_s: float = CALL_S,
+        version_of: Callable[[Peer], str | bytes | int | None] | None = None,
     ) -> tuple[Member, ...]:
         """As :meth:`Gateway.write`. ``version_of`` and ``send`` run in other threads, for all
         owners at once. Nothing interrupts them, so give them a timeout. At a node without labels,
@@ -154,21 +154,21 @@ def open_node_blocking(
     name: str,
     *,
     copy: Callable[[Peer, TokenRanges], object],
-    load_label: Callable[[], str | bytes | None] | None = None,
-    save_label: Callable[[str], object] | None = None,
+    has_data: bool | None = None,
+    disk: str = "",
     delete: Callable[[TokenRanges], object] | None = None,
-    restored: bool = False,
-    confirm_reads: bool = False,
     address: str | None = None,
     zone: str | None = None,
     weight: int = 1,
     attributes: Mapping[str, str] | None = None,
     ttl_ms: int = TTL_MS,
-    has_data: bool | None = None,
-    disk: str = "",
     cluster: ClusterSource = None,
     credentials: Path | str | None = None,
     deadline_s: float = START_S,
+    load_label: Callable[[], str | bytes | None] | None = None,
+    save_label: Callable[[str], object] | None = None,
+    restored: bool = False,
+    confirm_reads: bool = False,
 ) -> BlockingNode:
     """As :func:`open_node`, for programs with threads. Use it in a ``with`` statement, or call
     ``close()``. The program's functions run in other threads."""

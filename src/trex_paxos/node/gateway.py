@@ -43,8 +43,8 @@ class Gateway:
         key: str | bytes,
         send: Callable[[Peer], Awaitable[object]],
         *,
-        version_of: Callable[[Peer], Awaitable[str | bytes | int | None]] | None = None,
         deadline_s: float = CALL_S,
+        version_of: Callable[[Peer], Awaitable[str | bytes | int | None]] | None = None,
     ) -> tuple[Member, ...]:
         """Write ``key``, and return the nodes that have it once that may be acknowledged.
 
