@@ -35,6 +35,7 @@ TOTALS = {
     "watch.failure": "what is no error of a listener is an empty one",
     "listeners.source": "whatever comes is counted",
     "node.report": "a report that cannot be read still counts as one",
+    "node.wait_note": "a note that cannot be read counts as none",
     "node.version": "a text that is no version counts as none",
 }
 """Those whose answer to bad input is no exception that the table of outcomes could show."""
@@ -108,6 +109,7 @@ KNOWN = {
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/nodes/faults.py": "node.report",
+    "trex_core/metadata/nodes/notes.py": "node.wait_note",
     "trex_core/node/stamps.py": "node.request",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",

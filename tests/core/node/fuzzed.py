@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tests.core.node.processes import CLUSTER, StampLog
 from tests.fuzz.mutate import message, spoilt
 from trex_paxos.core.metadata.commands import ConfigEntry
-from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes import faults, notes
 from trex_paxos.core.node import labels, stamps, versions
 from trex_paxos.core.node.reporting import step_for
 
@@ -65,6 +65,15 @@ def take_report(text):
     faults.in_words("a", fault).encode()
     faults.pause_ms(view, "a", fault)
     faults.giving_up(view, row, faults.report_on(view, row, "a", "again", 1))
+
+
+WAIT_NOTE = '{"why":"Copying from b","members":["b"]}'
+
+
+def take_wait_note(text):
+    key = notes.wait_key("a")
+    entry = ConfigEntry(key, text.encode(errors="replace").decode(), _VIEW.slot)
+    return notes.wait_of(replace(_VIEW, config={key: entry}), _LOG.row("a"))
 
 
 def take_version(text):

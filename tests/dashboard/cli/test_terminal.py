@@ -65,6 +65,7 @@ ring may-stop X X2
 ring replace X X2
 ring hold-out X --why X
 ring let-in X
+ring set --ring X --spread X
 ring run --accept-loss --ring X
 lease grant 60
 lease list

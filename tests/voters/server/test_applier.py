@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import threading
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -266,7 +266,8 @@ async def test_woken_watches_and_deferred_reads_are_answered_within_the_budget(h
         await leader.until(lambda: seen.add(len(awaits)) or watches[-1].done(), SOON_S)
         assert seen == set(range(11))
     deferred, seen = leader._requests.deferred_reads, set()
-    deferred += [(SimpleNamespace(open=False), query(ConfigGet("k"))(1))] * 10
+    gone = Mock(open=False)
+    deferred += [(gone, query(ConfigGet("k"))(1))] * 10
     await leader.until(lambda: seen.add(len(deferred)) or not deferred, SOON_S)
     assert seen == set(range(11))
 
