@@ -1563,9 +1563,12 @@ async def test_a_flood_of_reports_is_heard_in_part_and_stops_no_write(here):
     started_s = time.monotonic()
     async with Asker(here.cluster, leader.config.voter) as client:
         session = await client.open_session()
-        for sequence in range(1, 41):
-            say(here.cluster, *(report("a", 100 * sequence + index) for index in range(100)))
+        for sequence in range(1, 201):  # on a busy machine, it takes longer to outrun the limit
+            say(here.cluster, *(report("a", 300 * sequence + index) for index in range(300)))
             assert (await client.put(session, sequence)).status == OutcomeStatus.APPLIED
+            counters = (voter.counters for voter in here.running.values())
+            if sequence >= 14 and all("report.too_many" in each for each in counters):
+                break
     seconds = int(time.monotonic() - started_s) + 2
     for voter in here.running.values():
         known = voter._roster.size(int(asyncio.get_running_loop().time() * 1000))
