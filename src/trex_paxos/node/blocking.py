@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, TypeVar
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus
+from trex_paxos.node.call_threads import CallThreads
 from trex_paxos.node.gateway import START_S, Gateway, open_gateway
 from trex_paxos.node.node import Node, open_node
 from trex_paxos.node.peers import Peer, PeerRequest, finish, not_async, plain, text_of
@@ -38,11 +39,13 @@ class BlockingGateway(Closable):
         gateway: Gateway = thread.value
         self.name: Final = gateway.name
         self._thread = thread
+        self._calls = CallThreads()
         self._position = gateway._position  # noqa: SLF001 - the same gateway
 
     def close(self) -> None:
         """End it. A node goes down, and keeps its ranges. A second call does nothing. It is called
         when the program ends."""
+        self._calls.close()
         self._thread.close()
 
     def writers(self, key: str | bytes) -> tuple[Member, ...]:
@@ -77,7 +80,7 @@ class BlockingGateway(Closable):
         if self._position.carries_stamps:
             self._thread.check()  # in a forked process, the view would never change again
         barrier = partial(self._position.listener.barrier, BARRIER_S)
-        return with_threads(request, partial(self._thread.run, barrier))
+        return with_threads(request, partial(self._thread.run, barrier), self._calls)
 
 
 class BlockingNode(BlockingGateway):

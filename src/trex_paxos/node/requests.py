@@ -6,7 +6,6 @@ import asyncio
 import contextvars
 import math
 import secrets
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -29,6 +28,7 @@ from trex_paxos.core.node.calls import (
 from trex_paxos.core.node.reading import Read
 from trex_paxos.core.node.versions import is_version
 from trex_paxos.core.node.writing import Write
+from trex_paxos.node.call_threads import CallThreads
 from trex_paxos.node.peers import MisuseError, Peer, answer_of, peer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NotAcknowledged, NotCurrent, RingPosition
 from trex_paxos.voters.client.failure_note import error_text
@@ -244,7 +244,7 @@ async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.resu
 # --- with threads ------------------------------------------------------------------------------
 
 
-def with_threads(request: Request, barrier: Callable[[], object]) -> Any:  # noqa: ANN401 - as above
+def with_threads(request: Request, barrier: Callable[[], object], threads: CallThreads) -> Any:  # noqa: ANN401 - as above
     """Carry out ``request``, whose functions block. With stamps, each call gets a thread, so one
     that hangs can be abandoned. Without, they run in this thread, one after the other."""
     position, wakes = request.position, SimpleQueue[None]()
@@ -270,8 +270,7 @@ def with_threads(request: Request, barrier: Callable[[], object]) -> Any:  # noq
                 return request.result(last)
             for action in actions:
                 if isinstance(action, Call | Barrier) and position.carries_stamps:
-                    in_context = partial(contextvars.copy_context().run, run, action)
-                    threading.Thread(target=in_context, name="trex-call", daemon=True).start()
+                    threads.start(partial(contextvars.copy_context().run, run, action))
                 elif isinstance(action, Call | Barrier):
                     run(action)
             assert isinstance(last, Sleep)

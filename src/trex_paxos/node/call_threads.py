@@ -1,0 +1,60 @@
+"""The threads in which a blocking node or gateway makes its calls to owners."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from queue import Empty, SimpleQueue
+from typing import Final, TypeAlias
+
+IDLE_S: Final = 5.0
+"""A thread ends after this many seconds without a call."""
+
+_Inbox: TypeAlias = "SimpleQueue[Callable[[], object] | None]"
+
+
+class CallThreads:
+    """Starts each call at once, so none waits behind one that hangs. Threads are used again,
+    because starting one costs more than all else that TRex does for a read. They are daemons: an
+    executor of the standard library would delay the program's exit."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._idle: list[_Inbox] = []
+        self._is_closed = False
+
+    def start(self, call: Callable[[], object]) -> None:
+        """Run ``call`` in another thread."""
+        with self._lock:
+            if self._idle:
+                self._idle.pop().put(call)
+                return
+        threading.Thread(target=self._work, args=(call,), name="trex-call", daemon=True).start()
+
+    def close(self) -> None:
+        """End the idle threads, and each other one after its call."""
+        self._is_closed = True
+        for inbox in self._idle.copy():  # without the lock, which a forked child may find taken
+            inbox.put(None)
+
+    def _work(self, call: Callable[[], object] | None) -> None:
+        inbox: _Inbox = SimpleQueue()
+        while call is not None:
+            call()
+            call = self._next(inbox)
+
+    def _next(self, inbox: _Inbox) -> Callable[[], object] | None:
+        with self._lock:
+            self._idle.append(inbox)
+        try:
+            call = inbox.get(timeout=0 if self._is_closed else IDLE_S)
+        except Empty:
+            call = None
+        with self._lock:
+            if inbox in self._idle:
+                self._idle.remove(inbox)
+                return None
+        # Somebody has taken this thread, perhaps just as its wait ended.
+        while call is None:
+            call = inbox.get()
+        return call
