@@ -195,7 +195,7 @@ async def fill_transaction(client: Client, _free: Mapping[str, int]) -> Command:
     attributes = {f"name-{n}": "v" for n in range(limits.ATTRIBUTES_MAX)}
     members = range(limits.LEASE_MEMBERS_MAX)
     await client.txn(then=[do.join(f"m{n}", attributes=attributes, lease=lease) for n in members])
-    puts = (do.put(f"leased/{n}", "v", lease=lease) for n in range(limits.LEASE_KEYS_MAX))
+    puts = (do.put(f"leased/{n}", "v", lease=lease) for n in range(limits.MORE_LEASE_KEYS_MAX))
     await execute(client, transactions(puts), 1)
     claims = (ClaimPut("lock", f"lock/{n}", lease) for n in range(limits.LEASE_CLAIMS_MAX))
     await execute(client, claims, 256)

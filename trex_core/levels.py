@@ -63,3 +63,5 @@ for granted. Below this level, such a command fails."""
 
 STAMPS_LEVEL: Final = 8
 """Nodes of a store that carry stamps, and the ring setting ``report_after_ms``."""
+PARTITIONS_LEVEL: Final = 8
+"""A lease holds more keys, so that one worker can own all partitions of a group."""

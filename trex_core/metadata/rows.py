@@ -81,8 +81,9 @@ def check_room_on_lease(state: MetadataState, lease: int, key: str) -> None:
     """Reject a further key on a full lease."""
     old = state.config.get(key)
     on_it = state.leased.get(lease, ())
-    if len(on_it) >= limits.LEASE_KEYS_MAX and (old is None or old.lease != lease):
-        raise Rejection(Reason.QUOTA, f"over {limits.LEASE_KEYS_MAX} keys on one lease")
+    most = limits.lease_keys_max(state.level)
+    if len(on_it) >= most and (old is None or old.lease != lease):
+        raise Rejection(Reason.QUOTA, f"over {most} keys on one lease")
 
 
 def with_lease(state: MetadataState, ttl_ms: int, alias: int = 0) -> Applied:

@@ -86,6 +86,7 @@ from trex_paxos.voters.driver.errors import (
 )
 
 if TYPE_CHECKING:
+    from trex_paxos.voters.client.partitions.groups import Partitions
     from trex_paxos.voters.client.plans import Plans
     from trex_paxos.voters.client.rings import Rings
     from trex_paxos.voters.client.watch.addresses import Via
@@ -554,6 +555,13 @@ class Client:
         return hold(
             self, self._keeper, "election", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
+
+    @property
+    def partitions(self) -> Partitions:
+        """Shares work among workers, so that each partition of it has one owner."""
+        from trex_paxos.voters.client.partitions.groups import Partitions
+
+        return Partitions(self, self._keeper)
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
         """The barrier ``name``. ``async with`` closes it for the block, and its ``wait()`` waits

@@ -46,6 +46,7 @@ from trex_paxos.voters.driver.errors import (
 )
 
 if TYPE_CHECKING:
+    from trex_paxos.voters.client.partitions.blocking import BlockingPartitions
     from trex_paxos.voters.client.plans import BlockingPlans
     from trex_paxos.voters.client.rings import BlockingRings
     from trex_paxos.voters.client.watch.addresses import Via
@@ -221,6 +222,13 @@ class BlockingClient(Threaded[Client]):
     read_lock = _blocking_block(Client.read_lock)
     semaphore = _blocking_block(Client.semaphore)
     election = _blocking_block(Client.election)
+
+    @property
+    def partitions(self) -> BlockingPartitions:
+        """As :attr:`Client.partitions`."""
+        from trex_paxos.voters.client.partitions.blocking import BlockingPartitions
+
+        return BlockingPartitions(self, self._thread)
 
     @property
     def plans(self) -> BlockingPlans:

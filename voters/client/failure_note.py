@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 
-def error_text(error: Exception) -> str:
+def error_text(error: BaseException) -> str:
     """``error`` as an operator is shown it."""
     return f"{type(error).__name__}: {error}"
 

@@ -1,0 +1,22 @@
+"""Partitions of work, each with one owner among the workers of a group.
+
+The voters know nothing of groups. A group is a set of keys (``layout``), which its workers change
+by transactions (``steps``). One worker at a time is the *planner*: it writes down which worker
+should have which partitions (``assignment``, ``planning``). That is only advice. A worker owns a
+partition while the partition's owner key is on its lease, so a slow or deposed planner can delay
+work, but cannot cause two owners. ``view`` reads a group for operators and routers.
+
+The code cites these rules:
+
+1. One owner. A worker takes a partition only while it has no owner key. That key goes when its
+   owner releases it, after its function has ended, or with the owner's lease. The function is told
+   to stop before that lease can have ended.
+2. Fenced. The token of a grant is the slot that wrote the owner key, so tokens only rise.
+3. Even. Each worker's share is its exact part by weight, rounded up or down.
+4. Sticky. No more partitions move than rule 3 needs.
+5. Grace. The partitions of a worker that is gone stay assigned to it for its grace time, unless it
+   was drained or has left for good.
+6. Seen. A function that raises is started again. One that fails or does not stop is reported, and
+   so is a partition without an owner.
+7. Any worker may die at any step. Each step is one transaction, and a worker has one lease.
+"""

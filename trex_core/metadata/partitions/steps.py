@@ -1,0 +1,235 @@
+"""The transactions of a worker and of an operator. Those of the planner are in ``planning``."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import (
+    Compare,
+    ConfigCompare,
+    ConfigDelete,
+    ConfigDeleteRange,
+    ConfigEntry,
+    ConfigGet,
+    ConfigPut,
+    KeyPut,
+    Operation,
+    OperationResult,
+    Reason,
+    Rejection,
+    Txn,
+)
+from trex_paxos.core.metadata.partitions import layout
+from trex_paxos.core.metadata.partitions.layout import (
+    Group,
+    Keys,
+    Mark,
+    Owner,
+    Planning,
+    Presence,
+    listed_bytes,
+    record_of,
+    text_of,
+)
+
+BATCH: Final = 256
+"""The most partitions in one step. With the longest names, it still fits into a command."""
+
+
+class Obstacle(NamedTuple):
+    """A partition cannot be taken while ``key`` has ``slot`` (0: is absent)."""
+
+    key: str
+    slot: int
+
+
+def _changed(keys: Keys, time_ms: int) -> ConfigPut:
+    return ConfigPut(keys.changed, text_of(Mark(time_ms)))
+
+
+def _delete_if_there(key: str) -> ConfigDeleteRange:
+    return ConfigDeleteRange(key, key + "\0")
+
+
+def _slot_of(entry: ConfigEntry | None) -> int:
+    return 0 if entry is None else entry.slot
+
+
+# --- the group ----------------------------------------------------------------------------------
+
+
+def checked_group(keys: Keys, entry: ConfigEntry | None, count: int, time_ms: int) -> Group:
+    """The group in ``entry``, or a new one. Raises :class:`Rejection` unless it has ``count``
+    partitions (0: names)."""
+    if entry is None:
+        return Group(count, time_ms)
+    group = record_of(entry, Group)
+    if group is None:
+        why = f"the key {keys.group} holds something else than a group. Choose another name"
+        raise Rejection(Reason.INVALID, why)
+    if group.count != count:
+        raise Rejection(
+            Reason.INVALID,
+            f"the group {keys.name!r} has {_kind(group.count)}, not {_kind(count)}. All its users "
+            "must agree, since a key's partition depends on it. To change it, stop all its workers "
+            f"and run `trex config delete --prefix {keys.prefix}`",
+        )
+    return group
+
+
+def _kind(count: int) -> str:
+    return f"{count} numbered partitions" if count else "partitions with names"
+
+
+def naming(
+    keys: Keys,
+    entry: ConfigEntry | None,
+    added: Collection[str],
+    removed: Collection[str],
+    time_ms: int,
+) -> Txn:
+    """The step that adds and removes up to BATCH names, if the group is still ``entry``. The former
+    must be absent, and the latter present. Raises :class:`Rejection`."""
+    group = resized(checked_group(keys, entry, 0, time_ms), added, removed)
+    operations: list[Operation] = [ConfigPut(keys.group, text_of(group)), _changed(keys, time_ms)]
+    operations += [ConfigPut(keys.names + name, text_of(Mark(time_ms))) for name in added]
+    operations += [ConfigDelete(keys.names + name) for name in removed]
+    operations.append(ConfigGet(keys.group))
+    return Txn((ConfigCompare(keys.group, slot=_slot_of(entry)),), tuple(operations))
+
+
+def group_after(results: Sequence[OperationResult]) -> ConfigEntry:
+    """The group's entry, from the results of a :func:`naming` that has held."""
+    entry = results[-1]
+    assert isinstance(entry, ConfigEntry)
+    return entry
+
+
+def resized(group: Group, added: Collection[str], removed: Collection[str]) -> Group:
+    """``group`` with its new totals. Raises :class:`Rejection` beyond the limits."""
+    names = group.names + len(added) - len(removed)
+    size = group.names_bytes + sum(map(listed_bytes, added)) - sum(map(listed_bytes, removed))
+    if added and (names > layout.PARTITIONS_MAX or size > layout.NAMES_BYTES_MAX):
+        raise Rejection(
+            Reason.QUOTA,
+            f"the group would have {names} names of {size} bytes together. The limits are "
+            f"{layout.PARTITIONS_MAX} and {layout.NAMES_BYTES_MAX}. Use several groups, or a "
+            "number of partitions",
+        )
+    return replace(group, names=names, names_bytes=size)
+
+
+# --- a worker -----------------------------------------------------------------------------------
+
+
+def joining(
+    keys: Keys,
+    worker: str,
+    presence: Presence,
+    count: int,
+    group: ConfigEntry | None,
+    workers: Sequence[ConfigEntry],
+) -> Txn:
+    """The step by which ``worker`` joins, and creates the group if there is none. ``group`` and
+    ``workers`` are the entries that it has read. If its own is among them, that must be from its
+    own earlier lease. Raises :class:`Rejection`."""
+    key, time_ms = keys.workers + worker, presence.since_ms
+    record = checked_group(keys, group, count, time_ms)
+    own = next((entry for entry in workers if entry.key == key), None)
+    if own is None and len(workers) >= layout.WORKERS_MAX:
+        why = f"the group {keys.name!r} has {layout.WORKERS_MAX} workers, which is the limit"
+        raise Rejection(Reason.QUOTA, why)
+    # Names change the group's key all the time, and never its count.
+    is_same_group = ConfigCompare(keys.group, exists=True)
+    if group is None or count:
+        is_same_group = ConfigCompare(keys.group, slot=_slot_of(group))
+    operations: list[Operation] = [
+        KeyPut(key, text_of(presence), presence.lease),
+        _delete_if_there(keys.troubles + worker),
+        _changed(keys, time_ms),
+    ]
+    if group is None:
+        operations.append(ConfigPut(keys.group, text_of(record)))
+    return Txn((is_same_group, ConfigCompare(key, slot=_slot_of(own))), tuple(operations))
+
+
+def leaving(keys: Keys, worker: str, presence: Presence, is_for_good: bool, time_ms: int) -> Txn:
+    """The step by which ``worker`` says that it stops. If that is for good, the planner gives its
+    partitions to others while its functions still clean up (rule 5)."""
+    key = keys.workers + worker
+    operations: list[Operation] = [_changed(keys, time_ms)]
+    if is_for_good:
+        operations += [
+            KeyPut(key, text_of(replace(presence, is_leaving=True)), presence.lease),
+            _delete_if_there(keys.assigned + worker),
+        ]
+    return Txn((ConfigCompare(key, value=text_of(presence)),), tuple(operations))
+
+
+def becoming_planner(keys: Keys, planning: Planning) -> Txn:
+    """The step by which a worker becomes the planner, if there is none."""
+    put = KeyPut(keys.planner, text_of(planning), planning.lease)
+    return Txn((ConfigCompare(keys.planner, exists=False),), (put,))
+
+
+def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_names: bool) -> Txn:
+    """The step that takes up to BATCH ``partitions``, all or none. Its slot is their token (rule
+    2). If it does not hold, pass its results to :func:`obstacles`."""
+    owner_keys = [keys.owners + partition for partition in partitions]
+    # A record may be older than the removal of a name.
+    name_keys = [keys.names + partition for partition in partitions if has_names]
+    compares: list[Compare] = [ConfigCompare(key, exists=False) for key in owner_keys]  # rule 1
+    compares += [ConfigCompare(key, exists=True) for key in name_keys]
+    value = text_of(owner)
+    puts = tuple(KeyPut(key, value, lease) for key in owner_keys)
+    return Txn(tuple(compares), puts, tuple(map(ConfigGet, owner_keys + name_keys)))
+
+
+def obstacles(
+    keys: Keys, partitions: Sequence[str], results: Sequence[OperationResult]
+) -> dict[str, Obstacle]:
+    """Those of ``partitions`` that kept :func:`taking` from holding."""
+    found = {}
+    owners, names = results[: len(partitions)], results[len(partitions) :]
+    for partition, entry in zip(partitions, owners, strict=True):
+        if isinstance(entry, ConfigEntry):
+            found[partition] = Obstacle(entry.key, entry.slot)
+    for partition, entry in zip(partitions, names, strict=False):
+        if entry is None:
+            found[partition] = Obstacle(keys.names + partition, 0)
+    return found
+
+
+def fence(keys: Keys, partition: str, token: int) -> ConfigCompare:
+    """Holds while the grant with ``token`` is the present one (rule 2)."""
+    return ConfigCompare(keys.owners + partition, slot=token)
+
+
+def releasing(keys: Keys, tokens: Mapping[str, int]) -> Txn:
+    """The step that releases up to BATCH partitions, all or none. It never ends a later grant (rule
+    1). If it does not hold, pass its results to :func:`lost`."""
+    owner_keys = [keys.owners + partition for partition in tokens]
+    compares = tuple(fence(keys, partition, token) for partition, token in tokens.items())
+    return Txn(compares, tuple(map(ConfigDelete, owner_keys)), tuple(map(ConfigGet, owner_keys)))
+
+
+def lost(tokens: Mapping[str, int], results: Sequence[OperationResult]) -> list[str]:
+    """Those partitions in ``tokens`` that kept :func:`releasing` from holding."""
+    return [
+        partition
+        for (partition, token), entry in zip(tokens.items(), results, strict=True)
+        if not isinstance(entry, ConfigEntry) or entry.slot != token
+    ]
+
+
+# --- an operator --------------------------------------------------------------------------------
+
+
+def draining(keys: Keys, worker: str, is_drained: bool, time_ms: int) -> Txn:
+    """The step that keeps all work away from ``worker``, or ends that."""
+    key = keys.drained + worker
+    mark = ConfigPut(key, text_of(Mark(time_ms))) if is_drained else ConfigDelete(key)
+    return Txn((ConfigCompare(key, exists=not is_drained),), (mark, _changed(keys, time_ms)))

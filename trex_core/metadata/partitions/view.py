@@ -1,0 +1,191 @@
+"""A group as operators and routers see it: who owns what, and where a key belongs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import ConfigEntry
+from trex_paxos.core.metadata.partitions.layout import (
+    Assigned,
+    Group,
+    Keys,
+    Mark,
+    Owner,
+    Presence,
+    Troubles,
+    numbered,
+    record_of,
+    records_below,
+)
+from trex_paxos.core.metadata.ring import key_token
+
+PartitionState: TypeAlias = Literal["owned", "moving", "kept", "unowned"]
+WorkerState: TypeAlias = Literal["working", "leaving", "drained", "away", "gone"]
+
+
+class Route(msgspec.Struct, frozen=True):
+    """Where the work on a key is done. Without an owner, ``owner`` and ``address`` are None, and
+    ``token`` is 0."""
+
+    group: str
+    partition: str
+    owner: str | None
+    address: str | None
+    token: int
+
+
+class PartitionInfo(msgspec.Struct, frozen=True):
+    """One partition. Its ``state`` is "owned"; "moving" if its owner has been told to stop; "kept"
+    if it waits for a worker in its grace time; or "unowned". ``assigned`` should own it.
+
+    ``since_ms`` is the time since which it has had this owner, or none, in milliseconds since 1970.
+    If all workers have died, nobody has recorded that time: then ``is_since_exact`` is false, and
+    it is the earliest possible one."""
+
+    name: str
+    state: PartitionState
+    owner: str | None
+    address: str | None
+    token: int
+    assigned: str | None
+    since_ms: int
+    is_since_exact: bool = True
+
+
+class WorkerInfo(msgspec.Struct, frozen=True):
+    """One worker. Its ``state`` is "working"; "leaving"; "drained"; "away" in its grace time; or
+    "gone" until another worker has noticed that. ``owns`` and ``assigned`` count partitions."""
+
+    name: str
+    state: WorkerState
+    is_running: bool
+    address: str | None
+    weight: int
+    owns: int
+    assigned: int
+    troubles: Troubles
+
+
+class GroupInfo(msgspec.Struct, frozen=True):
+    """A group. ``count`` is 0 if its partitions have names. A name that was removed is listed until
+    its owner has released it."""
+
+    name: str
+    count: int
+    partitions: tuple[PartitionInfo, ...]
+    workers: tuple[WorkerInfo, ...]
+
+
+def partition_of(key: str | bytes, count: int) -> int:
+    """The partition of ``key`` among ``count``. It never changes: the first 8 bytes of the
+    BLAKE2b-512 hash of ``trex key``, a zero byte and the key, as a big-endian number, modulo
+    ``count``."""
+    return key_token(key) % count
+
+
+def route_of(config: Mapping[str, ConfigEntry], group: str, key: str | bytes) -> Route | None:
+    """The route of ``key`` by the keys in ``config``. In a group of names, ``key`` is the name.
+    None if there is no such group or name."""
+    keys = Keys(group)
+    record = record_of(config.get(keys.group), Group)
+    if record is None:
+        return None
+    if record.count:
+        partition = str(partition_of(key, record.count))
+    else:
+        partition = key if isinstance(key, str) else key.decode(errors="surrogateescape")
+        if keys.names + partition not in config:
+            return None
+    entry = config.get(keys.owners + partition)
+    owner = record_of(entry, Owner)
+    if entry is None or owner is None:
+        return Route(group, partition, None, None, 0)
+    return Route(group, partition, owner.worker, owner.address or None, entry.slot)
+
+
+def info_of(group: str, entries: Sequence[ConfigEntry]) -> GroupInfo | None:
+    """The group whose keys are ``entries``; None if they are no group."""
+    keys = Keys(group)
+    by_key = {entry.key: entry for entry in entries}
+    record = record_of(by_key.get(keys.group), Group)
+    if record is None:
+        return None
+    changed = record_of(by_key.get(keys.changed), Mark)
+    reading = _Reading(keys, record, entries, changed.time_ms if changed else record.created_ms)
+    partitions = tuple(map(reading.partition, reading.partition_names()))
+    owned = Counter(each.owner for each in partitions)
+    workers = tuple(reading.worker(name, owned[name]) for name in reading.worker_names())
+    return GroupInfo(group, record.count, partitions, workers)
+
+
+class _Reading:
+    """The decoded keys of one group."""
+
+    def __init__(
+        self, keys: Keys, group: Group, entries: Sequence[ConfigEntry], changed_ms: int
+    ) -> None:
+        self._count = group.count
+        self._changed_ms = changed_ms
+        self._names = records_below(keys.names, entries, Mark)
+        self._workers = records_below(keys.workers, entries, Presence)
+        self._troubles = records_below(keys.troubles, entries, Troubles)
+        self._drained = records_below(keys.drained, entries, Mark)
+        self._assigned = records_below(keys.assigned, entries, Assigned)
+        self._owners = records_below(keys.owners, entries, Owner)
+        self._assigned_to = {
+            partition: worker
+            for worker, stored in self._assigned.items()
+            for partition in stored.record.partitions
+        }
+
+    def partition_names(self) -> Sequence[str]:
+        return numbered(self._count) if self._count else sorted({*self._names, *self._owners})
+
+    def worker_names(self) -> list[str]:
+        return sorted({*self._workers, *self._assigned, *self._drained})
+
+    def partition(self, name: str) -> PartitionInfo:
+        assigned = self._assigned_to.get(name)
+        if name in self._owners:
+            owner, token = self._owners[name]
+            state: PartitionState = "owned" if owner.worker == assigned else "moving"
+            address = owner.address or None
+            return PartitionInfo(
+                name, state, owner.worker, address, token, assigned, owner.since_ms
+            )
+        if assigned is None:
+            # The last worker has left, or nobody has worked on the partition yet.
+            return PartitionInfo(name, "unowned", None, None, 0, None, self._changed_ms)
+        record = self._assigned[assigned].record
+        is_running = assigned in self._workers
+        state = "kept" if record.is_away and not is_running else "unowned"
+        is_exact = record.is_away or is_running
+        return PartitionInfo(name, state, None, None, 0, assigned, record.time_ms, is_exact)
+
+    def worker(self, name: str, owns: int) -> WorkerInfo:
+        presence = self._workers[name].record if name in self._workers else None
+        assigned = self._assigned[name].record if name in self._assigned else None
+        weighed = presence or assigned
+        return WorkerInfo(
+            name=name,
+            state=self._state_of(name, presence, assigned),
+            is_running=presence is not None,
+            address=(presence.address or None) if presence else None,
+            weight=weighed.weight if weighed else 0,
+            owns=owns,
+            assigned=len(assigned.partitions) if assigned else 0,
+            troubles=self._troubles[name].record if name in self._troubles else Troubles(),
+        )
+
+    def _state_of(
+        self, name: str, presence: Presence | None, assigned: Assigned | None
+    ) -> WorkerState:
+        if name in self._drained:
+            return "drained"
+        if presence is not None:
+            return "leaving" if presence.is_leaving else "working"
+        return "away" if assigned is not None and assigned.is_away else "gone"

@@ -1,0 +1,76 @@
+"""``client.partitions`` for programs with threads."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final
+
+from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.loop_thread import LoopThread
+from trex_paxos.voters.client.api import Client, keeper_of
+from trex_paxos.voters.client.blocking import BlockingClient, blocking
+from trex_paxos.voters.client.locks import TTL_MS
+from trex_paxos.voters.client.partitions.groups import STOP_S, Partitions, checked_settings
+from trex_paxos.voters.client.partitions.runs import BlockingPartition, Runs
+from trex_paxos.voters.client.partitions.worker import Worker, worker
+
+
+class BlockingPartitions:
+    """As :class:`Partitions`, for threaded programs. Get it from
+    :attr:`BlockingClient.partitions`."""
+
+    def __init__(self, client: BlockingClient, thread: Callable[[], LoopThread[Client]]) -> None:
+        self.client: Final = client
+        self._thread = thread
+
+    def _target(self) -> tuple[BlockingClient, Partitions]:
+        return self.client, self.client.client.partitions
+
+    def worker(
+        self,
+        group: str,
+        work: Callable[[BlockingPartition], object],
+        *,
+        count: int | None = None,
+        name: str | None = None,
+        address: str = "",
+        weight: int = 1,
+        grace_s: float = 0,
+        stop_s: float = STOP_S,
+        ttl_ms: int = TTL_MS,
+    ) -> AbstractContextManager[Worker]:
+        """As :meth:`Partitions.worker`. ``work`` runs in a thread for each partition, and must
+        return soon after ``partition.stopping`` is set."""
+        if inspect.iscoroutinefunction(work):
+            raise TypeError("work is an `async def`, which no thread would await. Use connect()")
+        thread = self._thread()
+        client, keeper = thread.value, keeper_of(thread.value)
+        settings = checked_settings(
+            client,
+            keeper,
+            group,
+            work,
+            count=count,
+            name=name,
+            address=address,
+            weight=weight,
+            grace_s=grace_s,
+            stop_s=stop_s,
+            ttl_ms=ttl_ms,
+        )
+
+        async def in_thread(partition: BlockingPartition) -> None:
+            await call_aside(lambda: work(partition))
+
+        runs = Runs(settings.keys, in_thread, stop_s, in_threads=True)
+        return thread.within(worker(client, keeper, settings, runs))
+
+    add = blocking(Partitions.add)
+    remove = blocking(Partitions.remove)
+    info = blocking(Partitions.info)
+    list = blocking(Partitions.list)
+    drain = blocking(Partitions.drain)
+    undrain = blocking(Partitions.undrain)
+    end_hold = blocking(Partitions.end_hold)

@@ -1,0 +1,336 @@
+"""``client.partitions``: workers, the names of a group, and what an operator does to a group."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from trex_paxos.core.access import may_read, why_unreadable
+from trex_paxos.core.metadata.commands import (
+    LEASE_TTL_MS_MAX,
+    WEIGHT_MAX,
+    ConfigList,
+    ConfigPage,
+    Reason,
+    TxnDone,
+)
+from trex_paxos.core.metadata.partitions import layout, steps
+from trex_paxos.core.metadata.partitions.layout import Keys, Presence, record_of
+from trex_paxos.core.metadata.partitions.view import GroupInfo, WorkerInfo, info_of
+from trex_paxos.voters.client.leases import LeaseKeeper
+from trex_paxos.voters.client.locks import TTL_MS
+from trex_paxos.voters.client.partitions.runs import Partition, Runs
+from trex_paxos.voters.client.partitions.waiting import pause
+from trex_paxos.voters.client.partitions.worker import Settings, Worker, refusals, worker
+from trex_paxos.voters.client.plan_steps import now_ms
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauthorized
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+STOP_S: Final = 30.0
+"""Default seconds after which a function that has not stopped is reported."""
+LOOK_S: Final = 0.2
+"""Seconds between two looks at a worker that is being drained."""
+CONFLICT_S: Final = 0.05
+"""The longest pause, in seconds, after another client has changed the names at the same time."""
+AFTER_ALL: Final = "\U0010ffff"
+
+
+class Partitions:
+    """Shares the partitions of a group among its workers. Get it from :attr:`Client.partitions`."""
+
+    def __init__(self, client: Client, keeper: LeaseKeeper) -> None:
+        self._client = client
+        self._keeper = keeper
+
+    def worker(
+        self,
+        group: str,
+        work: Callable[[Partition], Awaitable[object]],
+        *,
+        count: int | None = None,
+        name: str | None = None,
+        address: str = "",
+        weight: int = 1,
+        grace_s: float = 0,
+        stop_s: float = STOP_S,
+        ttl_ms: int = TTL_MS,
+    ) -> AbstractAsyncContextManager[Worker]:
+        """Be a worker of ``group`` for the block, and run ``work`` in a task for each partition
+        that it owns. The partitions are "0" to ``count - 1``, or else the names from :meth:`add`.
+
+        The task is cancelled when the partition moves, and before the lease can have ended. The
+        partition is released when the task has ended. ``work`` is started again if it raises, but
+        not if it returns. It is reported if it takes over ``stop_s`` to stop.
+
+        Shares follow ``weight``. Routers are told ``address``. The partitions of a dead worker move
+        after ``ttl_ms``, and those of a dead or stopped one wait another ``grace_s`` for a worker
+        of the same ``name`` (default: host and process id). After a lost lease it joins again.
+
+        The end of the block waits for all functions while the lease lasts, and raises Behind if one
+        never stops. Rejected: invalid (another ``count``), exists (the name), quota, level.
+        """
+        named = inspect.unwrap(work)
+        is_plain = inspect.isroutine(named) and not inspect.iscoroutinefunction(named)
+        if is_plain and not inspect.iscoroutinefunction(work) and named.__name__ != "<lambda>":
+            raise TypeError(
+                f"{named.__name__} is no `async def`, and would block the event loop. For a "
+                "function that runs in a thread, use connect_blocking()"
+            )
+        settings = checked_settings(
+            self._client,
+            self._keeper,
+            group,
+            work,
+            count=count,
+            name=name,
+            address=address,
+            weight=weight,
+            grace_s=grace_s,
+            stop_s=stop_s,
+            ttl_ms=ttl_ms,
+        )
+        runs = Runs(settings.keys, work, stop_s, in_threads=False)
+        return worker(self._client, self._keeper, settings, runs)
+
+    async def add(
+        self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
+    ) -> int:
+        """Add one partition or several to a group of names, which is created if necessary. Returns
+        how many were new. It may be repeated. Rejected: invalid (the group has a count), quota."""
+        return await self._rename(_keys_of(group), _checked_names(names), True, deadline_s)
+
+    async def remove(
+        self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
+    ) -> int:
+        """Remove one partition or several from a group of names. Their functions are told to stop
+        soon after. Returns how many there were. Rejected: not_found (the group), invalid."""
+        return await self._rename(_keys_of(group), _checked_names(names), False, deadline_s)
+
+    async def info(self, group: str, *, deadline_s: float | None = None) -> GroupInfo:
+        """The partitions and workers of ``group``. Rejected: not_found."""
+        keys = _keys_of(group)
+        _check_readable(self._client, keys)
+        found = info_of(group, (await self._client.list(keys.prefix, deadline_s=deadline_s)).rows)
+        if found is None:
+            raise _no_group(group)
+        return found
+
+    async def list(self, *, deadline_s: float | None = None) -> tuple[GroupInfo, ...]:
+        """All groups that this client may read, sorted by name."""
+        client, groups, after = self._client, [], ""
+        while True:
+            page, _ = await client._ask(ConfigList(layout.PREFIX, after), deadline_s)  # noqa: SLF001
+            assert isinstance(page, ConfigPage)
+            names = dict.fromkeys(layout.group_of(entry.key) for entry in page.entries)
+            for name in filter(None, names):
+                with suppress(Rejected, Unauthorized):  # the keys of some other program
+                    groups.append(await self.info(name, deadline_s=deadline_s))
+            if not page.more:
+                return tuple(sorted(groups, key=lambda each: each.name))
+            after = page.entries[-1].key
+            if last := layout.group_of(after):
+                after = max(after, Keys(last).prefix + AFTER_ALL)
+
+    async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
+        """Move all partitions away from the worker ``name``, and wait until it has released them.
+        It gets none until :meth:`undrain`, also after a restart. Raises Behind at the deadline
+        (None: no limit); the worker stays drained. Rejected: not_found."""
+        ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
+        await self._mark(group, name)
+        if owns := await self._wait_for(group, name, ends_s, lambda found: found.owns):
+            raise Behind(
+                f"worker {name!r} still owns {owns} partitions, and stays drained. If it hangs, "
+                "`trex partitions end-hold` takes them from it",
+                (name,),
+            )
+
+    async def undrain(self, group: str, name: str, *, deadline_s: float | None = None) -> bool:
+        """Give the worker ``name`` its share again. Returns whether it was drained. Rejected:
+        not_found."""
+        _worker_in(await self.info(group, deadline_s=deadline_s), name)
+        step = steps.draining(Keys(group), name, is_drained=False, time_ms=now_ms())
+        done = await self._client.execute(step, deadline_s=deadline_s)
+        return isinstance(done, TxnDone) and done.held
+
+    async def end_hold(self, group: str, name: str) -> int:
+        """Take all partitions from the worker ``name``, which hangs. It is drained first, and its
+        functions get their ``stop_s``. Then its lease is ended. Functions that still run are then
+        kept from writing only by their tokens. Returns their number. Rejected: not_found."""
+        await self._mark(group, name)
+        entry = await self._client.get(Keys(group).workers + name)
+        presence = record_of(entry, Presence)
+        if presence is None:
+            return 0
+        ends_s = anyio.current_time() + presence.stop_ms / 1000
+        await self._wait_for(
+            group, name, ends_s, lambda found: max(0, found.owns - found.troubles.overdue_count)
+        )
+        owns = _worker_in(await self.info(group), name).owns
+        if owns:
+            with suppress(Rejected):  # it has ended meanwhile
+                await self._client.revoke(presence.lease)
+        return owns
+
+    async def _mark(self, group: str, name: str) -> None:
+        _worker_in(await self.info(group), name)
+        await self._client.execute(
+            steps.draining(Keys(group), name, is_drained=True, time_ms=now_ms())
+        )
+
+    async def _wait_for(
+        self, group: str, name: str, ends_s: float, left: Callable[[WorkerInfo], int]
+    ) -> int:
+        """Wait until ``left`` is 0 for the worker ``name``, or until ``ends_s``. Returns it."""
+        while True:
+            count = left(_worker_in(await self.info(group), name))
+            if not count or anyio.current_time() >= ends_s:
+                return count
+            await anyio.sleep(min(LOOK_S, ends_s - anyio.current_time()))
+
+    async def _rename(
+        self, keys: Keys, names: Sequence[str], is_adding: bool, deadline_s: float | None
+    ) -> int:
+        """Add or remove ``names``. The deadline is for a time without progress."""
+        client, changed = self._client, 0
+        _check_readable(client, keys)
+        patience_s = client.driver.deadline_s if deadline_s is None else deadline_s
+        ends_s = anyio.current_time() + patience_s
+        while anyio.current_time() < ends_s:
+            entry = await client.get(keys.group, deadline_s=deadline_s)
+            if entry is None and not is_adding:
+                raise _no_group(keys.name)
+            there = await self._present(keys, names, deadline_s)
+            todo = [name for name in names if (name in there) != is_adding]
+            with refusals():
+                group = steps.checked_group(keys, entry, 0, now_ms())
+                steps.resized(group, todo if is_adding else (), ())  # refuse all, not a part
+            if not todo:
+                return changed
+            for start in range(0, len(todo), steps.BATCH):
+                some = todo[start : start + steps.BATCH]
+                added, removed = (some, ()) if is_adding else ((), some)
+                with refusals():
+                    step = steps.naming(keys, entry, added, removed, now_ms())
+                done = await client.execute(step, deadline_s=deadline_s)
+                assert isinstance(done, TxnDone)
+                if not done.held:
+                    break
+                entry, changed = steps.group_after(done.results), changed + len(some)
+                ends_s = anyio.current_time() + patience_s
+            else:
+                return changed
+            await pause(CONFLICT_S)
+        raise NotGranted(f"other clients keep changing the names of {keys.name!r}. Try again")
+
+    async def _present(
+        self, keys: Keys, names: Sequence[str], deadline_s: float | None
+    ) -> set[str]:
+        """At least those of ``names`` that the group has."""
+        client = self._client
+        if len(names) == 1:
+            entry = await client.get(keys.names + names[0], deadline_s=deadline_s)
+            return set() if entry is None else {names[0]}
+        entries = await client.list(keys.names, deadline_s=deadline_s)
+        return {entry.key.removeprefix(keys.names) for entry in entries}
+
+
+def checked_settings(
+    client: Client,
+    keeper: LeaseKeeper,
+    group: str,
+    work: object,
+    *,
+    count: int | None,
+    name: str | None,
+    address: str,
+    weight: int,
+    grace_s: float,
+    stop_s: float,
+    ttl_ms: int,
+) -> Settings:
+    """The arguments of :meth:`Partitions.worker`. Raises ``TypeError``, ``ValueError``, and
+    :class:`Unauthorized` if the client may not read the group."""
+    keys = _keys_of(group)
+    if not callable(work):
+        raise TypeError(f"work must be a function that takes a partition, not {work!r:.100}")
+    if count is not None:
+        _check_range("count", count, (int,), 1, layout.PARTITIONS_MAX)
+    _check_range("weight", weight, (int,), 1, WEIGHT_MAX)
+    _check_range("grace_s", grace_s, (int, float), 0, LEASE_TTL_MS_MAX // 1000)
+    _check_range("stop_s", stop_s, (int, float), 0, LEASE_TTL_MS_MAX // 1000)
+    _check_range("ttl_ms", ttl_ms, (int,), 1, LEASE_TTL_MS_MAX)
+    keeper.check_renewable(ttl_ms)
+    if name is None and grace_s:
+        raise ValueError(
+            "a grace time keeps partitions for a worker of the same name, and the default name "
+            "changes at each start. Give the worker a name"
+        )
+    if name is None:
+        name = f"{socket.gethostname()}-{os.getpid()}"
+    _check_name(name, "the name of a worker")
+    if address != "":
+        _check_name(address, "an address")
+    _check_readable(client, keys)
+    grace_ms = math.ceil(grace_s * 1000)
+    return Settings(keys, name, count or 0, address, weight, grace_ms, ttl_ms, stop_s)
+
+
+def _check_range(name: str, value: float, kinds: tuple[type, ...], least: int, most: int) -> None:
+    if type(value) not in kinds:
+        raise TypeError(f"{name} must be {kinds[-1].__name__}, not {value!r:.100}")
+    if not least <= value <= most:
+        raise ValueError(f"{name} must be {least} to {most}, not {value}")
+
+
+def _check_name(name: str, what: str) -> None:
+    if not isinstance(name, str):
+        raise TypeError(f"{what} must be str, not {name!r:.100}")
+    if why := layout.why_no_name(name, what):
+        raise ValueError(why)
+
+
+def _checked_names(names: str | Iterable[str]) -> Sequence[str]:
+    unique = tuple(dict.fromkeys((names,) if isinstance(names, str) else names))
+    for name in unique:
+        _check_name(name, "the name of a partition")
+    return unique
+
+
+def _keys_of(group: str) -> Keys:
+    if not isinstance(group, str):
+        raise TypeError(f"group must be str, not {group!r:.100}")
+    if why := layout.why_no_group_name(group):
+        raise ValueError(why)
+    return Keys(group)
+
+
+def _check_readable(client: Client, keys: Keys) -> None:
+    """A list leaves out what the client may not read, so the group would only seem empty."""
+    grant = grant_held_by(client.driver)
+    if not may_read(grant, keys.prefix):
+        raise Unauthorized(why_unreadable(grant, f"the group in {keys.prefix!r}"))
+
+
+def _no_group(group: str) -> Rejected:
+    return Rejected(Reason.NOT_FOUND, f"there is no group {group!r}. `trex partitions` lists them")
+
+
+def _worker_in(group: GroupInfo, name: str) -> WorkerInfo:
+    for each in group.workers:
+        if each.name == name:
+            return each
+    raise Rejected(
+        Reason.NOT_FOUND,
+        f"the group {group.name!r} has no worker {name!r:.300}. `trex partitions show "
+        f"{group.name}` lists its workers",
+    )

@@ -1,0 +1,81 @@
+"""How the tasks of a worker wait: for a signal, for keys to change, and before a retry."""
+
+from __future__ import annotations
+
+import logging
+import math
+import random
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+import anyio
+from anyio.abc import TaskGroup
+
+from trex_paxos.runtime.logs import spell_out
+from trex_paxos.voters.driver.errors import TrexError
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+LOG: Final = logging.getLogger("trex.client.partitions")
+LOG.addFilter(spell_out)
+
+RETRY_S: Final = 1.0
+"""The longest pause, in seconds, after a request that the cluster has not carried out."""
+
+_random = random.SystemRandom()
+
+
+async def pause(most_s: float = RETRY_S) -> None:
+    """Sleep for half of ``most_s`` or longer, so that workers that failed together retry apart."""
+    await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
+
+
+class Signal:
+    """Wakes one task. A signal that comes while the task is busy ends its next wait."""
+
+    def __init__(self) -> None:
+        self._event = anyio.Event()
+
+    def set(self) -> None:
+        """Wake the task."""
+        self._event.set()
+
+    async def wait(self) -> None:
+        """Wait for the next signal, or return for one that has come since the last wait."""
+        await self._event.wait()
+        self._event = anyio.Event()
+
+
+class KeyWatches:
+    """Waits for changes of many keys. ``on_change`` gets each key that may have changed, once."""
+
+    def __init__(self, client: Client, tasks: TaskGroup, on_change: Callable[[str], None]) -> None:
+        self._client = client
+        self._tasks = tasks
+        self._on_change = on_change
+        self._scopes: dict[tuple[str, int], anyio.CancelScope] = {}
+
+    def follow(self, slots: Mapping[str, int]) -> None:
+        """Watch just these keys, until each has another slot than the given one (0: absent)."""
+        for watched in self._scopes.keys() - slots.items():
+            self._scopes.pop(watched).cancel()
+        for watched in slots.items():
+            if watched not in self._scopes:
+                self._scopes[watched] = anyio.CancelScope()
+                self._tasks.start_soon(self._watch, *watched, self._scopes[watched])
+
+    async def _watch(self, key: str, slot: int, scope: anyio.CancelScope) -> None:
+        with scope:
+            await changed(self._client, key, slot)
+        if not scope.cancel_called:
+            del self._scopes[key, slot]
+            self._on_change(key)
+
+
+async def changed(client: Client, key: str, slot: int) -> None:
+    """Wait until ``key`` may have another slot than ``slot``."""
+    try:
+        await client.wait_changed(key, slot, deadline_s=math.inf)
+    except TrexError:
+        await pause()

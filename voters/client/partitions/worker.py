@@ -1,0 +1,360 @@
+"""A worker: it joins its group, joins again after each lost lease, and leaves at the end."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import anyio
+
+from trex_paxos.core.levels import PARTITIONS_LEVEL
+from trex_paxos.core.metadata.commands import ConfigEntry, Reason, Rejection, TxnDone
+from trex_paxos.core.metadata.partitions import steps
+from trex_paxos.core.metadata.partitions.layout import Keys, Presence, Troubles, record_of, text_of
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.client.partitions.owning import Owning
+from trex_paxos.voters.client.partitions.planner import Planner
+from trex_paxos.voters.client.partitions.runs import Runs
+from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
+from trex_paxos.voters.client.plan_steps import now_ms
+from trex_paxos.voters.client.registration import EXPIRY_S
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected, TrexError
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+LEAVE_S: Final = 5.0
+"""Seconds that a worker's last requests may take. After that, its lease is left to expire."""
+REPORT_S: Final = 1.0
+"""A worker writes its troubles at most once in this many seconds."""
+JOIN_TRIES: Final = 20
+
+
+class Settings(NamedTuple):
+    """The checked arguments of :meth:`Partitions.worker`. A ``partitions`` of 0 stands for
+    names."""
+
+    keys: Keys
+    name: str
+    partitions: int
+    address: str
+    weight: int
+    grace_ms: int
+    ttl_ms: int
+    stop_s: float
+
+
+class Worker:
+    """A running worker of ``group``, called ``name``. Any thread may use it. ``error`` is the
+    reason why it is not in its group now, or None."""
+
+    def __init__(self, settings: Settings, runs: Runs) -> None:
+        self.group: Final = settings.keys.name
+        self.name: Final = settings.name
+        self.error: TrexError | None = None
+        self._runs = runs
+        self._lease: HeldLease | None = None
+        self._leaves_for_good = not settings.grace_ms
+
+    @property
+    def joined(self) -> bool:
+        """Whether it is in its group now: it surely holds its lease."""
+        lease = self._lease
+        return lease is not None and lease.held
+
+    @property
+    def partitions(self) -> dict[str, int]:
+        """The fencing token of each partition that it surely owns, and has not been told to
+        stop."""
+        return {
+            name: run.partition.token
+            for name, run in self._runs.by_name.copy().items()
+            if run.partition.held and not run.is_stopping
+        }
+
+    def leave_for_good(self) -> None:
+        """Have the end of the block give its partitions to others, without a grace time."""
+        self._leaves_for_good = True
+
+
+@contextmanager
+def refusals() -> Iterator[None]:
+    """Raises :class:`Rejected` for a step that the core refuses to make."""
+    try:
+        yield
+    except Rejection as rejection:
+        raise Rejected(rejection.result.reason, rejection.result.detail) from None
+
+
+class _Membership:
+    """Keeps one worker in its group."""
+
+    def __init__(self, client: Client, keeper: LeaseKeeper, settings: Settings, runs: Runs) -> None:
+        self.worker: Final = Worker(settings, runs)
+        self.has_joined: Final = anyio.Event()
+        self.must_leave: Final = anyio.Event()
+        self._client = client
+        self._keeper = keeper
+        self._settings = settings
+        self._keys = settings.keys
+        self._runs = runs
+        self._presence: Presence | None = None
+        """Its record, while it is in the group."""
+        self._leases: dict[int, list[str]] = {}
+        """Its leases that may still exist. A lost one has the partitions that ran on it."""
+        self._news = Signal()
+        """A run or the lease has changed."""
+
+    async def run(self) -> None:
+        """Work until ``must_leave``. Raises if the first join fails, or a function never stops."""
+        # Nothing may cancel the renewals and releases while functions still clean up.
+        with anyio.CancelScope(shield=True):
+            try:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._stay)
+                    await self.must_leave.wait()
+                    await self._wind_down()
+                    tasks.cancel_scope.cancel()
+            finally:
+                self._runs.close()
+                await self._revoke_leases()
+        if stuck := tuple(self._runs.by_name):
+            raise Behind(
+                f"worker {self.worker.name!r} has lost its lease, and {len(stuck)} of its "
+                f"functions have not stopped, such as that of partition {stuck[0]!r}. Other "
+                "workers may own those partitions now. End this process",
+                stuck,
+            )
+
+    # --- on one lease after another -------------------------------------------------------------
+
+    async def _stay(self) -> None:
+        while not self.must_leave.is_set():
+            try:
+                await self._be_member()
+            except TrexError as error:
+                if not self.has_joined.is_set():
+                    raise
+                if type(error) is not type(self.worker.error):
+                    self._log(logging.WARNING, "client.worker.waiting", why=error)
+                self.worker.error = error
+                await pause()
+
+    async def _be_member(self) -> None:
+        """Join on a new lease, and work until that is lost."""
+        client, ttl_ms = self._client, self._settings.ttl_ms
+        await self._check_cluster()
+        await self._wait_for_name()
+        sent_s = clock_s()
+        lease_id = (await client.grant(ttl_ms)).slot
+        self._leases[lease_id] = []
+        async with self._keeper.keep(lease_id, ttl_ms, sent_s) as lease:
+            presence, slot = await self._join(lease_id)
+            self._presence, self.worker._lease, self.worker.error = presence, lease, None  # noqa: SLF001
+            is_first = not self.has_joined.is_set()
+            self._log(logging.INFO if is_first else logging.WARNING, "client.worker.joined")
+            self.has_joined.set()
+            try:
+                await self._work_on(lease, slot)
+            finally:
+                self._leases[lease_id] = list(self._runs.by_name)
+                self._presence = None
+                self._news.set()
+        self.worker.error = Fenced("its lease has ended, or was not renewed in time")
+        self._log(logging.WARNING, "client.worker.lost", why=self.worker.error)
+
+    async def _work_on(self, lease: HeldLease, presence_slot: int) -> None:
+        settings = self._settings
+        planner = Planner(self._client, self._keys, settings.name, lease.id, settings.partitions)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._own, lease)
+            tasks.start_soon(planner.run)
+            tasks.start_soon(self._watch_presence, lease, presence_slot)
+            tasks.start_soon(self._report_troubles, lease)
+            tasks.start_soon(self._revoke_lost_leases, lease)
+            try:
+                await lease.lost.wait()
+            finally:
+                self._runs.stop()  # rule 1: the voters end the lease only later
+            tasks.cancel_scope.cancel()
+
+    async def _own(self, lease: HeldLease) -> None:
+        name, address = self._settings.name, self._settings.address
+        has_names = not self._settings.partitions
+        owning = Owning(
+            self._client, self._keys, name, address, lease, self._runs, has_names=has_names
+        )
+        try:
+            await owning.run()
+        except* TrexError as errors:
+            self._log(logging.WARNING, "client.worker.failed", why=errors.exceptions[0])
+            self._keeper.lose(lease)
+
+    async def _watch_presence(self, lease: HeldLease, slot: int) -> None:
+        """Give up ``lease`` as soon as the group no longer has this worker on it."""
+        key = self._keys.workers + self._settings.name
+        while True:
+            await changed(self._client, key, slot)
+            with suppress(TrexError):
+                entry = await self._client.get(key)
+                if entry is None or _lease_in(entry) != lease.id:
+                    self._keeper.lose(lease)
+                    return
+                slot = entry.slot
+
+    async def _report_troubles(self, lease: HeldLease) -> None:
+        key, reported = self._keys.troubles + self._settings.name, Troubles()
+        with self._observing() as signal:
+            while True:
+                troubles = self._runs.troubles()
+                if troubles == reported:
+                    await signal.wait()
+                    continue
+                with suppress(TrexError):
+                    await self._client.put(key, text_of(troubles), lease=lease.id)
+                    reported = troubles
+                await anyio.sleep(REPORT_S)
+
+    async def _revoke_lost_leases(self, lease: HeldLease) -> None:
+        """Release what the earlier leases hold. After an outage, a new leader would give them their
+        whole time again."""
+        with self._observing() as signal:
+            for lost in [each for each in self._leases if each != lease.id]:
+                while self._is_in_use(lost):
+                    await signal.wait()
+                await self._revoke(lost, None)
+
+    def _is_in_use(self, lease: int) -> bool:
+        """Whether a function that began before the end of ``lease`` still runs (rule 1)."""
+        runs = self._runs.by_name
+        return any(name in runs and runs[name].is_stopping for name in self._leases[lease])
+
+    async def _revoke(self, lease: int, deadline_s: float | None) -> None:
+        with suppress(TrexError):  # then it has ended, or expires
+            await self._client.revoke(lease, deadline_s=deadline_s)
+        del self._leases[lease]
+
+    # --- joining --------------------------------------------------------------------------------
+
+    async def _check_cluster(self) -> None:
+        """Refuse what can be known before any wait or write."""
+        level = (await self._client.driver.find_leader()).level
+        if level < PARTITIONS_LEVEL:
+            raise Rejected(
+                Reason.LEVEL,
+                f"Workers need feature level {PARTITIONS_LEVEL}, and the cluster is at {level}. "
+                "Upgrade all voters and listeners (`trex upgrade` lists them), then run "
+                "`trex upgrade raise`",
+            )
+        group = await self._client.get(self._keys.group)
+        with refusals():
+            steps.checked_group(self._keys, group, self._settings.partitions, now_ms())
+
+    async def _wait_for_name(self) -> None:
+        """Wait until no other process has the worker's name. A dead one keeps it for the rest of
+        its lease. Raises Rejected if one keeps it longer."""
+        client, key = self._client, self._keys.workers + self._settings.name
+        while (entry := await client.get(key)) and _lease_in(entry) not in self._leases:
+            lease, leader = await client.lease_info(_lease_in(entry)), client.driver.leader
+            patience_s = (lease.ttl_ms / 1000 if lease else 0) + EXPIRY_S
+            why = "another process has this name. If it has died, its lease ends soon"
+            self._log(logging.WARNING, "client.worker.waiting", why=why)
+            slot = await client.wait_changed(key, entry.slot, deadline_s=patience_s)
+            # A new leader gives each lease its whole time.
+            if slot == entry.slot and leader == client.driver.leader:
+                raise self._name_taken()
+
+    async def _join(self, lease: int) -> tuple[Presence, int]:
+        """Join on ``lease``. Returns its record, and the slot of that."""
+        client, keys, settings = self._client, self._keys, self._settings
+        presence = Presence(
+            lease=lease,
+            address=settings.address,
+            weight=settings.weight,
+            grace_ms=settings.grace_ms,
+            stop_ms=round(settings.stop_s * 1000),
+            since_ms=now_ms(),
+        )
+        for _ in range(JOIN_TRIES):
+            group, workers = await client.get(keys.group), (await client.list(keys.workers)).rows
+            same_name = (each for each in workers if each.key == keys.workers + settings.name)
+            if any(_lease_in(each) not in self._leases for each in same_name):
+                break
+            with refusals():
+                step = steps.joining(
+                    keys, settings.name, presence, settings.partitions, group, workers
+                )
+            done = await client.execute(step)
+            assert isinstance(done, TxnDone)
+            if done.held:
+                return presence, done.slot
+        raise self._name_taken()
+
+    def _name_taken(self) -> Rejected:
+        return Rejected(
+            Reason.EXISTS,
+            f"another process runs as worker {self._settings.name!r} of the group "
+            f"{self._keys.name!r}. Give each worker a name of its own",
+        )
+
+    # --- leaving --------------------------------------------------------------------------------
+
+    async def _wind_down(self) -> None:
+        """Stop all functions. One that does not stop keeps its partition while the lease lasts
+        (rule 1), and is reported (rule 6)."""
+        self._runs.close()
+        if (presence := self._presence) is not None:
+            is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program
+            step = steps.leaving(self._keys, self._settings.name, presence, is_for_good, now_ms())
+            with suppress(TrexError):
+                await self._client.execute(step, deadline_s=LEAVE_S)
+        runs = self._runs.by_name.values()
+        with self._observing(self._news):
+            while any(run.partition.held or not run.is_overdue for run in runs):
+                await self._news.wait()
+
+    async def _revoke_leases(self) -> None:
+        with anyio.move_on_after(LEAVE_S):
+            for lease in reversed(list(self._leases)):
+                if not self._is_in_use(lease):
+                    await self._revoke(lease, LEAVE_S)
+
+    @contextmanager
+    def _observing(self, signal: Signal | None = None) -> Iterator[Signal]:
+        """A signal that is set whenever a run changes."""
+        signal = signal or Signal()
+        observer: Callable[[], None] = signal.set
+        self._runs.observers.add(observer)
+        try:
+            yield signal
+        finally:
+            self._runs.observers.discard(observer)
+
+    def _log(self, level: int, event: str, **fields: object) -> None:
+        names = {"group": self._keys.name, "worker": self._settings.name}
+        log_event(LOG, level, event, names | fields)
+
+
+def _lease_in(entry: ConfigEntry) -> int:
+    presence = record_of(entry, Presence)
+    return 0 if presence is None else presence.lease
+
+
+@in_own_task
+async def worker(
+    client: Client, keeper: LeaseKeeper, settings: Settings, runs: Runs
+) -> AsyncIterator[Worker]:
+    """See :meth:`Partitions.worker`."""
+    membership = _Membership(client, keeper, settings, runs)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(membership.run)
+        try:
+            await membership.has_joined.wait()
+            yield membership.worker
+        finally:
+            membership.must_leave.set()
