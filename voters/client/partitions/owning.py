@@ -17,14 +17,14 @@ from trex_paxos.core.metadata.partitions.layout import Assigned, Keys, Owner, re
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.partitions.runs import Runs
-from trex_paxos.voters.client.partitions.waiting import LOG, KeyWatches, Signal, changed, pause
+from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
 from trex_paxos.voters.client.plan_steps import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
-WATCHED_MAX: Final = 4096
+WAITS_MAX: Final = 4096
 """A worker waits for this many partitions at a time, since a leader limits such waits."""
 
 
@@ -52,21 +52,27 @@ class Owning:
         self._assigned: Collection[str] = {}
         self._tokens: dict[str, int] = {}
         """The partitions whose owner keys are on the lease."""
-        self._obstacles: dict[str, steps.Obstacle] = {}
-        """The assigned partitions that it could not take."""
-        self._changed_keys: set[str] = set()
+        self._waiting: dict[str, anyio.CancelScope] = {}
+        """The assigned partitions that it could not take, each with its wait."""
+        self._waits: Final = anyio.Semaphore(WAITS_MAX)
+        self._due: dict[str, None] = {}
+        """The partitions that may have to be taken or released."""
         self._wake = Signal()
 
     async def run(self) -> None:
         """Follow the assignment until cancelled. Raises :class:`TrexError` if it no longer knows
         what it owns: the lease must then be given up."""
-        self._runs.observers.add(self._wake.set)
+        self._runs.observers.add(self._look_at)
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._follow_assignment)
                 await self._take_and_release(tasks)
         finally:
-            self._runs.observers.discard(self._wake.set)
+            self._runs.observers.discard(self._look_at)
+
+    def _look_at(self, name: str) -> None:
+        self._due[name] = None
+        self._wake.set()
 
     async def _follow_assignment(self) -> None:
         key = self._keys.assigned + self._worker
@@ -77,56 +83,63 @@ class Owning:
                 await pause()
                 continue
             record = record_of(entry, Assigned)
-            self._assigned = dict.fromkeys(record.partitions if record else ())
-            self._runs.stop(name for name in self._runs.by_name if name not in self._assigned)
-            self._wake.set()
+            self._set_assigned(record.partitions if record else ())
             await changed(self._client, key, entry.slot if entry else 0)
 
+    def _set_assigned(self, names: Iterable[str]) -> None:
+        before, self._assigned = self._assigned, dict.fromkeys(names)
+        self._runs.stop(name for name in self._runs.by_name if name not in self._assigned)
+        for name in [name for name in self._waiting if name not in self._assigned]:
+            self._waiting.pop(name).cancel()
+        for name in self._assigned:
+            if name not in before:
+                self._look_at(name)
+
     async def _take_and_release(self, tasks: TaskGroup) -> None:
-        watches = KeyWatches(self._client, tasks, self._key_changed)
         while True:
-            self._drop_obstacles()
-            # Rule 1: a partition is released only when its function has ended.
-            ended = _batch(name for name in self._tokens if name not in self._runs.by_name)
-            if ended:
-                await self._release(ended)
-            free = _batch(name for name in self._assigned if self._may_take(name))
-            if free:
-                await self._take(free)
-            if not ended and not free:
-                watches.follow(dict(islice(self._obstacles.values(), WATCHED_MAX)))
+            names = list(islice(self._due, steps.BATCH))
+            for name in names:
+                del self._due[name]
+            if not names:
                 await self._wake.wait()
-
-    def _key_changed(self, key: str) -> None:
-        self._changed_keys.add(key)
-        self._wake.set()
-
-    def _drop_obstacles(self) -> None:
-        self._obstacles = {
-            name: obstacle
-            for name, obstacle in self._obstacles.items()
-            if name in self._assigned and obstacle.key not in self._changed_keys
-        }
-        self._changed_keys.clear()
+            # Rule 1: a partition is released, or taken again, only when its function has ended.
+            idle = [name for name in names if name not in self._runs.by_name]
+            if ended := [name for name in idle if name in self._tokens]:
+                await self._release(ended)
+            if free := [name for name in idle if self._may_take(name)]:
+                await self._take(free, tasks)
 
     def _may_take(self, name: str) -> bool:
-        # A run that is left from an earlier lease must end first (rule 1).
-        is_known = name in self._tokens or name in self._obstacles or name in self._runs.by_name
-        return not is_known and not self._runs.is_closed
+        return self._is_wanted(name) and name not in self._tokens and name not in self._waiting
 
-    async def _take(self, names: list[str]) -> None:
+    def _is_wanted(self, name: str) -> bool:
+        return name in self._assigned and not self._runs.is_closed
+
+    async def _take(self, names: list[str], tasks: TaskGroup) -> None:
         owner = Owner(self._worker, self._address, now_ms())
         step = steps.taking(self._keys, names, owner, self._lease.id, self._has_names)
         done = await self._carry_out(step)
-        if done is None:
-            return
-        if not done.held:
-            self._obstacles |= steps.obstacles(self._keys, names, done.results)
-            return
+        obstacles = {}
+        if done is not None and done.held:
+            self._tokens |= dict.fromkeys(names, done.slot)
+        elif done is not None:
+            obstacles = steps.obstacles(self._keys, names, done.results)
         for name in names:
-            self._tokens[name] = done.slot
-            if name in self._assigned and not self._runs.is_closed:
-                self._runs.start(name, done.slot, self._lease)
+            if name in self._tokens and self._is_wanted(name):
+                self._runs.start(name, self._tokens[name], self._lease)
+            elif name in obstacles and self._is_wanted(name):
+                self._waiting[name] = anyio.CancelScope()
+                tasks.start_soon(self._wait, name, obstacles[name], self._waiting[name])
+            else:
+                self._look_at(name)
+
+    async def _wait(self, name: str, obstacle: steps.Obstacle, scope: anyio.CancelScope) -> None:
+        with scope:
+            async with self._waits:
+                await changed(self._client, obstacle.key, obstacle.slot)
+        if not scope.cancel_called:
+            del self._waiting[name]
+            self._look_at(name)
 
     async def _release(self, names: list[str]) -> None:
         tokens = {name: self._tokens[name] for name in names}
@@ -134,6 +147,9 @@ class Owning:
         if done is not None:
             for name in names if done.held else steps.lost(tokens, done.results):
                 del self._tokens[name]
+        for name in names:
+            if name in self._tokens:
+                self._look_at(name)
 
     async def _carry_out(self, step: Txn) -> TxnDone | None:
         """The result of ``step``; None if it surely had no effect. It has no deadline, because an
@@ -149,7 +165,3 @@ class Owning:
             return None
         assert isinstance(done, TxnDone)
         return done
-
-
-def _batch(names: Iterable[str]) -> list[str]:
-    return list(islice(names, steps.BATCH))

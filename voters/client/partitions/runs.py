@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.partitions.layout import Keys, Troubles
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.client.partitions import pool_threads
 from trex_paxos.voters.client.partitions.waiting import LOG
 from trex_paxos.voters.driver.errors import Fenced
 
@@ -87,7 +88,7 @@ class Run:
     able to outlive the worker, and because asyncio cancels only once: a ``finally`` may await."""
 
     def __init__(
-        self, partition: AnyPartition, work: Work, stop_s: float, on_change: Callable[[], None]
+        self, partition: AnyPartition, work: Work, stop_s: float, on_change: Callable[[Run], None]
     ) -> None:
         self.partition: Final = partition
         self.failure = ""
@@ -118,6 +119,14 @@ class Run:
             self.task.cancel()
 
     async def _run(self) -> None:
+        pool_threads.caller.set(self.partition.fence)
+        try:
+            await self._call_until_stopped()
+        finally:
+            if isinstance(self.partition, Partition):
+                await pool_threads.wait_for_threads(self.partition.fence)
+
+    async def _call_until_stopped(self) -> None:
         pause_s = PAUSE_S_MIN
         # A blocked event loop may have cost the lease, and nobody has told this task yet.
         while self.partition.held and not self.partition.stopping.is_set():
@@ -140,7 +149,9 @@ class Run:
 
     async def _call(self) -> BaseException | None:
         """Call the function. Logs and returns what it raises."""
-        recovery = self.task.get_loop().call_later(RECOVERED_S, self._set_failure, "")
+        recovery = None
+        if self.failure:
+            recovery = self.task.get_loop().call_later(RECOVERED_S, self._set_failure, "")
         self._is_calling = True
         try:
             await self._work(self.partition)
@@ -151,18 +162,19 @@ class Run:
             return error
         finally:
             self._is_calling = False
-            recovery.cancel()
+            if recovery is not None:
+                recovery.cancel()
         return None
 
     def _set_failure(self, text: str) -> None:
         self.failure = text
-        self._on_change()
+        self._on_change(self)
 
     def _became_overdue(self) -> None:
         self.is_overdue = True
         why = f"the function was told to stop {self._stop_s:g} s ago, and still runs"
         self._log(logging.ERROR, "client.partition.overdue", why)
-        self._on_change()
+        self._on_change(self)
 
     def _ended(self, _: asyncio.Task[None]) -> None:
         self.partition._has_ended = True  # noqa: SLF001 - not for the program
@@ -183,8 +195,9 @@ class Runs:
     def __init__(self, keys: Keys, work: Work, stop_s: float, *, in_threads: bool) -> None:
         self.by_name: Final[dict[str, Run]] = {}
         self.is_closed = False
-        self.observers: Final[set[Callable[[], None]]] = set()
-        """They are called when a run has ended, or its trouble has changed."""
+        self.observers: Final[set[Callable[[str], None]]] = set()
+        """They get the partition of each run that has ended, or whose trouble has changed."""
+        self._troubled: dict[str, Run] = {}
         self._keys = keys
         self._work = work
         self._stop_s = stop_s
@@ -198,7 +211,7 @@ class Runs:
             partition = BlockingPartition(self._keys, name, token, lease, threading.Event())
         else:
             partition = Partition(self._keys, name, token, lease, asyncio.Event())
-        run = self.by_name[name] = Run(partition, self._work, self._stop_s, self._tell)
+        run = self.by_name[name] = Run(partition, self._work, self._stop_s, self._changed)
         run.task.add_done_callback(lambda _: self._ended(name))
 
     def stop(self, names: Iterable[str] | None = None) -> None:
@@ -210,11 +223,10 @@ class Runs:
         """Tell all runs to stop. The worker takes no further partition."""
         self.is_closed = True
         self.stop()
-        self._tell()
 
     def troubles(self) -> Troubles:
         """What an operator should know of the runs (rule 6)."""
-        runs = self.by_name.items()
+        runs = self._troubled.items()
         failing = {name: run.failure for name, run in runs if run.failure}
         overdue = [name for name, run in runs if run.is_overdue]
         returned = [name for name, run in runs if run.has_returned]
@@ -229,8 +241,13 @@ class Runs:
 
     def _ended(self, name: str) -> None:
         del self.by_name[name]
-        self._tell()
+        self._troubled.pop(name, None)
+        self._tell(name)
 
-    def _tell(self) -> None:
+    def _changed(self, run: Run) -> None:
+        self._troubled[run.partition.name] = run
+        self._tell(run.partition.name)
+
+    def _tell(self, name: str) -> None:
         for observer in self.observers:
-            observer()
+            observer(name)

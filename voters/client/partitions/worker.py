@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -328,7 +328,10 @@ class _Membership:
     def _observing(self, signal: Signal | None = None) -> Iterator[Signal]:
         """A signal that is set whenever a run changes."""
         signal = signal or Signal()
-        observer: Callable[[], None] = signal.set
+
+        def observer(_partition: str) -> None:
+            signal.set()
+
         self._runs.observers.add(observer)
         try:
             yield signal
