@@ -57,6 +57,7 @@ RELEASED = {
     "listeners.LevelNotReached": "",
     "listeners.ListenerStoppedError": "RuntimeError",
     "listeners.NoCaptureError": "RuntimeError",
+    "listeners.NoPartitionError": "LookupError",
     "listeners.NoRingError": "KeyError LookupError",
     "listeners.NoStoreError": "RuntimeError",
     "listeners.NotReadyError": "RuntimeError",

@@ -225,6 +225,24 @@ groups:
         annotations:
           summary: A node of ring {{ $labels.ring }} needs an operator
           description: It is reported or held out, has no source, or fails to copy. `trex doctor` says what to do.
+  - name: trex-partitions
+    rules:
+      - alert: TrexPartitionsUnowned
+        expr: time() - min by (group) (trex_partitions_unowned_since_timestamp_seconds and on (job, instance) trex_ready == 1) > 60
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Partitions of group {{ $labels.group }} have had no owner for {{ $value | humanizeDuration }}
+          description: Nobody works on them. `trex doctor` says why, and how to remove a group that was stopped on purpose.
+      - alert: TrexPartitionOverdue
+        expr: max by (group) (trex_partitions_overdue and on (job, instance) trex_ready == 1) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A function of group {{ $labels.group }} does not stop
+          description: Its partition cannot move. `trex doctor` names the worker, and the command that ends its hold.
   - name: trex-etcd
     rules:
       - alert: TrexEtcdNotReady

@@ -367,3 +367,42 @@ tests:
             exp_annotations:
               summary: A node of ring s needs an operator
               description: It is reported or held out, has no source, or fails to copy. `trex doctor` says what to do.
+  - name: partitions without an owner, in a grace time, and with a function that does not stop
+    interval: 1m
+    input_series:
+      - series: trex_ready{job="trex-listeners", instance="a"}
+        values: 1x20
+      - series: trex_ready{job="trex-listeners", instance="behind"}
+        values: 0x20
+      - series: trex_partitions_unowned_since_timestamp_seconds{job="trex-listeners", instance="a", group="dead"}
+        values: _ 60x19
+      # Kept for five minutes, and then seen once on its way to the next owner.
+      - series: trex_partitions{job="trex-listeners", instance="a", group="grace", state="kept"}
+        values: 16x4 0x15
+      - series: trex_partitions_unowned_since_timestamp_seconds{job="trex-listeners", instance="a", group="grace"}
+        values: _x5 0 stale
+      - series: trex_partitions_unowned_since_timestamp_seconds{job="trex-listeners", instance="behind", group="old"}
+        values: 0x20
+      - series: trex_partitions_overdue{job="trex-listeners", instance="a", group="hangs"}
+        values: 0 1x19
+      - series: trex_partitions_overdue{job="trex-listeners", instance="behind", group="old"}
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexPartitionsUnowned
+      - eval_time: 5m
+        alertname: TrexPartitionsUnowned
+        exp_alerts:
+          - exp_labels: {severity: critical, group: dead}
+            exp_annotations:
+              summary: Partitions of group dead have had no owner for 4m 0s
+              description: Nobody works on them. `trex doctor` says why, and how to remove a group that was stopped on purpose.
+      - eval_time: 1m
+        alertname: TrexPartitionOverdue
+      - eval_time: 2m
+        alertname: TrexPartitionOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, group: hangs}
+            exp_annotations:
+              summary: A function of group hangs does not stop
+              description: Its partition cannot move. `trex doctor` names the worker, and the command that ends its hold.

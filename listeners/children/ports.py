@@ -32,6 +32,7 @@ from trex_paxos.listeners.children.etcd_launcher import (
     check_writer,
     etcd_child,
 )
+from trex_paxos.listeners.children.group_vitals import GroupFigures
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
 from trex_paxos.listeners.children.ring_vitals import RingFigures
 from trex_paxos.listeners.listener import (
@@ -84,6 +85,7 @@ class Ports:
         self._of_http: deque[bytes] = deque([b""], maxlen=1)
         """The newest line of the HTTP service."""
         self._rings = RingFigures()
+        self._groups = GroupFigures()
         if web.http or web.health:
             setup = HttpSetup(wanted.cluster, wanted.credentials, wanted.name, sql)
             if http_write:
@@ -121,6 +123,7 @@ class Ports:
             if self._service:
                 tasks.start_soon(keep_running, self._service, listener)
                 tasks.start_soon(self._rings.follow, listener)
+                tasks.start_soon(self._groups.follow, listener)
             if self._service or self._endpoint:
                 tasks.start_soon(self._report, listener, until_s)
             yield
@@ -143,7 +146,8 @@ class Ports:
                 report_etcd(listener, state, etcd.address, etcd.group)
             if self._service:
                 report_http(listener, int(http or 0))
-                vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=self._rings.newest)
+                rings, groups = self._rings.newest, self._groups.newest
+                vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))
             await anyio.sleep(REPORT_S)
 

@@ -103,6 +103,15 @@ class OfRingKey(OfRing, frozen=True, kw_only=True):
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
 
 
+class OfGroupKey(ReadParameters, frozen=True, kw_only=True):
+    """The parameters for finding the partition of a key."""
+
+    group: Annotated[str, Meta(description="The name of the group.", min_length=1)]
+    key: Annotated[
+        str, Meta(description="The key, percent-encoded. In a group of names, it is the name.")
+    ]
+
+
 class OfKeyNodes(Level, frozen=True, kw_only=True):
     """The parameters for finding the nodes of a key."""
 

@@ -18,6 +18,8 @@ from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.owners import as_owner
+from trex_paxos.core.metadata.partitions.layout import Keys
+from trex_paxos.core.metadata.partitions.view import route_of, why_no_route
 from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings import ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
@@ -25,6 +27,7 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import (
     DEFAULT_RING,
     SLOT_IN_TAG,
+    OfGroupKey,
     OfKey,
     OfMember,
     OfPrefix,
@@ -134,6 +137,16 @@ def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas, owners)
 
 
+def _route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Content:
+    """Find the partition of a key in a group of workers, and its owner, address and token."""
+    config, slot = listener.state.config, listener.applied
+    found = route_of(config, about.group, about.key)
+    if found is None:
+        why = why_no_route(config, about.group, about.key)
+        raise RefusedError(404, "not_found", why[0].upper() + why[1:], slot_headers(slot))
+    return responses.RouteAnswer(slot, **msgspec.structs.asdict(found))
+
+
 def _targets(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
     state = listener.state
@@ -209,6 +222,22 @@ def _of_owners(listener: Listener, about: OfRingKey, access: ReadAccess) -> Touc
     return touches
 
 
+def _of_route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Touches:
+    keys = Keys(about.group)
+
+    def touches(change: Change) -> bool:
+        if change.kind != "config" or not change.key.startswith(keys.prefix):
+            return False
+        if change.key == keys.group:  # each new name writes it again, and never its count
+            return change.old is None or change.new is None
+        # The newest state will do: if the key had another partition, that change matches above.
+        found = route_of(listener.state.config, about.group, about.key)
+        partition = found.partition if found else about.key
+        return change.key in (keys.owners + partition, keys.names + partition)
+
+    return touches
+
+
 def _place(row: Row | None) -> object:
     """The fields of a member that the ring depends on."""
     if not isinstance(row, Member) or row.state not in _OWNING_STATES:
@@ -247,6 +276,14 @@ RESOURCES: Final = (
     Resource("/v1/rings", ReadParameters, responses.RingsAnswer, _of_rings, _rings, None),
     Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
     Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_owners, _owner, ring_needs),
+    Resource(
+        "/v1/partitions/route",
+        OfGroupKey,
+        responses.RouteAnswer,
+        _of_route,
+        _route,
+        lambda _listener, about: (Keys(about.group).prefix, f"the group {about.group!r}"),
+    ),
     Resource(
         "/v1/prometheus/targets",
         ReadParameters,

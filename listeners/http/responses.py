@@ -154,6 +154,18 @@ class OwnerAnswer(msgspec.Struct, frozen=True):
     owners: tuple[Owner, ...]
 
 
+class RouteAnswer(msgspec.Struct, frozen=True):
+    """The partition of a key, and its owner. `token` is the owner's fencing token. Without an
+    owner, `owner` and `address` are null, and `token` is 0."""
+
+    as_of: AsOf
+    group: str
+    partition: str
+    owner: str | None
+    address: str | None
+    token: int
+
+
 class NodeContact(msgspec.Struct, frozen=True):
     """A live node. Name its `lease` in each request to it, so that no other process answers. It may
     have lost what it got in an earlier `epoch`."""

@@ -20,6 +20,7 @@ SCHEMAS: Final = _names("store system main internal information_schema pg_catalo
 
 TABLES: Final = _names("""
     ballots commits config elections history leased leases listener locks members ring voters
+    partitions
     ring_health ring_members ring_nodes ring_plans ring_ranges ring_shares ring_zone_loss rings
     claims cursor filling identity named_ranges ring_copies sessions
     commits_before_6 history_before_6
@@ -64,7 +65,7 @@ COLLATIONS: Final = ("collate_", "icu_collate_")
 """Prefixes of the functions that make a sort key, one for each language."""
 
 FUNCTIONS: Final = _names("""
-    content
+    content partition_of
 
     != !__postfix !~~ !~~* % & && * ** + - ->> / // < <-> << <= <=> <@ = > >= >> @ @> ^ ^@ abs acos
     acosh add age aggregate ago alias any_value apply approx_count_distinct approx_quantile

@@ -30,6 +30,7 @@ Tables::
               value (the holder's), lease, shared, permits, token (the slot that granted it; NULL:
               it waits), waiting
     elections as ``locks``; the holder is the leader
+    partitions    group_name, partition, owner, address, token, since, count: see ``partitions``
     commits   slot, ballot ("era.round.voter" first proposed under), voter, time (the proposer's
               clock, UTC, informational), kind, key, bytes (of the command), chain; from feature
               level 6 on also writer (the name in the certificate) and caller (at a listener's port)
@@ -100,6 +101,7 @@ from trex_paxos.core.metadata.ring import Range, RingSettings
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
+from trex_paxos.listeners.store.partitions import PARTITION_VIEWS
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
 """Approximate limit on the text of one insert statement, in bytes."""
@@ -462,6 +464,7 @@ MACROS: Final = (
     SELECT ballot, any_value(voter) AS voter, min(slot) AS first_slot, max(slot) AS last_slot,
         count(*) AS slots, min(time) AS first_time, max(time) AS last_time
     FROM main.commits GROUP BY ballot ORDER BY first_slot""",
+    *PARTITION_VIEWS,
 )
 """Macros and views that are recreated whenever a store is opened. They hold no data, and older
 files get them this way."""

@@ -10,7 +10,14 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.monitoring.services import count_buckets
-from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, Durations, EtcdState, is_ready
+from trex_paxos.core.monitoring.vitals import (
+    ETCD_TROUBLES,
+    Durations,
+    EtcdState,
+    GroupVitals,
+    ListenerVitals,
+    is_ready,
+)
 from trex_paxos.core.wire.messages import Divergence
 
 Labelled: TypeAlias = Mapping[Any, float | Durations]
@@ -53,6 +60,14 @@ def _by_method(name: str, text: str, field: str, per_unit: float = 1) -> Metric:
         lambda v, _: {each.name: getattr(each, field) / per_unit for each in v.service.methods},
         "method",
     )
+
+
+def _by_group(name: str, text: str, of: Callable[[GroupVitals], float | None]) -> Metric:
+    def values(vitals: ListenerVitals, _now_s: float) -> Value:
+        found = {group.name: value for group in vitals.groups if (value := of(group)) is not None}
+        return found or None
+
+    return Metric(f"trex_partitions_{name}", "gauge", text, values, "group")
 
 
 _FIRST: Final = (
@@ -414,6 +429,28 @@ LISTENER: Final = (
         "gauge",
         "When its certificate ends",
         lambda v, _: v.certificate_until_s,
+    ),
+    Metric(
+        "trex_partitions",
+        "gauge",
+        "Partitions that are `owned`, `moving`, `kept` for a worker in its grace time, or "
+        "`unowned`. At most 64 groups, those with problems first",
+        lambda v, _: (
+            {(g.name, state): n for g in v.groups for state, n in g.partitions.items()} or None
+        ),
+        "group,state",
+    ),
+    _by_group(
+        "unowned_since_timestamp_seconds",
+        "Since when the oldest `unowned` partition has had no owner; missing if there is none",
+        lambda group: None if group.unowned_since_ms is None else group.unowned_since_ms / 1000,
+    ),
+    _by_group("workers", "Workers that run", lambda group: group.workers),
+    _by_group("failing", "Functions that have lately raised", lambda group: group.failing),
+    _by_group(
+        "overdue",
+        "Functions that were told to stop, and have not within their time",
+        lambda group: group.overdue,
     ),
 )
 

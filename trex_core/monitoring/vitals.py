@@ -232,6 +232,20 @@ class RingVitals(msgspec.Struct, frozen=True, kw_only=True):
     """Some pairs of a plan's member, and a node that the plan waits for."""
 
 
+class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
+    """A group of workers, as a listener sees it."""
+
+    name: str
+    partitions: dict[str, int]
+    """How many are in each state."""
+    unowned_since_ms: int | None
+    """Since when the oldest of the "unowned" ones has had no owner; None if there is none."""
+    workers: int
+    """How many run."""
+    failing: int
+    overdue: int
+
+
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """A listener's health report. ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored``
     is -1 without a store. ``heard_ms`` is the time since it last heard from a voter (-1: never).
@@ -269,6 +283,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The :class:`EtcdState` of its HTTP service, which sets this; 0: it has none."""
     rings: tuple[RingVitals, ...] = ()
     """Its rings that have nodes."""
+    groups: tuple[GroupVitals, ...] = ()
+    """Some of the groups of workers, those with problems first."""
     port_certificate_until_s: int = 0
     """When the certificate that its HTTP port presents expires; 0: it has none."""
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, TypeAlias
 
 import msgspec
@@ -17,11 +18,11 @@ from trex_paxos.core.metadata.partitions.layout import (
     Owner,
     Presence,
     Troubles,
+    group_of,
     numbered,
     record_of,
     records_below,
 )
-from trex_paxos.core.metadata.ring import key_token
 
 PartitionState: TypeAlias = Literal["owned", "moving", "kept", "unowned"]
 WorkerState: TypeAlias = Literal["working", "leaving", "drained", "away", "gone"]
@@ -81,10 +82,13 @@ class GroupInfo(msgspec.Struct, frozen=True):
 
 
 def partition_of(key: str | bytes, count: int) -> int:
-    """The partition of ``key`` among ``count``. It never changes: the first 8 bytes of the
-    BLAKE2b-512 hash of ``trex key``, a zero byte and the key, as a big-endian number, modulo
-    ``count``."""
-    return key_token(key) % count
+    """The partition of ``key`` among ``count``. It never changes: the first 4 bytes of the
+    SHA-256 hash of the key (text in UTF-8), as a big-endian number, modulo ``count``."""
+    if count < 1:
+        raise ValueError(f"count must be 1 or more, not {count}. In a group of names, use the name")
+    # Not the ring's hash: DuckDB and several languages have no BLAKE2b.
+    data = key.encode() if isinstance(key, str) else key
+    return int.from_bytes(hashlib.sha256(data).digest()[:4], "big") % count
 
 
 def route_of(config: Mapping[str, ConfigEntry], group: str, key: str | bytes) -> Route | None:
@@ -105,6 +109,31 @@ def route_of(config: Mapping[str, ConfigEntry], group: str, key: str | bytes) ->
     if entry is None or owner is None:
         return Route(group, partition, None, None, 0)
     return Route(group, partition, owner.worker, owner.address or None, entry.slot)
+
+
+def why_no_route(config: Mapping[str, ConfigEntry], group: str, key: str | bytes) -> str:
+    """Why :func:`route_of` has returned None, and what to do."""
+    if record_of(config.get(Keys(group).group), Group) is None:
+        return (
+            f"there is no group {group!r:.150}. Its first worker creates it. `trex partitions` "
+            "lists the groups"
+        )
+    return (
+        f"the group {group!r} has no partition {key!r:.300}. Its partitions have names, so the key "
+        "must be one of them. `trex partitions add` adds a name"
+    )
+
+
+def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
+    """The groups whose key ``group`` is among ``entries``. Other keys below ``partitions/`` may be
+    those of some other program."""
+    return {
+        name
+        for entry in entries
+        if (name := group_of(entry.key))
+        and entry.key == Keys(name).group
+        and record_of(entry, Group) is not None
+    }
 
 
 def info_of(group: str, entries: Sequence[ConfigEntry]) -> GroupInfo | None:
@@ -141,6 +170,10 @@ class _Reading:
             for worker, stored in self._assigned.items()
             for partition in stored.record.partitions
         }
+        self._has_unnoticed_death = any(
+            worker not in self._workers and not stored.record.is_away
+            for worker, stored in self._assigned.items()
+        )
 
     def partition_names(self) -> Sequence[str]:
         return numbered(self._count) if self._count else sorted({*self._names, *self._owners})
@@ -158,8 +191,10 @@ class _Reading:
                 name, state, owner.worker, address, token, assigned, owner.since_ms
             )
         if assigned is None:
-            # The last worker has left, or nobody has worked on the partition yet.
-            return PartitionInfo(name, "unowned", None, None, 0, None, self._changed_ms)
+            # The last worker has left, or nobody has worked on the partition yet. Or a grace time
+            # has ended after the last worker died.
+            is_exact = not self._has_unnoticed_death
+            return PartitionInfo(name, "unowned", None, None, 0, None, self._changed_ms, is_exact)
         record = self._assigned[assigned].record
         is_running = assigned in self._workers
         state = "kept" if record.is_away and not is_running else "unowned"

@@ -1,0 +1,63 @@
+"""Groups of workers, as one who watches the state sees them: for metrics and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby, takewhile
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import ConfigEntry
+from trex_paxos.core.metadata.partitions.layout import PREFIX, group_of
+from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, info_of
+from trex_paxos.core.metadata.state import MetadataState
+
+
+class _Known(NamedTuple):
+    entries: list[ConfigEntry]
+    info: GroupInfo
+
+
+class GroupObserver:
+    """Reads the groups of one state after another. So it knows when a partition lost its owner,
+    even if no worker was left to record that. Only one thread may use it at a time."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, _Known] = {}
+
+    def look(self, state: MetadataState, now_ms: int) -> tuple[GroupInfo, ...]:
+        """The groups of ``state``, by name. One that has not changed is not decoded again."""
+        before, self._known = self._known, {}
+        for name, keys in groupby(_keys_in(state), group_of):
+            entries = [state.config[key] for key in keys] if name else []
+            known = before.get(name)
+            if known is not None and known.entries == entries:
+                self._known[name] = known
+            elif (info := info_of(name, entries)) is not None:
+                timed = info if known is None else _timed(info, known.info, now_ms)
+                self._known[name] = _Known(entries, timed)
+        return tuple(self._known[name].info for name in sorted(self._known))
+
+
+def may_have_groups(state: MetadataState) -> bool:
+    """Whether a look at ``state`` can find anything. This takes microseconds."""
+    return any(_keys_in(state))
+
+
+def _keys_in(state: MetadataState) -> Iterator[str]:
+    return takewhile(lambda key: key.startswith(PREFIX), state.keys.since(PREFIX))
+
+
+def _timed(info: GroupInfo, before: GroupInfo, now_ms: int) -> GroupInfo:
+    """``info``, in which each partition without an owner has the time when that was first seen."""
+    waiting = {each.name: each for each in before.partitions if each.owner is None}
+
+    def timed(partition: PartitionInfo) -> PartitionInfo:
+        if partition.owner is not None:
+            return partition
+        if old := waiting.get(partition.name):
+            return replace(partition, since_ms=old.since_ms, is_since_exact=old.is_since_exact)
+        return replace(partition, since_ms=now_ms, is_since_exact=True)
+
+    return replace(info, partitions=tuple(map(timed, info.partitions)))
