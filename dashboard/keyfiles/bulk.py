@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.access import RESERVED_PREFIX, may_read, why_unreadable
+from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.levels import BYTES_LEVEL, ETCD_LEVEL, RINGS_LEVEL, TXN_LEVEL
 from trex_paxos.core.metadata.commands import (
     BYTES_PREFIX,
@@ -39,12 +40,16 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import etcd_key
+from trex_paxos.core.metadata.partitions.layout import PREFIX as GROUPS_PREFIX
+from trex_paxos.core.metadata.partitions.layout import group_of
+from trex_paxos.core.metadata.partitions.view import groups_among
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
+from trex_paxos.dashboard.keyfiles import group_keys
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import (
@@ -120,6 +125,13 @@ def _is_binary(key: str) -> bool:
 def is_exported(key: str, prefix: str) -> bool:
     """Whether an export of ``prefix`` includes ``key``."""
     return not is_note(key) or _means_notes(prefix)
+
+
+def exported(entries: Iterable[ConfigEntry], prefix: str) -> list[ConfigEntry]:
+    """Those of ``entries``, which are all below ``prefix``, that an export includes."""
+    included = [each for each in entries if is_exported(each.key, prefix)]
+    groups = groups_among(included)
+    return [each for each in included if not group_keys.is_live(each.key, groups)]
 
 
 def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
@@ -214,20 +226,33 @@ async def plan(
     client: Client, wanted: Mapping[str, str | bytes], prune: str | None
 ) -> tuple[Edit, ...]:
     """The :func:`edits` that the cluster needs now. Raises Unauthorized if a limit on reading may
-    hide keys that are to be pruned."""
+    hide keys that are to be pruned, and ConfigError for the deletion of a group that is in use."""
     grant = grant_held_by(client.driver)
     if prune is not None and not may_read(grant, prune):
         what = f"all of {prune!r}, which --prune needs unless --prefix narrows it"
         raise Unauthorized(why_unreadable(grant, what))
     prefix = shared_prefix(wanted) if prune is None else prune
     found = await client.list(prefix) if wanted or prune is not None else ()
-    return edits(wanted, found, prune)
+    planned = edits(wanted, found, prune)
+    if not wanted and prefix.startswith(GROUPS_PREFIX):  # `trex config delete` removes a group
+        if wrong := await _harm_to_groups(client, planned):
+            raise ConfigError(f"Nothing was removed, because {wrong}")
+        return planned
+    named = group_keys.named_by(edit.key for edit in planned if edit.value is None)
+    groups = groups_among(await group_keys.readable(client, (keys.group for keys in named)))
+    return tuple(
+        edit
+        for edit in planned
+        if edit.value is not None or not group_keys.is_of_group(edit.key, groups)
+    )
 
 
 async def refusal(client: Client, planned: Sequence[Edit]) -> str:
     """Why the cluster would reject some of the ``planned`` edits; empty if no reason is known."""
     level = await _level(client) if planned else ETCD_LEVEL
     if wrong := next(filter(None, (fault(edit, level) for edit in planned)), ""):
+        return wrong
+    if wrong := await _harm_to_groups(client, planned):
         return wrong
     binary = [edit.key for edit in planned if isinstance(edit.value, bytes)]
     if not binary or level >= BYTES_LEVEL:
@@ -236,6 +261,31 @@ async def refusal(client: Client, planned: Sequence[Edit]) -> str:
         f"values that are not text in UTF-8 need feature level {BYTES_LEVEL}, and the cluster has "
         f"{level} (`trex upgrade`). These keys have some: {listed(binary)}"
     )
+
+
+async def _harm_to_groups(client: Client, planned: Sequence[Edit]) -> str:
+    """Why some of the ``planned`` edits would harm a group of partitions; empty if none would."""
+    written = [
+        ConfigEntry(edit.key, edit.value, 0) for edit in planned if isinstance(edit.value, str)
+    ]
+    keys = [edit.key for edit in planned]
+    named = group_keys.named_by(keys)
+    stored = await group_keys.readable(client, (each.group for each in named))
+    groups = groups_among((*stored, *written))
+    put = (edit.key for edit in planned if edit.value is not None)
+    if live := [key for key in put if group_keys.is_live(key, groups)]:
+        return (
+            "only the workers of a group of partitions may write these keys, and a copy can block "
+            f"a partition for ever: {listed(live)}. Take them out of the file"
+        )
+    planners = (each.planner for each in named if each.name in groups)
+    running = {group_of(each.key) for each in await group_keys.readable(client, planners)}
+    if in_use := [key for key in keys if group_keys.is_of_group(key, running)]:
+        return (
+            f"these keys belong to a group of partitions whose workers run: {listed(in_use)}. Stop "
+            "the workers first, or change the group with `trex partitions`"
+        )
+    return ""
 
 
 async def _level(client: Client) -> int:

@@ -18,6 +18,7 @@ from trex_paxos.dashboard.keyfiles.etcd.reading import (
     shown,
 )
 from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, TargetKey
+from trex_paxos.dashboard.keyfiles.group_keys import is_of_group
 
 RECORD_BYTES: Final = 16 << 10
 RECORD_LEASE_BYTES: Final = 40
@@ -100,12 +101,17 @@ def _misplaced(keys: Sequence[SourceKey], found: Mapping[bytes, TargetKey]) -> S
 
 
 def _only_in_target(copy: EtcdCopy, target: EtcdTarget) -> list[bytes]:
-    """Without the progress of other imports, which is the cluster's own."""
+    """Without the progress of other imports, which is the cluster's own, and the keys of groups of
+    partitions."""
+
+    def is_own(key: str) -> bool:
+        return is_note(key) or is_of_group(key, target.groups)
+
     others = target.keys.keys() - {each.key for each in copy.keys}
     return sorted(
         key
         for key in others
-        if target.keys[key].slot in target.own_slots or not is_note(config_key(key) or "")
+        if target.keys[key].slot in target.own_slots or not is_own(config_key(key) or "")
     )
 
 
@@ -167,6 +173,11 @@ def over_quotas(
     copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, used: Sequence[int]
 ) -> Iterator[MoveObstacle]:
     """The quotas that the ``steps`` would exceed. ``used`` is as in a voter's status."""
+    most = limits.lease_keys_max(target.level)
+    for lease, count in copy.on_lease.items():
+        if count > most:
+            why = f"has {count} keys, and the limit is {most}"
+            yield MoveObstacle(f"lease {lease:x}", why, CHANGE_THERE)
     written = (*steps.changed, *steps.created)
     replaced = (*steps.deleted, *(each.key for each in steps.changed))
     leases = len(steps.granted) - len(steps.revoked)

@@ -147,6 +147,8 @@ class EtcdCopy:
         """The earliest time at which each of them can run out in etcd, in seconds since 1970."""
         self.orphans: list[bytes] = []
         """The keys whose lease etcd did not have any more. They are not in ``keys``."""
+        self.on_lease: Counter[int] = Counter()
+        """The number of keys on each lease."""
         self.misfits: list[MoveObstacle] = []
         self.count = 0
         self.row_bytes = 0
@@ -164,23 +166,18 @@ class EtcdCopy:
 
     async def read(self, source: EtcdSource, told: Callable[[int], None]) -> None:
         """Fill the copy. ``told`` is called with the number of keys so far."""
-        on_lease: Counter[int] = Counter()
         async for page in _pages(source, self.revision):
             for each in page:
                 self._add(each)
-            on_lease.update(each.lease for each in page if each.lease)
+            self.on_lease.update(each.lease for each in page if each.lease)
             told(self.count)
-        for lease, count in on_lease.items():
-            if count > limits.LEASE_KEYS_MAX:
-                why = f"has {count} keys, and the limit is {limits.LEASE_KEYS_MAX}"
-                self.misfits.append(MoveObstacle(f"lease {lease:x}", why, CHANGE_THERE))
         for lease in await _lease_ids(source):
             asked_s = now_s()
             found = await source.call("lease/timetolive", {"ID": str(lease)}, _EtcdLease)
             if found.ttl_s:  # or it has just ended
                 self.leases[lease] = max(found.ttl_s, TTL_S_MIN)
                 self.run_out_s[lease] = asked_s + found.left_s
-        ended = on_lease.keys() - self.leases.keys()
+        ended = self.on_lease.keys() - self.leases.keys()
         self.orphans = [each.key for each in self.keys if each.lease in ended]
         self.keys = [each for each in self.keys if each.lease not in ended]
         self.keys.sort(key=lambda each: each.created)

@@ -37,6 +37,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import etcd_key
+from trex_paxos.core.metadata.partitions.view import groups_among
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
 from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, digest_of, now_s
 from trex_paxos.voters import do, when
@@ -103,6 +104,9 @@ class EtcdTarget:
         """What etcd's clients see, without the mark."""
         self.leases: dict[int, AliasedLease] = {}
         """By their etcd ids."""
+        self.groups: set[str] = set()
+        """The names of its groups of partitions."""
+        self.level = 0
         self.own_slots: set[int] = set()
         self.own_leases: set[int] = set()
         self.revision = 0
@@ -126,6 +130,7 @@ class EtcdTarget:
         self.revision, self.has_finished = recorded.revision, recorded.has_finished
         self.run_out_s = dict(zip(recorded.leases, recorded.run_out_s, strict=False))
         self.equal_revision = recorded.equal_revision if mark is None else 0
+        self.level = (await self.client.driver.find_leader()).level
         await self._read_leases()
         await self._read_keys()
         in_use = {each.slot for each in self.keys.values()}
@@ -145,6 +150,7 @@ class EtcdTarget:
         after = ""
         while True:
             page = await self._ask(ConfigList("", after), _CountedPage)
+            self.groups |= groups_among(page.entries)
             for each in page.entries:
                 if each.key != self.mark_key and (key := etcd_key(each.key)) is not None:
                     created, digest = each.created or each.slot, digest_of(each.raw)

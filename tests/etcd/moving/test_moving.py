@@ -341,7 +341,7 @@ def test_each_refusal_of_etcd_says_what_to_do(old, new, running, monkeypatch):
 
 
 def test_all_that_does_not_fit_is_listed_before_any_write(old, new, monkeypatch):
-    monkeypatch.setattr(limits, "LEASE_KEYS_MAX", 2)
+    monkeypatch.setattr(limits, "MORE_LEASE_KEYS_MAX", 2)
     old.put(b"fits")
     own = [b"ring-fetched/a", b"ring-plans/a", b"ring/a", b"trex/bytes/ff", b"trex/\xff"]
     old.put_all([*own, b"k" * 1025])
@@ -359,6 +359,24 @@ def test_all_that_does_not_fit_is_listed_before_any_write(old, new, monkeypatch)
     ]
     assert [*map(str.startswith, dry.out.splitlines(), listed)] == [True] * 8
     assert new.revision() == before and not new.leases()
+
+
+def test_the_clusters_level_decides_how_many_keys_a_lease_may_have(old, new, monkeypatch):
+    monkeypatch.setattr(limits, "LEASE_KEYS_MAX", 2)
+    old.put_all([b"a", b"b", b"c"], lease=old.grant())
+    with monkeypatch.context() as lower:
+        lower.setattr(limits, "PARTITIONS_LEVEL", limits.PARTITIONS_LEVEL + 1)
+        assert "has 3 keys, and the limit is 2" in imported(old).out
+    assert moved(old, new) == {"created": 3, "granted": 1}
+
+
+def test_prune_leaves_groups_of_partitions_alone(old, new):
+    old.put(b"a")
+    group = {b"partitions/g/group": b'{"count":1,"created_ms":0}', b"partitions/g/owners/0": b"{}"}
+    for key, value in {**group, b"partitions/mine/owners/0": b"v"}.items():
+        new.put(key, value)
+    assert imported(old, "--prune").code == 0
+    assert new.held().keys() == {b"a", *group}
 
 
 @pytest.mark.parametrize(("name", "limit"), [("keys", 5), ("leases", 1), ("bytes", 30_000)])

@@ -1,0 +1,49 @@
+"""The keys of groups of partitions, which files of keys must leave to the workers.
+
+An owner key is copied without its lease, and would block its partition for ever. A pruned one would
+let a second worker take the partition. Keys below ``partitions/`` that belong to no group are
+ordinary keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+
+from trex_paxos.core.metadata.commands import ConfigEntry
+from trex_paxos.core.metadata.partitions.layout import Keys, group_of
+from trex_paxos.voters.client import Client
+from trex_paxos.voters.driver.errors import Unauthorized
+
+
+def is_live(key: str, groups: Collection[str]) -> bool:
+    """Whether ``key`` says what the workers of one of ``groups`` do now."""
+    if (name := group_of(key)) not in groups:
+        return False
+    keys = Keys(name)
+    folders = keys.owners, keys.workers, keys.troubles, keys.assigned
+    return key in (keys.planner, keys.changed) or key.startswith(folders)
+
+
+def is_of_group(key: str, groups: Collection[str]) -> bool:
+    """Whether ``key`` is live, or defines one of ``groups``: its count, names or drained ones."""
+    if (name := group_of(key)) not in groups:
+        return False
+    keys = Keys(name)
+    return key == keys.group or key.startswith((keys.names, keys.drained)) or is_live(key, groups)
+
+
+def named_by(keys: Iterable[str]) -> list[Keys]:
+    """The groups to which some of ``keys`` would belong, if those groups exist."""
+    names = {name for key in keys if (name := group_of(key)) and is_of_group(key, (name,))}
+    return [Keys(name) for name in sorted(names)]
+
+
+async def readable(client: Client, keys: Iterable[str]) -> list[ConfigEntry]:
+    """The entries of those ``keys`` that exist, and that ``client`` may read."""
+    found = []
+    for key in keys:
+        with suppress(Unauthorized):
+            if entry := await client.get(key):
+                found.append(entry)
+    return found
