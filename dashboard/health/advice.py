@@ -342,7 +342,7 @@ def _in_short(found: Iterable[Finding]) -> str:
     grouped: dict[tuple[str, str], list[str]] = {}
     for each in found:
         kind, _, name = each.subject.partition(" ")
-        if each.code == "ring":
+        if each.code in ("ring", "group"):
             kind = each.subject
         grouped.setdefault((kind, each.short or each.words), []).append(name)
     parts = []
@@ -400,6 +400,7 @@ def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]
     found += (each for each in topics.findings(facts) if (each.subject, each.code) not in causes)
     found += _about_listeners(view)
     found += view.rings
+    found += view.group_findings
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return tuple(found)
 

@@ -16,6 +16,7 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, EtcdState
 from trex_paxos.core.wire.messages import Status
@@ -24,6 +25,7 @@ from trex_paxos.dashboard.fmt import age, count, micros, plural, size
 from trex_paxos.dashboard.health import (
     advice,
     feature_levels,
+    group_words,
     ring_words,
     rules,
     status_report,
@@ -149,6 +151,10 @@ class Evidence(msgspec.Struct, frozen=True):
     """Why the rings, or some of them, could not be read."""
     have_rings_failed: bool = False
     """Whether the reason is that the leader has not sent them. Then keys may be unreadable."""
+    groups: tuple[GroupInfo, ...] = ()
+    """The groups of workers that the certificate used here may read."""
+    groups_unread: str = ""
+    """Why they could not be read."""
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -279,6 +285,9 @@ def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tup
     elif seen.state == "healthy" and any(map(_is_of_a_ring, faults)):
         text = words.removeprefix("healthy: ")
         words = f"the voters are healthy; a ring is not. {text[:1].upper()}{text[1:]}"
+    elif seen.state == "healthy" and any(each.check == group_words.CHECK for each in faults):
+        text = words.removeprefix("healthy: ")
+        words = f"the voters are healthy; a group of workers is not. {text[:1].upper()}{text[1:]}"
     if faults:
         words += f". Problems above: {', '.join(dict.fromkeys(each.check for each in faults))}"
     code = NO_LEADER
@@ -779,6 +788,19 @@ def _rings(evidence: Evidence) -> Iterator[Finding]:
     yield Finding(ring_words.CHECK, "ok", "cluster", f"{words}; no plan waits")
 
 
+def _groups(evidence: Evidence) -> Iterator[Finding]:
+    for group in evidence.groups:
+        yield from group_words.findings(group, evidence.view.now_ms)
+    if evidence.groups_unread:
+        yield Finding(
+            group_words.CHECK, "note", "cluster", f"not checked: {evidence.groups_unread}"
+        )
+    if evidence.groups:
+        partitions = plural(sum(len(group.partitions) for group in evidence.groups), "partition")
+        words = f"{partitions} in {plural(len(evidence.groups), 'group')}, each with an owner"
+        yield Finding(group_words.CHECK, "ok", "cluster", words)
+
+
 # --- listeners, versions, clocks, this process --------------------------------------------------
 
 
@@ -906,6 +928,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _journal,
     _listeners,
     _rings,
+    _groups,
     _versions,
     _certificates,
     _clock,

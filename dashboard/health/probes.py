@@ -33,6 +33,8 @@ from anyio.abc import TaskGroup
 from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
+from trex_paxos.core.levels import PARTITIONS_LEVEL
+from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
     Eras,
@@ -79,7 +81,7 @@ stream, it also waits for them."""
 PROBE_S: Final = 2.0
 """Time limit of each local probe, so that a hanging disk does not block the doctor."""
 RINGS_S: Final = 3.0
-"""Time limit for each request that reads the rings."""
+"""Time limit for each request that reads the rings or the groups."""
 SYNCS: Final = 32
 SYNC_BYTES: Final = 512
 SYNCING_S: Final = 0.3
@@ -120,6 +122,7 @@ async def gather(
     best = max(receivers, key=lambda each: len(each.heard))  # multicast, if it brought as much
     # Last, since a large ring keeps the loop busy, which would make the voters look slow.
     rings, rings_unread, have_rings_failed = await _rings(today, credentials, answers)
+    groups, groups_unread = await _groups(today, credentials, answers)
     return Evidence(
         cluster=today,
         source=source,
@@ -142,6 +145,8 @@ async def gather(
         rings=rings,
         rings_unread=rings_unread,
         have_rings_failed=have_rings_failed,
+        groups=groups,
+        groups_unread=groups_unread,
         unfollowed="; ".join(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
@@ -291,6 +296,21 @@ async def _rings(
     except TrexError as error:
         return tuple(reports), str(error), is_failure(error)
     return tuple(reports), NO_RIGHTS if is_blind else "", False
+
+
+async def _groups(
+    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
+) -> tuple[tuple[GroupInfo, ...], str]:
+    """The groups of workers, or why they could not be read. Other checks report a missing
+    leader."""
+    leaders = [each for each in answers.values() if each.role == "leader"]
+    if has_own_machine(answers.values()) or all(each.level < PARTITIONS_LEVEL for each in leaders):
+        return (), ""
+    try:
+        async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
+            return await client.partitions.list(), ""
+    except TrexError as error:
+        return (), str(error) if is_failure(error) else ""
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:

@@ -14,6 +14,7 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.core.maps import Map
+from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
 from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS, mean_interval_ms
 from trex_paxos.core.stream.roster import LISTENERS_MAX as ROSTER_MAX
@@ -196,6 +197,14 @@ class RingsJudged(msgspec.Struct, frozen=True, tag=True):
     findings: tuple[Finding, ...]
 
 
+class GroupsJudged(msgspec.Struct, frozen=True, tag=True):
+    """The ``groups`` of workers as they are now, and the ``findings`` on them."""
+
+    at_ms: int
+    groups: tuple[GroupInfo, ...]
+    findings: tuple[Finding, ...]
+
+
 class Did(msgspec.Struct, frozen=True, tag=True):
     """The operator performed an action in the dashboard. ``words`` describes it and its outcome."""
 
@@ -216,6 +225,7 @@ Event: TypeAlias = (
     | Clock
     | Trouble
     | RingsJudged
+    | GroupsJudged
     | Did
 )
 
@@ -360,6 +370,8 @@ class View(msgspec.Struct, frozen=True):
     service: ServiceView | None = None
     rings: tuple[Finding, ...] = ()
     """On the rings of nodes that are not healthy."""
+    groups: tuple[GroupInfo, ...] = ()
+    group_findings: tuple[Finding, ...] = ()
 
     def voter(self, voter: int) -> VoterView | None:
         """The voter with that id."""
@@ -396,7 +408,7 @@ def behind_slots(view: View) -> int:
     return BEHIND_SLOTS + (view.seconds[-2].commits if len(view.seconds) > 1 else 0)
 
 
-def reduce(view: View, event: Event) -> View:
+def reduce(view: View, event: Event) -> View:  # noqa: C901 - one case for each event
     """The view after ``event``. Never raises. An event that is older than what the view already has
     changes nothing."""
     if event.at_ms > view.now_ms:
@@ -433,6 +445,8 @@ def reduce(view: View, event: Event) -> View:
             return _trouble(view, event)
         case RingsJudged():
             return _with(view, rings=event.findings)
+        case GroupsJudged():
+            return _with(view, groups=event.groups, group_findings=event.findings)
         case Did():
             level = "good" if event.good else "bad"
             return _log(view, event.at_ms, level, "dashboard", _cut(event.words))

@@ -31,12 +31,14 @@ from trex_paxos.dashboard.tui import actions
 from trex_paxos.dashboard.tui.ending import ending_with_terminal
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
+from trex_paxos.dashboard.tui.group_watch import GroupWatch
 from trex_paxos.dashboard.tui.ring_watch import RingWatch
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane
 from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.tabs.overview import Overview
+from trex_paxos.dashboard.tui.tabs.partitions import PartitionsPane
 from trex_paxos.dashboard.tui.tabs.service import ServicePane
 from trex_paxos.dashboard.tui.tabs.sql import SqlPane
 from trex_paxos.dashboard.tui.widgets import confirm
@@ -75,6 +77,7 @@ PANES: Final[tuple[Callable[[], Pane], ...]] = (
     LocksPane,
     KeysPane,
     ServicePane,
+    PartitionsPane,
 )
 """The tabs, in order."""
 READ_ONLY: Final = "read-only: start with --admin to do this"
@@ -83,7 +86,7 @@ A_RECORDING: Final = "this is a recording: nothing can be done to what it shows"
 KEYS: Final = """
 | Key | |
 |---|---|
-| 1 to 7 | the tabs (or click), also the empty ones |
+| 1 to 8 | the tabs (or click), also the empty ones |
 | tab, arrows | move; what is selected is what Explain explains |
 | e, Enter | explain what is selected, or the cluster |
 | g | explain a ballot, slot or voter by name |
@@ -145,6 +148,7 @@ class DashApp(App[None]):
         self._speed = 1.0
         self._live: Worker[None] | None = None
         self._rings = RingWatch(lambda found: self.tell(RingsJudged(self.view.now_ms, found)))
+        self._groups = GroupWatch(self.tell)
         self.theme = theme
         self.bind("h", "hand_over", description="Hand over", show=admin)
         self.bind("s", "snapshot", description="Snapshot", show=admin)
@@ -190,8 +194,9 @@ class DashApp(App[None]):
         self.show()
 
     def on_unmount(self) -> None:
-        """Stop the thread that judges the rings."""
+        """Stop the threads that judge the rings and the groups."""
         self._rings.close()
+        self._groups.close()
 
     def on_resize(self, event: events.Resize) -> None:
         """Show a notice in place of the screen if the window is too small."""
@@ -246,8 +251,12 @@ class DashApp(App[None]):
             return
         for event in self.feed.take():
             self.view = reduce(self.view, event)
-        if self._rings.takes(self.feed.listener.state):
+        state = self.feed.listener.state
+        if self._rings.takes(state):
             self.run_worker(self._rings.judge(), group="rings", exit_on_error=True)
+        if self._groups.takes(state, self.view):
+            judging = self._groups.judge(state, self.view.now_ms)
+            self.run_worker(judging, group="groups", exit_on_error=True)
         if not self.delay.busy(monotonic()):
             self.show()
             self.call_after_refresh(self._ask_terminal)

@@ -13,8 +13,8 @@ from trex_paxos.dashboard.tui.feed import Feed
 
 class Subject(msgspec.Struct, frozen=True):
     """The thing that Explain is asked about. ``kind`` is "voter", "ballot", "slot", "listener",
-    "member", "claim", "key", "prefix" or "verdict". ``name`` is its id as text. ``instance`` is a
-    listener's instance, else 0."""
+    "member", "claim", "key", "prefix", "group" or "verdict". ``name`` is its id as text.
+    ``instance`` is a listener's instance, else 0."""
 
     kind: str
     name: str

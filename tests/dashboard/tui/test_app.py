@@ -201,7 +201,7 @@ async def test_keys_and_clicks_change_the_tab():
         await settled(stage, pilot)
         panes = stage.app._panes()
         titles = [pane.TITLE for pane in panes]
-        assert titles == ["Overview", "Listeners", "Members", "SQL", "Locks", "Keys", "Service"]
+        assert " ".join(titles) == "Overview Listeners Members SQL Locks Keys Service Partitions"
         for at in (1, 4, 5, 6, 2, 0):
             await pilot.press(str(at + 1))
             assert stage.app.pane is panes[at]

@@ -1,0 +1,100 @@
+"""Findings on groups of workers, for ``trex doctor`` and the dashboard. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from trex_paxos.core.metadata.partitions.layout import Keys
+from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, WorkerInfo
+from trex_paxos.dashboard.fmt import age, count, one_line, plural
+from trex_paxos.dashboard.health.topics import NAMES_SHOWN, Finding, Level
+
+CHECK: Final = "partitions"
+CODE: Final = "group"
+HANDOVER_MS: Final = 5_000
+"""A partition that has had no owner for less time is probably on its way to the next one."""
+
+
+def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
+    """What is wrong with ``group``, or worth knowing."""
+    if unowned := [each for each in group.partitions if each.state == "unowned"]:
+        yield _unowned(group, unowned, now_ms)
+    for worker in [each for each in group.workers if each.troubles.overdue_count][:NAMES_SHOWN]:
+        yield _overdue(group, worker)
+    if failing := [each for each in group.workers if each.troubles.failing_count]:
+        yield _failing(group, failing)
+    if kept := [each for each in group.partitions if each.state == "kept"]:
+        words = (
+            f"{plural(len(kept), 'partition')} kept for a worker in its grace time, without an "
+            f"owner for {waited(_oldest(kept), now_ms)}"
+        )
+        yield _finding(group, "note", words, f"{_show(group)} names the worker.")
+
+
+def waited(partition: PartitionInfo, now_ms: int) -> str:
+    """How long ``partition`` has had its owner, or none."""
+    text = age(now_ms - partition.since_ms)
+    return text if partition.is_since_exact else f"up to {text}"
+
+
+def _unowned(group: GroupInfo, unowned: Sequence[PartitionInfo], now_ms: int) -> Finding:
+    oldest = _oldest(unowned)
+    short = (
+        f"{count(len(unowned))} of {plural(len(group.partitions), 'partition')} without an owner"
+    )
+    words = f"{short} for {waited(oldest, now_ms)}"
+    advice = f"{_show(group)} says which worker should take them."
+    if not any(each.is_running for each in group.workers):
+        words += ". No worker runs"
+        advice = (
+            "Start a worker. If the group was stopped on purpose, remove it: "
+            f"`trex config delete --prefix {Keys(group.name).prefix}`."
+        )
+    elif not any(each.state == "working" for each in group.workers):
+        words += ". All its workers are drained or leaving"
+        advice = f"Start a worker, or undrain one: {_show(group)} lists them."
+    level: Level = "warn" if now_ms - oldest.since_ms >= HANDOVER_MS else "note"
+    return _finding(group, level, words, advice, short)
+
+
+def _overdue(group: GroupInfo, worker: WorkerInfo) -> Finding:
+    troubles = worker.troubles
+    short = f"{plural(troubles.overdue_count, 'function does', 'functions do')} not stop"
+    words = f"{short} at worker {one_line(worker.name)}, on {_some(troubles.overdue)}"
+    arguments = shlex.join((group.name, worker.name))
+    if worker.name.startswith("-"):  # it would be taken for an option
+        arguments = f"-- {arguments}"
+    advice = (
+        f"Such a partition cannot move. {_show(group)} has the details. If the worker hangs, "
+        f"`trex partitions end-hold {arguments}` takes all its partitions."
+    )
+    return _finding(group, "warn", words, advice, short)
+
+
+def _failing(group: GroupInfo, workers: Sequence[WorkerInfo]) -> Finding:
+    total = sum(each.troubles.failing_count for each in workers)
+    short = words = plural(total, "function fails", "functions fail")
+    if example := next(iter(workers[0].troubles.failing.items()), None):
+        words += f", such as that of partition {one_line(example[0])}: {one_line(example[1])}"
+    advice = f"Each is started again after a pause. {_show(group)} has the errors."
+    return _finding(group, "warn", words, advice, short)
+
+
+def _finding(group: GroupInfo, level: Level, words: str, advice: str, short: str = "") -> Finding:
+    return Finding(CHECK, level, f"group {group.name}", words, advice, CODE, short)
+
+
+def _show(group: GroupInfo) -> str:
+    return f"`trex partitions show {group.name}`"
+
+
+def _oldest(partitions: Sequence[PartitionInfo]) -> PartitionInfo:
+    return min(partitions, key=lambda each: each.since_ms)
+
+
+def _some(partitions: Sequence[str]) -> str:
+    more = ", …" if len(partitions) > NAMES_SHOWN else ""
+    noun = "partition" if len(partitions) == 1 else "partitions"
+    return f"{noun} {', '.join(map(one_line, partitions[:NAMES_SHOWN]))}{more}"

@@ -1,0 +1,67 @@
+"""The doctor's findings on groups of workers."""
+
+import pytest
+
+from tests.core.metadata.partitions.records import (
+    ASSIGNED_MS,
+    assigned,
+    below,
+    entries,
+    group,
+    working,
+)
+from tests.dashboard.health.test_doctor import evidence, said
+from trex_paxos.core.metadata.partitions.layout import Mark, Troubles
+from trex_paxos.core.metadata.partitions.view import info_of
+from trex_paxos.dashboard.health import doctor, group_words
+
+WELL = group("g", 2) | working("g", "-a b", "0", "1")
+HALF = group("g", 2) | working("g", "w", "0")
+
+
+def examined(values):
+    return evidence(groups=(info_of("g", entries(values)),))
+
+
+@pytest.mark.parametrize(
+    ("values", "level", "words", "advice"),
+    [
+        (WELL, "ok", "2 partitions in 1 group, each with an owner", ""),
+        (HALF | assigned("g", "v", "1", is_away=True), "note", "1 partition kept", "show g`"),
+        (HALF, "warn", "1 of 2 partitions without an owner for", "`trex partitions show g`"),
+        (HALF | below("g", {"drained/w": Mark(1)}), "warn", "are drained or leaving", "undrain"),
+        (group("g", 1) | assigned("g", "w", "0"), "warn", "for up to", "--prefix partitions/g/`"),
+        (
+            WELL | below("g", {"troubles/-a b": Troubles(overdue=("1",), overdue_count=1)}),
+            "warn",
+            "1 function does not stop at worker -a b, on partition 1",
+            "`trex partitions end-hold -- g '-a b'`",
+        ),
+        (
+            WELL | below("g", {"troubles/-a b": Troubles({"0": "OSError: x"}, 2)}),
+            "warn",
+            "2 functions fail, such as that of partition 0: OSError: x",
+            "`trex partitions show g`",
+        ),
+    ],
+)
+def test_each_trouble_is_named_with_the_command_that_helps(values, level, words, advice):
+    (line,), code = said(examined(values), "partitions")
+    assert line.level == level and words in line.words and advice in line.advice
+    assert code == (doctor.WRONG if level == "warn" else doctor.ALL_WELL)
+    (verdict,), _ = said(examined(values), "verdict")
+    assert ("a group of workers is not" in verdict.words) == (level == "warn")
+
+
+def test_a_handover_is_no_fault():
+    info = info_of("g", entries(HALF | assigned("g", "w", "0", "1")))
+    late_ms = ASSIGNED_MS + group_words.HANDOVER_MS
+    levels = [
+        each.level for at in (late_ms - 1, late_ms) for each in group_words.findings(info, at)
+    ]
+    assert levels == ["note", "warn"]
+
+
+def test_groups_that_could_not_be_read_are_not_called_well():
+    (line,), _ = said(evidence(groups_unread="no answer"), "partitions")
+    assert (line.level, line.words) == ("note", "not checked: no answer")
