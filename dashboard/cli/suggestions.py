@@ -48,6 +48,8 @@ MEANT: Final = {
     "restore": ("init --seed",),
     "rotate": ("keys rotate",),
     "shard": ("shards",),
+    "partition": ("partitions",),
+    "workers": ("partitions",),
     "rebalance": ("shards balance",),
     "query": ("sql",),
     "select": ("sql",),
@@ -76,6 +78,9 @@ class Verbs(PlainGroup):
         word = args[0]
         if self.get_command(ctx, word) is None and not ctx.resilient_parsing:
             here = ctx.command_path.partition(" ")[2]
+            if here == "partitions":
+                advice = f"To see a group, use `trex partitions show {word}`"
+                ctx.fail(f"There is no `{ctx.command_path} {word}`. {advice}")
             meant = MEANT.get(word, ())
             meant = tuple(each for each in meant if here and each.startswith(f"{here} ")) or meant
             if meant:

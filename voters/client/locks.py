@@ -11,6 +11,8 @@ finds that out late, so the protected resource should check the token: see :clas
 
 from __future__ import annotations
 
+import os
+import socket
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
@@ -22,6 +24,7 @@ from trex_paxos.core.metadata.commands import Claimed, ClaimEnd, ClaimPut, Reaso
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
 from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import (
     Fenced,
     NotGranted,
@@ -101,6 +104,13 @@ class TokenGuard:
             self.highest = token
 
 
+def holder_text(client: Client, pid: int) -> str:
+    """The value of a lock's claim, by which an operator finds its holder: "admin@web-1 pid 4711".
+    The client says so itself, and nothing depends on it."""
+    text = f"{grant_held_by(client.driver).name}@{socket.gethostname()} pid {pid}"
+    return "".join(filter(str.isprintable, text))  # the name of a host may be any bytes
+
+
 @in_own_task
 async def hold(
     client: Client,
@@ -117,6 +127,8 @@ async def hold(
     """Wait for a claim, and hold it for the block. If the claim is lost, the block is cancelled and
     ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
     keeper.check_ttl(ttl_ms)
+    if kind == "lock" and not value:
+        value = holder_text(client, os.getpid())
     since = anyio.current_time()
     ends = since + deadline_s if deadline_s else float("inf")
 

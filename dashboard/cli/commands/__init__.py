@@ -41,6 +41,7 @@ GROUPS: Final = {
     "members": "members",
     "ring": "ring",
     "lease": "locks",
+    "partitions": "partitions",
     "leader": "cluster",
     "voters": "voters",
     "service": "service",
@@ -55,7 +56,7 @@ GROUPS: Final = {
 SECTIONS: Final = {
     "Start": ("dev", "init", "demo"),
     "Read and write": ("config", "txn", "watch", "sql", "members", "ring"),
-    "Coordinate": ("lock", "elect", "locks", "lease"),
+    "Coordinate": ("lock", "elect", "locks", "lease", "partitions"),
     "Services": ("call", "service", "shards"),
     "Operate": ("status", "doctor", "leader", "voters", "snapshot", "upgrade"),
     "Access": ("cert", "keys", "user"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -10,10 +11,13 @@ import typer
 from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, if_readable, on_cluster
 
 if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
     import anyio
 
     from trex_paxos.dashboard.cli.wrapper.keeper import Hold
     from trex_paxos.voters.client import Client
+    from trex_paxos.voters.client.locks import HeldClaim
 
 app = typer.Typer()
 
@@ -80,12 +84,17 @@ def lock(
     Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was ended. 4: COMMAND was
     not started, because the lock was not free in time or too few voters answer.
     """
+    from trex_paxos.voters.client.api import keeper_of
+    from trex_paxos.voters.client.locks import hold, holder_text
+
     ttl_ms = round(ttl * 1000)
-    _run(
-        call,
-        lambda client: client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline),
-        name, command, kill_after, leave_background,
-    )  # fmt: skip
+    pid = os.getpid()  # a signal must go to this process, not to the one that holds the lock
+
+    def hold_lock(client: Client) -> AbstractAsyncContextManager[HeldClaim]:
+        keeper, value = keeper_of(client), holder_text(client, pid)
+        return hold(client, keeper, "lock", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline)
+
+    _run(call, hold_lock, name, command, kill_after, leave_background)
 
 
 @app.command()
@@ -128,7 +137,10 @@ def elect(
 async def locks(
     client: Client, call: Call, prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = ""
 ) -> None:
-    """List the holders of locks and elections, and the waiting clients in order."""
+    """List the holders of locks and elections, and the waiting clients in order.
+
+    The value of a lock names the client: its certificate, host and process id.
+    """
     import msgspec
 
     found = [*await client.locks(prefix), *await client.elections(prefix)]

@@ -1,4 +1,4 @@
-"""Running a command under a lock, for ``trex lock`` and ``trex elect``.
+"""Running a command under a lock, for ``trex lock`` and ``trex elect``, or once for each partition.
 
 ::
 
@@ -9,4 +9,7 @@
 
 No signal to the job reaches the keeper, so the lock is held while any process of the command
 exists, stopped or running. If the front or the keeper is killed, the other ends the command.
+
+``trex partitions run`` has the same front. Its keeper (``partition_keeper``) is a worker of the
+group, and has one command for each partition that it owns (``trees``).
 """

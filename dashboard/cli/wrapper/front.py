@@ -8,7 +8,7 @@ import signal
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 from trex_paxos.dashboard.cli.common import REFUSED, Call, end
 from trex_paxos.dashboard.cli.wrapper import processes
@@ -21,7 +21,7 @@ from trex_paxos.dashboard.cli.wrapper.job import (
     JobEvent,
     say,
 )
-from trex_paxos.dashboard.cli.wrapper.keeper import Hold, JobKeeper
+from trex_paxos.dashboard.cli.wrapper.keeper import FrontLine, Hold, JobKeeper
 from trex_paxos.runtime.portable import IS_LINUX
 
 _ALL: Final = frozenset(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
@@ -35,16 +35,29 @@ _FROM_TERMINAL: Final = 0x80
 _KEYS: Final = processes.STOPS | {signal.SIGINT, signal.SIGQUIT}
 _MESSAGE_BYTES_MAX: Final = 1 << 16
 
+Keep: TypeAlias = Callable[[CallerSignals, FrontLine], None]
+"""All that the keeper's process does."""
+
 
 def run_job(call: Call, job: Job, hold: Hold) -> int:
-    """Run ``job`` while holding its lock, and return the exit code. This takes over the signals and
-    files of the process, which must have one thread and exit afterwards."""
+    """Run ``job`` while holding its lock, and return the exit code. See :func:`run_keeper`."""
     if not IS_LINUX:
         end(
             REFUSED,
             "`trex lock` and `trex elect` need Linux, to find all processes of the command. Here, "
             "use client.lock() or client.election() in Python",
         )
+    return run_keeper(
+        lambda signals, front: JobKeeper(job, signals, front).run(call, hold),
+        job.kill_after_s,
+        f"{job.name!r} was lost: the process that held it died. The command was ended",
+    )
+
+
+def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
+    """Be the front of a keeper, and return the exit code. If the keeper dies, end what it has
+    started and say ``if_it_dies``. This takes over the signals and files of the process, which must
+    have one thread and exit afterwards."""
     ignored = frozenset(each for each in _ALL if signal.getsignal(each) == signal.SIG_IGN)
     # Until the command runs, Ctrl-Z stops the front and the keeper, so a stopped job gets no lock.
     signals = CallerSignals(
@@ -54,9 +67,9 @@ def run_job(call: Call, job: Job, hold: Hold) -> int:
     strangers = processes.descendants()  # such as the writer of `<(...)`
     processes.adopt_orphans()
     front = os.getpid()
-    keeper, channel = _fork(lambda own: JobKeeper(job, signals, own, front).run(call, hold))
+    keeper, channel = _fork(lambda own: keep(signals, FrontLine(own, front)))
     processes.drop_files(set(processes.inherited_files()) - {2})
-    return _JobFront(job, keeper, channel, strangers).run()
+    return _JobFront(keeper, channel, strangers, kill_after_s, if_it_dies).run()
 
 
 def _fork(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
@@ -112,8 +125,16 @@ class _SignalWitness:
 class _JobFront:
     """The front of one job. ``strangers`` are descendants that are no part of the command."""
 
-    def __init__(self, job: Job, keeper: int, channel: socket.socket, strangers: list[int]) -> None:
-        self._job = job
+    def __init__(
+        self,
+        keeper: int,
+        channel: socket.socket,
+        strangers: list[int],
+        kill_after_s: float,
+        if_it_dies: str,
+    ) -> None:
+        self._kill_after_s = kill_after_s
+        self._if_it_dies = if_it_dies
         self._keeper = keeper
         self._channel = channel
         self._strangers = strangers
@@ -197,6 +218,6 @@ class _JobFront:
             return not processes.descendants(self._strangers)
 
         self._witness.close()
-        processes.end_descendants(self._job.kill_after_s, have_ended, self._strangers)
-        say(f"{self._job.name!r} was lost: the process that held it died. The command was ended")
+        processes.end_descendants(self._kill_after_s, have_ended, self._strangers)
+        say(self._if_it_dies)
         return LOST

@@ -5,15 +5,16 @@ from __future__ import annotations
 import enum
 import errno
 import os
+import re
 import shutil
 import signal
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trex_paxos.dashboard.cli.wrapper.processes import STOPS, end_with_parent
+from trex_paxos.dashboard.cli.wrapper.processes import STOPS, adopt_orphans, end_with_parent
 from trex_paxos.dashboard.fmt import visible
 
 LOST: Final = 118
@@ -26,6 +27,8 @@ TO_GROUP: Final = 0x80
 """Added to the number of a signal from the front, if the whole process group has received it."""
 _CHANGED: Final = STOPS | {signal.SIGCHLD}
 """The signals whose handling the keeper changes for itself."""
+_FIRST_LINE_BYTES_MAX: Final = 256
+"""Linux reads this much of a script to find its interpreter."""
 
 
 class Job(NamedTuple):
@@ -47,7 +50,7 @@ class JobEvent(enum.IntEnum):
     NOTICE = 3
     """A line for standard error."""
     ENDED = 4
-    """The lock is released. The number is the exit code, or minus the number of a signal."""
+    """All is released. The number is the exit code, or minus the number of a signal."""
     LEFT = 5
     """The command has ended with this code. The keeper stays for its background processes."""
 
@@ -81,17 +84,60 @@ def start(command: list[str], variables: dict[str, str], signals: CallerSignals)
         os.close(opener)
         os.close(gate)
         return pid
-    code = NOT_EXECUTABLE
-    try:
+    with _exiting(command):
         os.close(opener)
         if os.read(gate, 1):
             signals.restore()
             _become(command, environment)
+    raise AssertionError("the child has exited")
+
+
+def start_apart(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
+    """Start the command in a session of its own and without input, and return its id. It adopts
+    its own orphans, so all that it starts stays below it while it runs."""
+    environment = {**_caller_environment(), **variables}
+    if not (pid := os.fork()):
+        with _exiting(command):
+            os.setsid()
+            adopt_orphans()
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            signals.restore()
+            _become(command, environment)
+    return pid
+
+
+@contextmanager
+def _exiting(command: list[str]) -> Iterator[None]:
+    """For the child that is to become the command. It exits if the block ends."""
+    code = NOT_EXECUTABLE
+    try:
+        yield
     except OSError as error:
-        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        say(f"{command[0]} cannot be started: {error.strerror}")
+        code = not_started(command, error)
     finally:
         os._exit(code)
+
+
+def not_started(command: list[str], error: OSError) -> int:
+    """Say why the command cannot be started, and return the exit code for that."""
+    say(f"{command[0]} cannot be started: {error.strerror}")
+    return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+
+
+def check_startable(command: list[str]) -> None:
+    """Raises the ``OSError`` that a start would, as far as that can be known without one."""
+    path = shutil.which(command[0])
+    if path is None:
+        exists = "/" in command[0] and os.access(command[0], os.F_OK)
+        number = errno.EACCES if exists else errno.ENOENT
+        raise OSError(number, os.strerror(number))
+    first_line = b""
+    with suppress(OSError), Path(path).open("rb") as file:  # a program need not be readable
+        first_line = file.readline(_FIRST_LINE_BYTES_MAX)
+    named = re.match(rb"#![ \t]*([^ \t\n\0]+)", first_line)
+    if named and not os.access(named[1], os.X_OK):
+        why = f"its first line names {os.fsdecode(named[1])!r}, which is no program here"
+        raise OSError(errno.ENOENT, why)
 
 
 def _become(command: list[str], environment: dict[str, str]) -> None:

@@ -42,16 +42,48 @@ _HARMLESS: Final = processes.STOPS | {
 Hold: TypeAlias = Callable[[Client], AbstractAsyncContextManager[HeldClaim]]
 
 
-class JobKeeper:
-    """The keeper of one job. It reads the numbers of signals from ``channel`` and reports to it.
-    ``front`` is the process at the other end."""
+def is_fatal(number: int, signals: CallerSignals) -> bool:
+    """Whether this signal would end a command of the caller that has no handler for it."""
+    return number not in {*_HARMLESS, *signals.ignored, *signals.blocked}
 
-    def __init__(
-        self, job: Job, signals: CallerSignals, channel: socket.socket, front: int
-    ) -> None:
+
+class FrontLine:
+    """A keeper's connection to its front, the process ``pid``. The numbers of signals come in, and
+    reports go out."""
+
+    def __init__(self, channel: socket.socket, pid: int) -> None:
+        self.channel: Final = channel
+        self.pid: Final = pid
+
+    def receive(self) -> int | None:
+        """The next signal, perhaps with TO_GROUP. None if the front has died: the event loop then
+        stops reading."""
+        with suppress(ConnectionError):
+            if message := self.channel.recv(1):
+                return message[0]
+        asyncio.get_running_loop().remove_reader(self.channel)
+        return None
+
+    def report(self, event: JobEvent, value: int | str | None) -> None:
+        """Send the front a message. SIGCHLD makes it look. Only the last one may wait for it, since
+        a keeper that waits renews nothing."""
+        flags = 0 if event == JobEvent.ENDED else socket.MSG_DONTWAIT
+        with suppress(OSError):
+            self.channel.send(bytes([event]) + str(value).encode(), flags)
+        self.signal(signal.SIGCHLD)
+
+    def signal(self, number: int) -> None:
+        """Send the front a signal, if it lives."""
+        if os.getppid() == self.pid:
+            processes.send(self.pid, number)
+
+
+class JobKeeper:
+    """The keeper of one job."""
+
+    def __init__(self, job: Job, signals: CallerSignals, front: FrontLine) -> None:
         self._job = job
         self._signals = signals
-        self._channel = channel
         self._front = front
         self._command: int | None = None
         """The id of the command's process, once it is started."""
@@ -75,7 +107,7 @@ class JobKeeper:
             traceback.print_exc()
             return
         if self._command is None or self._childless or self._job.leave_background:
-            self._report(JobEvent.ENDED, self._code)
+            self._front.report(JobEvent.ENDED, self._code)
         if self._abandoned and self._command is not None:
             say(f"trex was killed while it held {self._job.name!r}. The command was ended")
 
@@ -99,14 +131,16 @@ class JobKeeper:
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
         with anyio.CancelScope() as waiting:
-            loop.add_reader(self._channel, self._read_signal, waiting)
+            loop.add_reader(self._front.channel, self._read_signal, waiting)
             async with hold as held:
                 for number in signal.sigpending():  # sent to the group, and not reported yet
                     self._end_wait(number, waiting)
                 if not waiting.cancel_called:
                     await self._supervise(held, variables)
         if self._command is None:
-            self._report(JobEvent.NOTICE, "stopped while it waited. The command was not started")
+            self._front.report(
+                JobEvent.NOTICE, "stopped while it waited. The command was not started"
+            )
 
     async def _supervise(self, held: HeldClaim, variables: dict[str, str]) -> None:
         """Run the command, and return when the lock may be released."""
@@ -118,7 +152,7 @@ class JobKeeper:
             elif not self._job.leave_background:
                 await self._stay_for_background(held)
         except (asyncio.CancelledError, Fenced):
-            self._report(JobEvent.NOTICE, f"{held.name!r} was lost. The command gets SIGTERM")
+            self._front.report(JobEvent.NOTICE, f"{held.name!r} was lost. The command gets SIGTERM")
             await self._end_all()
             raise
 
@@ -128,7 +162,7 @@ class JobKeeper:
             signal.signal(number, signal.SIG_IGN)
         self._command = start(self._job.command, variables, self._signals)
         processes.drop_files(set(processes.inherited_files()) - {2})
-        self._report(JobEvent.STARTED, self._command)
+        self._front.report(JobEvent.STARTED, self._command)
 
     async def _stay_for_background(self, held: HeldClaim) -> None:
         """Wait for what the command has left running. Its caller need not, as with ``flock``."""
@@ -136,14 +170,14 @@ class JobKeeper:
             await self._until(lambda: self._childless)
         if not self._childless and (left := processes.descendants()):
             held.ensure()
-            self._report(
+            self._front.report(
                 JobEvent.NOTICE,
                 f"the command has left processes running ({', '.join(map(str, left[:10]))}). "
                 f"{held.name!r} stays held until they end. If they do not need it, use "
                 "--leave-background",
             )
             processes.drop_files({2})
-            self._report(JobEvent.LEFT, self._code)
+            self._front.report(JobEvent.LEFT, self._code)
         await self._until(lambda: self._childless)
 
     async def _end_all(self) -> None:
@@ -153,7 +187,7 @@ class JobKeeper:
                 processes.end_descendants, after_s, lambda: self._childless
             ):
                 notice = f"the command still ran {after_s:g} s after SIGTERM, and was killed"
-                self._report(JobEvent.NOTICE, notice)
+                self._front.report(JobEvent.NOTICE, notice)
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -162,24 +196,20 @@ class JobKeeper:
 
     def _read_signal(self, waiting: anyio.CancelScope) -> None:
         """Pass on a signal from the front. Before the start, it ends the wait instead."""
-        try:
-            message = self._channel.recv(1)
-        except ConnectionError:
-            message = b""
-        if not message:
-            asyncio.get_running_loop().remove_reader(self._channel)
+        received = self._front.receive()
+        if received is None:
             self._abandoned = True
             self._changed.set()
-        number = message[0] if message else signal.SIGKILL
+        number = received or signal.SIGKILL
         if self._command is None:
             self._end_wait(number % TO_GROUP, waiting)
-        elif message and number < TO_GROUP and self._code is None:
+        elif received and number < TO_GROUP and self._code is None:
             self._must_end |= number in (signal.SIGINT, signal.SIGTERM)
             processes.send(self._command, number)
 
     def _end_wait(self, number: int, waiting: anyio.CancelScope) -> None:
         """Give up waiting, if the signal would have ended the command."""
-        if number not in {*_HARMLESS, *self._signals.ignored, *self._signals.blocked}:
+        if is_fatal(number, self._signals):
             self._code = -number
             waiting.cancel()
 
@@ -195,24 +225,14 @@ class JobKeeper:
                 if pid != self._command or self._code is not None:
                     continue
                 if not os.WIFSTOPPED(status):
-                    self._signal_front(signal.SIGCONT)  # it may have stopped with the command
+                    self._front.signal(signal.SIGCONT)  # it may have stopped with the command
                 elif os.WSTOPSIG(status) == signal.SIGSTOP:
-                    self._signal_front(signal.SIGSTOP)
+                    self._front.signal(signal.SIGSTOP)
                 else:
-                    self._report(JobEvent.STOPPED, os.WSTOPSIG(status))
+                    self._front.report(JobEvent.STOPPED, os.WSTOPSIG(status))
                 if os.WIFEXITED(status) or os.WIFSIGNALED(status):
                     self._code = os.waitstatus_to_exitcode(status)
                     self._must_end |= self._code < 0
         except ChildProcessError:
             self._childless = True
         self._changed.set()
-
-    def _report(self, event: JobEvent, value: int | str | None) -> None:
-        """Send the front a message, without ever waiting for it. SIGCHLD makes it look."""
-        with suppress(OSError):
-            self._channel.send(bytes([event]) + str(value).encode(), socket.MSG_DONTWAIT)
-        self._signal_front(signal.SIGCHLD)
-
-    def _signal_front(self, number: int) -> None:
-        if os.getppid() == self._front:
-            processes.send(self._front, number)

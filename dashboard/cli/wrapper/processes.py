@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 STOPS: Final = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 """The signals of job control that stop a process."""
@@ -74,22 +74,48 @@ def is_stopped(pid: int) -> bool:
     return _stat(pid)[:1] == [b"T"]
 
 
+class Census(NamedTuple):
+    """The children and the session of each process, also of one that has ended but is not yet
+    collected."""
+
+    children: dict[int, list[int]]
+    sessions: dict[int, int]
+
+    def below(self, roots: Collection[int], spared: Collection[int] = ()) -> list[int]:
+        """The descendants of ``roots``, parents first, without ``spared`` and theirs."""
+        found, seen = list(roots), {*roots, *spared}
+        for parent in found:  # the list grows meanwhile
+            found.extend(pid for pid in self.children.get(parent, ()) if pid not in seen)
+            seen.update(self.children.get(parent, ()))
+        return found[len(roots) :]
+
+
+def census() -> Census:
+    """Look at all processes of the machine, one after the other."""
+    found = Census({}, {})
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit() and (fields := _stat(pid := int(entry.name))):
+            found.children.setdefault(int(fields[1]), []).append(pid)
+            found.sessions[pid] = int(fields[3])
+    return found
+
+
 def descendants(spared: Collection[int] = ()) -> list[int]:
     """The descendants of this process, parents first, without ``spared`` and theirs."""
-    children: dict[int, list[int]] = {}
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and (fields := _stat(int(entry.name))):
-            children.setdefault(int(fields[1]), []).append(int(entry.name))
-    found = [os.getpid()]
-    for parent in found:  # the list grows meanwhile
-        found.extend(pid for pid in children.pop(parent, ()) if pid not in spared)
-    return found[1:]
+    return census().below([os.getpid()], spared)
 
 
 def send(pid: int, number: int) -> None:
     """Send a signal, unless the process has ended or belongs to another user."""
     with suppress(ProcessLookupError, PermissionError):
         os.kill(pid, number)
+
+
+def terminate(pid: int) -> None:
+    """Send SIGTERM. A stopped process is continued, so that it can act on it."""
+    send(pid, signal.SIGTERM)
+    if is_stopped(pid):
+        send(pid, signal.SIGCONT)
 
 
 def end_descendants(
@@ -99,9 +125,7 @@ def end_descendants(
     Returns whether SIGKILL was needed."""
     kill_at_s = time.monotonic() + kill_after_s
     for pid in descendants(spared):
-        send(pid, signal.SIGTERM)
-        if is_stopped(pid):
-            send(pid, signal.SIGCONT)
+        terminate(pid)
     killed = False
     while not have_ended():
         if time.monotonic() >= kill_at_s:

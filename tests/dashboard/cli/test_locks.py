@@ -7,6 +7,7 @@ import select
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from functools import partial
@@ -121,6 +122,7 @@ def test_a_command_runs_while_its_lock_is_held(client):
         (row,) = Ran("locks", "--json").rows
         shown = {"kind": "lock", "name": "l", "token": lock.token, "waiting": False}
         assert shown.items() <= row.items()
+        assert row["value"] == f"admin@{socket.gethostname()} pid {os.getpid()}"
 
 
 @pytest.mark.slow
@@ -192,6 +194,7 @@ def test_a_signal_ends_the_wait_and_the_claim(client, start, send):
     with client.lock("l"):
         trex = start(*LOCK, "--", "true")
         until(lambda: len(client.locks()) == 2)
+        assert client.locks().rows[1].value.endswith(f" pid {trex.pid}")
         send(trex.pid, signal.SIGHUP)
         code, err = result(trex)
         assert code == 128 + signal.SIGHUP and "was not started" in err

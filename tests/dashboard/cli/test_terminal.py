@@ -74,6 +74,18 @@ lease revoke 1
 locks
 lock X --deadline 2 -- true
 elect X --deadline 2 -- true
+partitions add g X X2
+partitions
+partitions X
+partitions show g
+partitions show X
+partitions owner g X
+partitions owner g X3
+partitions drain g X
+partitions end-hold g X
+partitions drain g X --undo
+partitions remove g X2
+partitions run g --name X -- X
 txn txn.json
 watch --since 0 --count 5
 sql 'SELECT * FROM config, members' --listener here --read linearizable
@@ -150,7 +162,7 @@ def in_a_process(*words: str) -> str:
 
 
 def on_terminal(*words: str) -> str:
-    if words[0] in ("lock", "elect"):
+    if words[0] in ("lock", "elect") or words[:2] == ("partitions", "run"):
         return in_a_process(*words)
     screen = io.TextIOWrapper(io.BytesIO(), "utf-8", newline="", write_through=True)
     screen.isatty = lambda: True
@@ -171,6 +183,7 @@ def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
         cluster.start_voter(1)
         cluster.start_listener("here")
         with connect_blocking(deadline_s=60) as client, client.lock(X), client.election(X, X):
+            client.put(f"partitions/g/drained/{X}", '{"time_ms": 0}')
             shown = {}
             for line in LINES:
                 words = [word.replace("X", X) for word in shlex.split(line)]

@@ -5,7 +5,9 @@ from tests.mutants.tree import one
 FRONT = "dashboard/cli/wrapper/front.py"
 JOB = "dashboard/cli/wrapper/job.py"
 KEEPER = "dashboard/cli/wrapper/keeper.py"
+TREES = "dashboard/cli/wrapper/trees.py"
 TESTS = "dashboard/cli/test_locks.py"
+PARTITIONS = "dashboard/cli/test_partitions.py"
 
 MUTANTS = (
     one(
@@ -39,5 +41,29 @@ MUTANTS = (
         "mark = TO_GROUP if self._witness.has_received(number) or by_key else 0",
         "mark = 0 * TO_GROUP",
         f"{TESTS}::test_each_signal_arrives_once_whether_sent_to_trex_or_its_group",
+    ),
+    one(
+        "wrapper-mixes-up-orphans",
+        "the orphans of a command end with its own partition, and with no other",
+        JOB,
+        "            adopt_orphans()\n",
+        "",
+        f"{PARTITIONS}::test_a_partition_moves_only_when_its_whole_tree_has_ended",
+    ),
+    one(
+        "wrapper-forgets-unseen-orphans",
+        "an orphan of an unknown session counts for each command that has ended",
+        TREES,
+        "if session not in known]",
+        "if False]",
+        f"{PARTITIONS}::test_an_orphan_that_nobody_has_seen_ends_before_its_command_starts_again",
+    ),
+    one(
+        "wrapper-outlasts-its-lease",
+        "the commands of a lost lease get SIGKILL before the voters end it",
+        TREES,
+        "if not lease.held:",
+        "if False:",
+        "dashboard/cli/test_partition_views.py::test_sigkill_comes_before_a_lost_lease_ends",
     ),
 )

@@ -1,0 +1,220 @@
+"""The commands that show and change groups of workers."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    USAGE,
+    Call,
+    Key,
+    Rows,
+    end,
+    if_readable,
+    on_cluster,
+    outcome_text,
+    output,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client import Client
+
+partitions_app = typer.Typer(help="Share work among workers, and see who owns what.")
+
+Group = Annotated[str, typer.Argument(metavar="GROUP")]
+Names = Annotated[list[str], typer.Argument(metavar="NAME")]
+WorkerName = Annotated[str, typer.Argument(metavar="WORKER")]
+
+
+@contextmanager
+def _checking_names() -> Iterator[None]:
+    """The client raises ``ValueError`` for a name that nothing can have."""
+    try:
+        yield
+    except ValueError as error:
+        end(USAGE, str(error))
+
+
+@partitions_app.callback(invoke_without_command=True)
+@on_cluster()
+async def partitions(client: Client, call: Call) -> None:
+    """List the groups. The workers of a group share its partitions, so that each has one owner.
+
+    Without an owner are the partitions that are unowned, and those that are kept for a worker in
+    its grace time.
+    """
+    from trex_paxos.core.metadata.partitions.layout import PREFIX
+    from trex_paxos.dashboard.cli.commands.partitions import views
+
+    rows = [views.group_row(each, as_json=call.as_json) for each in await client.partitions.list()]
+    call.show(rows, if_readable(client, "There are no groups", PREFIX))
+
+
+@partitions_app.command("show")
+@on_cluster()
+async def partitions_show(client: Client, call: Call, group: Group) -> None:
+    """Show the workers of GROUP, who owns what and since when, and what is being handed over.
+
+    Partitions that are alike share a line. Of a large group, what needs attention comes first, and
+    only --json has all.
+    """
+    import msgspec
+
+    from trex_paxos.dashboard.cli.commands.partitions import views
+    from trex_paxos.voters.client.plan_steps import now_ms
+
+    with _checking_names():
+        info = await client.partitions.info(group)
+    if call.as_json:
+        call.show([msgspec.to_builtins(info)])
+        return
+    workers, shares = views.worker_rows(info), views.partition_rows(info, now_ms())
+    for at, rows in enumerate(filter(None, (workers, shares))):
+        if at:
+            with output():
+                print()
+        call.show(rows[: views.ROWS_MAX])
+    is_cut = max(len(workers), len(shares)) > views.ROWS_MAX
+    call.explain(views.paragraphs(info, is_cut=is_cut))
+
+
+@partitions_app.command("owner")
+@on_cluster()
+async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
+    """Show the partition of KEY, and its owner, address and token.
+
+    In a group of names, KEY is the name of the partition.
+    """
+    import msgspec
+
+    from trex_paxos.core.metadata.partitions.layout import Keys
+    from trex_paxos.core.metadata.partitions.view import route_of
+
+    entries = await client.list(Keys(group).prefix)
+    route = route_of({entry.key: entry for entry in entries}, group, key)
+    if route is None:
+        with _checking_names():
+            await client.partitions.info(group)  # it says why, if there is no group to be read
+        add = _command("add", group, key)
+        end(REFUSED, f"the group {group!r} has no partition {key!r}. {add} adds it")
+    return [msgspec.structs.asdict(route)]
+
+
+@partitions_app.command("add")
+@on_cluster()
+async def partitions_add(client: Client, group: Group, names: Names) -> Rows:
+    """Add partitions to a group of names, which is created if necessary.
+
+    Workers begin them at once. A name that is there already is not counted.
+    """
+    with _checking_names():
+        return [{"group": group, "added": await client.partitions.add(group, names)}]
+
+
+@partitions_app.command("remove")
+@on_cluster()
+async def partitions_remove(client: Client, group: Group, names: Names) -> Rows:
+    """Remove partitions from a group of names.
+
+    Their owners are told to stop; this does not wait for them. A name that is not there is not
+    counted.
+    """
+    with _checking_names():
+        return [{"group": group, "removed": await client.partitions.remove(group, names)}]
+
+
+@partitions_app.command("drain")
+@on_cluster(deadline=None)
+def partitions_drain(
+    call: Call,
+    group: Group,
+    worker: WorkerName,
+    deadline: Annotated[
+        float | None,
+        typer.Option(
+            "--deadline",
+            envvar="TREX_PARTITIONS_DRAIN_DEADLINE",
+            min=0,
+            help="Maximum seconds to wait for the worker (default: no limit).",
+        ),
+    ] = None,
+    undo: Annotated[
+        bool,
+        typer.Option(
+            "--undo", envvar="TREX_PARTITIONS_DRAIN_UNDO", help="Give the worker its share again."
+        ),
+    ] = False,
+) -> None:
+    """Move all partitions away from WORKER, and wait until it has released them.
+
+    It gets none until --undo, also after a restart. Exit code 4: it still owned some at the
+    deadline, and stays drained.
+    """
+    from trex_paxos.voters.driver.errors import Behind
+
+    async def drain(client: Client) -> None:
+        try:
+            with _checking_names():
+                await client.partitions.drain(group, worker, deadline_s=deadline)
+        except Behind as error:
+            end(NO_QUORUM, str(error))
+        call.show([{"group": group, "worker": worker, "drained": True}])
+        call.explain([(f"Worker {worker!r} owns no partitions now", _stays_drained(group, worker))])
+
+    async def undrain(client: Client) -> Rows:
+        with _checking_names():
+            await client.partitions.undrain(group, worker)
+        return [{"group": group, "worker": worker, "drained": False}]
+
+    if undo:
+        call.run(undrain, outcome_text)
+    else:
+        call.run(drain, lambda _: _may_be_drained(group, worker))
+
+
+@partitions_app.command("end-hold")
+@on_cluster()
+def partitions_end_hold(call: Call, group: Group, worker: WorkerName) -> None:
+    """Take all partitions from WORKER, which hangs.
+
+    It is drained, and gets the time to stop that it has asked for. Then its lease is ended. Work
+    that still runs there is kept from writing only by its fencing token.
+    """
+    from trex_paxos.dashboard.fmt import plural
+
+    async def end_hold(client: Client) -> None:
+        with _checking_names():
+            taken = await client.partitions.end_hold(group, worker)
+        call.show([{"group": group, "worker": worker, "drained": True, "taken": taken}])
+        what = f"Worker {worker!r} owns no partitions now. None had to be taken from it"
+        if taken:
+            what = (
+                f"Worker {worker!r} had not released {plural(taken, 'partition')}, so its lease "
+                "was ended. Its work may still run, and only the fencing token keeps that from "
+                "writing. End its process"
+            )
+        call.explain([(what, _stays_drained(group, worker))])
+
+    call.run(end_hold, lambda _: _may_be_drained(group, worker))
+
+
+def _command(verb: str, group: str, name: str, *options: str) -> str:
+    """A command line that can be copied, whatever ``name`` is."""
+    words = [*options, "--", name] if name.startswith("-") else [name, *options]
+    return f"`trex partitions {shlex.join([verb, group, *words])}`"
+
+
+def _stays_drained(group: str, worker: str) -> str:
+    undo = _command("drain", group, worker, "--undo")
+    return f"It stays drained, also after a restart. To give it work again: {undo}"
+
+
+def _may_be_drained(group: str, worker: str) -> str:
+    return f"The worker may be drained. To undo that: {_command('drain', group, worker, '--undo')}"

@@ -1,0 +1,151 @@
+"""The rows and sentences that ``trex partitions`` shows of a group."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, WorkerInfo
+from trex_paxos.dashboard.cli.common import Rows
+from trex_paxos.dashboard.fmt import age, count, plural
+
+ROWS_MAX: Final = 30
+"""A table of one group has at most this many rows."""
+LISTED_CHARS_MAX: Final = 40
+"""A list of partitions takes no further name beyond this length."""
+TROUBLED_MAX: Final = 5
+"""The troubles of this many workers are spelled out."""
+_STATES: Final = ("unowned", "kept", "moving", "owned")
+"""The states of a partition, the most urgent first."""
+
+
+def group_row(group: GroupInfo, *, as_json: bool) -> dict[str, object]:
+    """The totals of ``group``. Only workers that run are counted."""
+    states = Counter(each.state for each in group.partitions)
+    row: dict[str, object] = {
+        "group": group.name,
+        "partitions": len(group.partitions),
+        "workers": sum(each.is_running for each in group.workers),
+        "unowned": states["unowned"],
+        "kept": states["kept"],
+        "moving": states["moving"],
+    }
+    troubles = _trouble_counts(group.workers)
+    if as_json:
+        return row | troubles | {"count": group.count}
+    return row | {"troubles": _trouble_words(troubles)}
+
+
+def _trouble_counts(workers: Sequence[WorkerInfo]) -> dict[str, int]:
+    return {
+        "failing": sum(each.troubles.failing_count for each in workers),
+        "overdue": sum(each.troubles.overdue_count for each in workers),
+        "returned": sum(each.troubles.returned_count for each in workers),
+    }
+
+
+def _trouble_words(counts: dict[str, int]) -> list[str]:
+    return [f"{count(number)} {kind}" for kind, number in counts.items() if number]
+
+
+def worker_rows(group: GroupInfo) -> Rows:
+    """A row for each worker. If not all will be shown, the unusual ones come first."""
+    rows: Rows = [
+        {
+            "worker": each.name,
+            "state": each.state,
+            "address": each.address,
+            "weight": each.weight or None,
+            "owns": each.owns,
+            "assigned": each.assigned,
+            "troubles": _trouble_words(_trouble_counts([each])),
+        }
+        for each in group.workers
+    ]
+    if len(rows) > ROWS_MAX:
+        rows.sort(key=lambda row: (not row["troubles"], row["state"] == "working"))
+    return rows
+
+
+def partition_rows(group: GroupInfo, now_ms: int) -> Rows:
+    """A row for each set of partitions that differ only in their names, the most urgent first."""
+
+    def urgency(each: PartitionInfo) -> tuple[int, str, int]:
+        return _STATES.index(each.state), each.owner or "", each.since_ms
+
+    alike: dict[tuple[tuple[str, object], ...], list[str]] = {}
+    for each in sorted(group.partitions, key=urgency):
+        at_most = "" if each.is_since_exact else "at most "
+        cells = {
+            "state": each.state,
+            "owner": each.owner,
+            "for": at_most + age(now_ms - each.since_ms),
+            "token": each.token or None,
+            "next_owner": None if each.state == "owned" else each.assigned,
+        }
+        alike.setdefault(tuple(cells.items()), []).append(each.name)
+    return [
+        {"partitions": _listed(names, len(names), group), **dict(cells)}
+        for cells, names in alike.items()
+    ]
+
+
+def _listed(names: Sequence[str], total: int, group: GroupInfo) -> str:
+    """``names``, which may be a part of ``total``, in few words: "0-7, 12 and 40 more"."""
+    parts = _ranges(names) if group.count else [(name, 1) for name in names]
+    text, left = "", total
+    for part, size in parts:
+        if text and len(text) + len(part) > LISTED_CHARS_MAX:
+            break
+        text += f", {part}" if text else part
+        left -= size
+    return f"{text} and {count(left)} more" if left > 0 else text
+
+
+def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
+    """Numbers as ranges, each with its size."""
+    runs: list[list[str]] = []
+    for name in sorted(names, key=lambda each: (len(each), each)):
+        if runs and name.isdecimal() and runs[-1][-1] == str(int(name) - 1):
+            runs[-1].append(name)
+        else:
+            runs.append([name])
+    return [(f"{run[0]}-{run[-1]}" if run[1:] else run[0], len(run)) for run in runs]
+
+
+def paragraphs(group: GroupInfo, *, is_cut: bool) -> Iterator[tuple[str, str]]:
+    """The sentences below the tables, each with its advice."""
+    yield _summary(group)
+    troubled = [each for each in group.workers if any(_trouble_counts([each]).values())]
+    for worker in troubled[:TROUBLED_MAX]:
+        yield from _troubles(group, worker)
+    if is_cut or troubled[TROUBLED_MAX:]:
+        yield "Not all is shown", f"`trex partitions show {group.name} --json` has everything."
+
+
+def _summary(group: GroupInfo) -> tuple[str, str]:
+    if not group.partitions:
+        return "The group has no partitions", f"Add some: `trex partitions add {group.name} NAME`"
+    states = Counter(each.state for each in group.partitions)
+    counts = ", ".join(f"{count(states[each])} {each}" for each in _STATES[::-1] if states[each])
+    running = sum(each.is_running for each in group.workers)
+    text = f"{plural(len(group.partitions), 'partition')}: {counts}. {plural(running, 'worker')}"
+    if states["unowned"] and all(each.state != "working" for each in group.workers):
+        return text, "No worker takes partitions. Start one, or undo a drain."
+    return text, ""
+
+
+def _troubles(group: GroupInfo, worker: WorkerInfo) -> Iterator[tuple[str, str]]:
+    troubles, at = worker.troubles, f"At worker {worker.name!r}, the work on"
+    if troubles.failing:
+        names = _listed(list(troubles.failing), troubles.failing_count, group)
+        name, error = next(iter(troubles.failing.items()))
+        yield f"{at} {names} fails, and is started again", f"Partition {name}: {error}"
+    if troubles.overdue:
+        names = _listed(troubles.overdue, troubles.overdue_count, group)
+        advice = f"If it hangs: `trex partitions end-hold {group.name} WORKER`"
+        yield f"{at} {names} was told to stop, and has not", advice
+    if troubles.returned:
+        names = _listed(troubles.returned, troubles.returned_count, group)
+        yield f"{at} {names} has returned", "It starts again only with the next owner."

@@ -1,0 +1,183 @@
+"""The keeper of ``trex partitions run``: a worker whose function runs a command."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import signal
+import traceback
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Final, NamedTuple, TypeAlias
+
+import anyio
+import typer
+
+from trex_paxos.dashboard.cli.common import USAGE, Call, end, reports_errors
+from trex_paxos.dashboard.cli.wrapper import processes
+from trex_paxos.dashboard.cli.wrapper.job import TO_GROUP, CallerSignals, JobEvent, say
+from trex_paxos.dashboard.cli.wrapper.keeper import VARIABLE, FrontLine, is_fatal
+from trex_paxos.dashboard.cli.wrapper.trees import Tree, Trees
+from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr
+from trex_paxos.voters.client import Client
+from trex_paxos.voters.client.partitions.groups import STOP_S
+from trex_paxos.voters.client.partitions.runs import Partition
+from trex_paxos.voters.client.partitions.waiting import LOG
+from trex_paxos.voters.client.partitions.worker import Worker
+
+KILLED_S: Final = 2.0
+"""A command that still runs this many seconds after SIGKILL is reported as overdue."""
+_NOTICES: Final = {
+    "client.worker.joined": "worker {worker!r} has joined {group!r}",
+    "client.worker.waiting": "worker {worker!r} waits to join: {why}",
+    "client.worker.lost": "worker {worker!r} ends its commands and joins again: {why}",
+    "client.worker.failed": "worker {worker!r} gives up its lease: {why}",
+    "client.worker.refused": "a request of worker {worker!r} has failed, and is repeated: {why}",
+    "client.partition.overdue": "partition {partition!r}: the command has not ended in time",
+}
+"""The events of the worker that its user is told."""
+
+Join: TypeAlias = Callable[
+    [Client, Callable[[Partition], Awaitable[None]]], AbstractAsyncContextManager[Worker]
+]
+
+
+class PartitionJob(NamedTuple):
+    """The command for each partition, and the seconds from its SIGTERM to SIGKILL."""
+
+    command: list[str]
+    kill_after_s: float
+
+    @property
+    def stop_s(self) -> float:
+        """After this time, a command that was told to stop is overdue."""
+        return STOP_S if math.isinf(self.kill_after_s) else self.kill_after_s + KILLED_S
+
+
+class CommandError(Exception):
+    """A partition's command has failed, so the worker starts it again."""
+
+
+class _Notices(logging.Handler):
+    """Passes the worker's events to the front, which may wait for standard error."""
+
+    def __init__(self, front: FrontLine) -> None:
+        super().__init__()
+        self._front = front
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if text := _NOTICES.get(event_of(record)):
+            self._front.report(JobEvent.NOTICE, text.format_map(fields_of(record)))
+
+
+class PartitionKeeper:
+    """The keeper of all partitions of one worker."""
+
+    def __init__(self, job: PartitionJob, signals: CallerSignals, front: FrontLine) -> None:
+        self._job = job
+        self._signals = signals
+        self._front = front
+        self._trees = Trees(signals, job.kill_after_s)
+        self._variables: dict[str, str] = {}
+        self._turn = asyncio.Lock()
+        self._has_joined = False
+        self._must_leave = asyncio.Event()
+        self._abandoned = False
+
+    def run(self, call: Call, join: Join) -> None:
+        """Be a worker until a signal comes or the front dies, and report the exit code."""
+        os.setsid()  # no signal to the job may stop or end it
+        processes.rename(b"worker-keeper")
+        processes.adopt_orphans()
+        if not logs_to_stderr():
+            LOG.addHandler(_Notices(self._front))
+            LOG.setLevel(logging.INFO)
+        self._variables = call.exported
+        code = 0
+        try:
+            reports_errors(self._run)(call, join)
+        except typer.Exit as ended:
+            code = ended.exit_code
+        except Exception:  # noqa: BLE001 - the front ends the commands, because no result comes
+            traceback.print_exc()
+            return
+        self._front.report(JobEvent.ENDED, code)
+        if self._abandoned and self._has_joined:
+            say("trex was killed while it was a worker. Its commands were ended")
+
+    def _run(self, call: Call, join: Join) -> None:
+        try:
+            call.run(lambda client: self._be_worker(join(client, self._work)))
+        except ValueError as error:
+            end(USAGE, str(error))
+
+    async def _be_worker(self, worker: AbstractAsyncContextManager[Worker]) -> None:
+        # Not in a task group, which would wrap the worker's errors. Without this task nothing would
+        # end the commands, so the keeper then dies, and leaves that to the front.
+        collecting = asyncio.create_task(self._trees.run())
+        collecting.add_done_callback(_exit_if_failed)
+        try:
+            with anyio.CancelScope() as joining:
+                loop = asyncio.get_running_loop()
+                loop.add_reader(self._front.channel, self._read_signal, joining)
+                async with worker:
+                    self._has_joined = True
+                    await self._must_leave.wait()
+        finally:
+            collecting.cancel()
+
+    def _read_signal(self, joining: anyio.CancelScope) -> None:
+        number = self._front.receive()
+        self._abandoned = number is None
+        if number is None or is_fatal(number % TO_GROUP, self._signals):
+            self._must_leave.set()
+            if not self._has_joined:
+                joining.cancel()
+
+    async def _work(self, partition: Partition) -> None:
+        """Run the command. The partition is released only when this has returned."""
+        tree = await self._start(partition)
+        try:
+            await tree.ended.wait()
+        finally:
+            await self._trees.end(tree)
+            if tree.was_killed:
+                self._tell(partition, "the command still ran after SIGTERM, and was killed")
+        if tree.code:
+            why = _ending_of(tree.code)
+            self._tell(partition, f"{why}. It is started again")
+            raise CommandError(why)
+        self._tell(partition, "the command has ended with exit code 0. It is not started again")
+
+    async def _start(self, partition: Partition) -> Tree:
+        # A start takes milliseconds. Hundreds in one turn of the loop would delay the renewals.
+        async with self._turn:
+            await asyncio.sleep(0)
+            variables = self._variables | {
+                "TREX_PARTITION_GROUP": partition.group,
+                "TREX_PARTITION": partition.name,
+                VARIABLE: str(partition.ensure()),
+            }
+            lease = partition._lease  # noqa: SLF001 - SIGKILL must come before it can have ended
+            try:
+                return self._trees.start(self._job.command, variables, lease)
+            except OSError as error:
+                self._tell(partition, f"no process can be started: {error.strerror}")
+                raise
+
+    def _tell(self, partition: Partition, text: str) -> None:
+        self._front.report(JobEvent.NOTICE, f"partition {partition.name!r}: {text}")
+
+
+def _ending_of(code: int) -> str:
+    if code < 0:
+        return f"signal {-code} ({signal.strsignal(-code)}) has ended the command"
+    return f"the command has ended with exit code {code}"
+
+
+def _exit_if_failed(task: asyncio.Task[None]) -> None:
+    if not task.cancelled():
+        traceback.print_exception(task.exception())
+        os._exit(1)

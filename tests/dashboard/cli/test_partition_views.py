@@ -1,0 +1,63 @@
+"""What ``trex partitions show`` makes of a group, and when a command's tree gets SIGKILL."""
+
+import signal
+from types import SimpleNamespace
+
+import pytest
+
+from trex_paxos.core.metadata.partitions.layout import Troubles
+from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, WorkerInfo
+from trex_paxos.dashboard.cli.commands.partitions import views
+from trex_paxos.dashboard.cli.wrapper import processes, trees
+
+
+def owned(name, owner="a", token=7):
+    return PartitionInfo(str(name), "owned", owner, None, token, owner, 1000)
+
+
+def worker(name, **troubles):
+    return WorkerInfo(name, "working", True, None, 1, 20, 20, Troubles(**troubles))
+
+
+def test_alike_partitions_share_a_row_and_the_urgent_come_first():
+    partitions = (
+        *map(owned, (0, 1, 2, 9, 10, 12)),
+        PartitionInfo("3", "moving", "a", None, 7, "b", 1000),
+        PartitionInfo("4", "unowned", None, None, 0, "c", 31_000, is_since_exact=False),
+    )
+    rows = views.partition_rows(GroupInfo("g", 13, partitions, ()), 61_000)
+    assert [tuple(row.values()) for row in rows] == [
+        ("4", "unowned", None, "at most 30 s", None, "c"),
+        ("3", "moving", "a", "60 s", 7, "b"),
+        ("0-2, 9-10, 12", "owned", "a", "60 s", 7, None),
+    ]
+
+
+def test_a_large_group_has_short_lists_and_its_troubles_first():
+    partitions = tuple(owned(n, f"w{n % 2}") for n in range(10_000))
+    hangs = worker("z", overdue=("5", "6"), overdue_count=25)
+    group = GroupInfo("g", 10_000, partitions, (*(worker(f"w{n}") for n in range(499)), hangs))
+    listed = views.partition_rows(group, 0)[0]["partitions"]
+    assert listed == "0, 2, 4, 6, 8, 10, 12, 14, 16, 18, 20, 22 and 4,988 more"
+    assert views.worker_rows(group)[0]["troubles"] == ["25 overdue"]
+    assert [words for words, _ in views.paragraphs(group, is_cut=True)] == [
+        "10,000 partitions: 10,000 owned. 500 workers",
+        "At worker 'z', the work on 5-6 and 23 more was told to stop, and has not",
+        "Not all is shown",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("held", "sure_until_s", "kill_at_s"),
+    [(True, 200, 110), (False, 100, 101), (False, 108, 101), (False, 50, 100)],
+    ids=["moved", "lapsed", "revoked", "after a pause"],
+)
+def test_sigkill_comes_before_a_lost_lease_ends(monkeypatch, held, sure_until_s, kill_at_s):
+    sent = []
+    monkeypatch.setattr(processes, "is_stopped", lambda _: False)
+    monkeypatch.setattr(processes, "send", lambda _, number: sent.append((number, trees.clock_s())))
+    tree = trees.Tree(5, SimpleNamespace(held=held, sure_until_s=sure_until_s, ttl_ms=12_000))
+    for now_s in range(100, 111):
+        monkeypatch.setattr(trees, "clock_s", lambda now_s=now_s: now_s)
+        tree.signal([5], 10)
+    assert sent[:2] == [(signal.SIGTERM, 100), (signal.SIGKILL, kill_at_s)]
