@@ -36,6 +36,7 @@ TOTALS = {
     "listeners.source": "whatever comes is counted",
     "node.report": "a report that cannot be read still counts as one",
     "node.wait_note": "a note that cannot be read counts as none",
+    "partitions.record": "a record that cannot be read counts as none",
     "node.version": "a text that is no version counts as none",
 }
 """Those whose answer to bad input is no exception that the table of outcomes could show."""
@@ -110,6 +111,7 @@ KNOWN = {
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/nodes/faults.py": "node.report",
     "trex_core/metadata/nodes/notes.py": "node.wait_note",
+    "trex_core/metadata/partitions/layout.py": "partitions.record",
     "trex_core/node/stamps.py": "node.request",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
