@@ -80,6 +80,7 @@ soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s=
     .venv/bin/python -m tests.simulator --locks --events 3000 --seeds {{seeds}}
     .venv/bin/python -m tests.simulator --spares --seeds {{seeds}}
     .venv/bin/python -m tests.node.simulation --seeds {{seeds}}
+    .venv/bin/python -m tests.partitions.simulation --seeds {{seeds}}
     .venv/bin/python -m tests.fuzz --cases {{cases}}
     .venv/bin/python -m tests.adversary.journal
     .venv/bin/python -m tests.adversary --datagrams {{datagrams}}
@@ -105,6 +106,10 @@ bench-nodes *args:
 # whether the guide's store serves on during each of eleven faults, and its speed beside 0.3.0
 bench-availability *args:
     .venv/bin/python -m benchmarks.availability {{args}}
+
+# how long a join, a stop and a death interrupt partitions, beside kazoo on Debian's ZooKeeper
+bench-partitions *args:
+    .venv/bin/python -m benchmarks.partitions {{args}}
 
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
