@@ -95,7 +95,7 @@ class _SignalWitness:
             signal.pthread_sigmask(signal.SIG_BLOCK, _ALL)
             unwanted.close()
             processes.drop_files({2})
-            processes.rename(b"signal-witness")
+            processes.set_title(b"signal-witness")
             while asked := front.recv(1):
                 received = signal.sigtimedwait(asked, 0) is not None
                 undone = _UNDONE_BY.get(asked[0], frozenset()) & signal.sigpending()

@@ -97,7 +97,7 @@ class JobKeeper:
 
     def run(self, call: Call, hold: Hold) -> None:
         """Wait for the lock, run the job, and report its result."""
-        processes.rename(b"lock-keeper")
+        processes.set_title(b"lock-keeper")
         processes.adopt_orphans()
         try:
             reports_errors(self._run)(call, hold)

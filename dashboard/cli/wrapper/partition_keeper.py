@@ -89,7 +89,7 @@ class PartitionKeeper:
     def run(self, call: Call, join: Join) -> None:
         """Be a worker until a signal comes or the front dies, and report the exit code."""
         os.setsid()  # no signal to the job may stop or end it
-        processes.rename(b"worker-keeper")
+        processes.set_title(b"worker-keeper")
         processes.adopt_orphans()
         if not logs_to_stderr():
             LOG.addHandler(_Notices(self._front))

@@ -32,7 +32,7 @@ def end_with_parent() -> None:
     _libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM))
 
 
-def rename(title: bytes) -> None:
+def set_title(title: bytes) -> None:
     """Show ``title`` as the name and command line of this forked process. A signal that is sent to
     ``trex`` by name then reaches only the process that the caller started."""
     with suppress(OSError, ValueError):

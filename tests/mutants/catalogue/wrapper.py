@@ -22,8 +22,8 @@ MUTANTS = (
         "wrapper-dies-with-its-job",
         "a signal to the job does not reach the process that holds the lock",
         JOB,
-        "        os.setsid()\n",
-        "",
+        "        os.setsid()\n        os.write(",
+        "        os.write(",
         f"{TESTS}::test_the_lock_is_held_until_the_last_process_has_ended",
     ),
     one(

@@ -1,5 +1,5 @@
 """``trex partitions``: what an operator does to a group (``groups``), what is shown of it
-(``views``), and a worker that runs a command (``run``)."""
+(``views``, ``advice``), and a worker that runs a command (``run``)."""
 
 from __future__ import annotations
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from trex_paxos.dashboard.cli.commands.partitions.advice import command_line
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
@@ -19,7 +19,6 @@ from trex_paxos.dashboard.cli.common import (
     end,
     if_readable,
     on_cluster,
-    outcome_text,
     output,
 )
 
@@ -47,8 +46,8 @@ def _checking_names() -> Iterator[None]:
 async def partitions(client: Client, call: Call) -> None:
     """List the groups. The workers of a group share its partitions, so that each has one owner.
 
-    Without an owner are the partitions that are unowned, and those that are kept for a worker in
-    its grace time.
+    A partition without an owner counts as kept if it waits for a worker in its grace time, and
+    else as unowned.
     """
     from trex_paxos.core.metadata.partitions.layout import PREFIX
     from trex_paxos.dashboard.cli.commands.partitions import views
@@ -102,7 +101,7 @@ async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
     if route is None:
         with _checking_names():
             await client.partitions.info(group)  # it says why, if there is no group to be read
-        add = _command("add", group, key)
+        add = command_line("add", group, key)
         end(REFUSED, f"the group {group!r} has no partition {key!r}. {add} adds it")
     return [msgspec.structs.asdict(route)]
 
@@ -174,7 +173,7 @@ def partitions_drain(
         return [{"group": group, "worker": worker, "drained": False}]
 
     if undo:
-        call.run(undrain, outcome_text)
+        call.run(undrain)
     else:
         call.run(drain, lambda _: _may_be_drained(group, worker))
 
@@ -205,16 +204,11 @@ def partitions_end_hold(call: Call, group: Group, worker: WorkerName) -> None:
     call.run(end_hold, lambda _: _may_be_drained(group, worker))
 
 
-def _command(verb: str, group: str, name: str, *options: str) -> str:
-    """A command line that can be copied, whatever ``name`` is."""
-    words = [*options, "--", name] if name.startswith("-") else [name, *options]
-    return f"`trex partitions {shlex.join([verb, group, *words])}`"
-
-
 def _stays_drained(group: str, worker: str) -> str:
-    undo = _command("drain", group, worker, "--undo")
+    undo = command_line("drain", group, worker, "--undo")
     return f"It stays drained, also after a restart. To give it work again: {undo}"
 
 
 def _may_be_drained(group: str, worker: str) -> str:
-    return f"The worker may be drained. To undo that: {_command('drain', group, worker, '--undo')}"
+    undo = command_line("drain", group, worker, "--undo")
+    return f"The worker may be drained. To undo that: {undo}"

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, WorkerInfo
+from trex_paxos.dashboard.cli.commands.partitions.advice import command_line
 from trex_paxos.dashboard.cli.common import Rows
 from trex_paxos.dashboard.fmt import age, count, plural
 
@@ -144,7 +145,7 @@ def _troubles(group: GroupInfo, worker: WorkerInfo) -> Iterator[tuple[str, str]]
         yield f"{at} {names} fails, and is started again", f"Partition {name}: {error}"
     if troubles.overdue:
         names = _listed(troubles.overdue, troubles.overdue_count, group)
-        advice = f"If it hangs: `trex partitions end-hold {group.name} WORKER`"
+        advice = f"If it hangs: {command_line('end-hold', group.name, worker.name)}"
         yield f"{at} {names} was told to stop, and has not", advice
     if troubles.returned:
         names = _listed(troubles.returned, troubles.returned_count, group)
