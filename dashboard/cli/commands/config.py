@@ -255,7 +255,8 @@ def config_export(
 
     The cluster's internal keys (those that begin with trex/, the progress of imports, and plans of
     the ring) are left out, unless --prefix names them. The keys of etcd's clients below trex/bytes/
-    are included. Leases, slots and versions are not.
+    are included. Leases, slots and versions are not, nor the owners, workers and assignments of
+    groups of partitions.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.dashboard.keyfiles import bulk, formats
@@ -266,7 +267,7 @@ def config_export(
         entries = await client.list(prefix, linearizable=not local)
         if (note := if_readable(client, "This is all", prefix)) != "This is all":
             say(note)
-        exported = (each for each in entries if bulk.is_exported(each.key, prefix))
+        exported = bulk.exported(entries, prefix)
         values = {each.key: text_or_bytes(each.raw) for each in exported}
         with output():
             for piece in formats.written(values, format_):
