@@ -20,10 +20,12 @@ from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable, line_o
 COLUMNS: Final = (
     Column("name", "group, partition", 20, grows=28),
     Column("state", "state", 24),
-    Column("waited", "no owner for", 12, right=True),
+    Column("waited", "no owner for", 14),
     Column("worker", "worker", 14, grows=40),
 )
 NO_GROUPS: Final = "There is no group of workers."
+STATE_ROWS_MAX: Final = 8
+"""The most rows for one state of a group, so that a large group does not hide the others."""
 DETAIL_LINES: Final = 4
 """The height of the text below the table, which is on the selected group."""
 _STATES: Final[dict[str, Level]] = {
@@ -53,7 +55,7 @@ class PartitionsPane(Pane):
     TITLE = "Partitions"
     HELP = """\
 The workers of a **group** share its **partitions**, and each partition has one owner. Below each
-group are those that are not simply owned:
+group are those that are not simply owned, up to 8 of each kind:
 
 - **unowned**: nobody works on it. The worker beside it should. "up to" means that all workers died
   before this dashboard started, so nobody knows the time.
@@ -159,7 +161,7 @@ def _rows_of(group: GroupInfo) -> Iterator[tuple[_Key, _Row]]:
         ),
     )
     for state, partitions in by_state.items():
-        for each in partitions:
+        for each in sorted(partitions, key=lambda each: each.since_ms)[:STATE_ROWS_MAX]:
             worker = each.owner or each.assigned or ""
             row = _Row(state, _STATES[state], worker, each if each.owner is None else None)
             yield (group.name, each.name), row

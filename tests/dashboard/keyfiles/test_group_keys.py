@@ -4,11 +4,10 @@ import json
 
 import pytest
 
-from tests.core.metadata.partitions.records import assigned, below, entries, group, working
+from tests.core.metadata.partitions.records import assigned, below, group, working
 from tests.dashboard.keyfiles import test_bulk
 from tests.dashboard.keyfiles.test_bulk import config, put, stored
 from trex_paxos.core.metadata.partitions.layout import Mark, Troubles
-from trex_paxos.dashboard.keyfiles import bulk
 
 fake, portal, file = test_bulk.fake, test_bulk.portal, test_bulk.file
 DEFINED = group("g", names="a") | below("g", {"drained/x": Mark(1)})
@@ -17,9 +16,9 @@ OWNERS = "partitions/g/owners/"
 USERS = {"partitions/db/group": "a", "partitions/db/owners/1": "ann", "partitions/g/readme": "hi"}
 
 
-def test_an_export_has_the_definition_of_a_group_but_not_its_live_keys():
-    found = bulk.exported(entries(DEFINED | LIVE | USERS), "")
-    assert {each.key for each in found} == {*DEFINED, *USERS}
+def test_an_export_has_the_definition_of_a_group_but_not_its_live_keys(fake):
+    put(fake, **DEFINED, **LIVE, **USERS)
+    assert json.loads(config("export", "--format", "json").out) == DEFINED | USERS
 
 
 @pytest.mark.parametrize(
