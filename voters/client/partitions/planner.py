@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, TypeVar
 
@@ -95,7 +96,8 @@ class Planner:
         )
         transactions = planned(keys, seen, planner_slot, now_ms())
         for transaction in transactions:
-            done = await self._client.execute(transaction)
+            # No deadline: a plan that is applied after the next read would wake nobody.
+            done = await self._client.execute(transaction, deadline_s=math.inf)
             assert isinstance(done, TxnDone)
             if not done.held:
                 break

@@ -208,13 +208,15 @@ class _Membership:
                 slot = entry.slot
 
     async def _report_troubles(self, lease: HeldLease) -> None:
-        key, reported = self._keys.troubles + self._settings.name, Troubles()
+        key = self._keys.troubles + self._settings.name
+        reported: Troubles | None = Troubles()
         with self._observing() as signal:
             while True:
                 troubles = self._runs.troubles()
                 if troubles == reported:
                     await signal.wait()
                     continue
+                reported = None  # a write without an answer may still be applied
                 with suppress(TrexError):
                     await self._client.put(key, text_of(troubles), lease=lease.id)
                     reported = troubles
@@ -243,15 +245,10 @@ class _Membership:
 
     async def _check_cluster(self) -> None:
         """Refuse what can be known before any wait or write."""
-        level = (await self._client.driver.find_leader()).level
-        if level < PARTITIONS_LEVEL:
-            raise Rejected(
-                Reason.LEVEL,
-                f"Workers need feature level {PARTITIONS_LEVEL}, and the cluster is at {level}. "
-                "Upgrade all voters and listeners (`trex upgrade` lists them), then run "
-                "`trex upgrade raise`",
-            )
+        driver = self._client.driver
+        # This read connects to the leader, which tells the level. So no other voter is asked.
         group = await self._client.get(self._keys.group)
+        await driver._reach_level(PARTITIONS_LEVEL, "be a worker", driver.deadline_s)  # noqa: SLF001
         with refusals():
             steps.checked_group(self._keys, group, self._settings.partitions, now_ms())
 
