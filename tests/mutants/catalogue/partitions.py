@@ -233,6 +233,22 @@ MUTANTS = (
         f"{SIMULATED}one_change[hang]",
     ),
     one(
+        "partitions-6-late-report",
+        "a report that is applied late is corrected",
+        WORKER,
+        "reported = None  # a write",
+        "pass  # a write",
+        f"{SIMULATED}a_report_that_is_applied_late_is_corrected",
+    ),
+    one(
+        "partitions-7-late-plan",
+        "a planner reads again only when its plan can no longer be applied",
+        PLANNER,
+        "execute(transaction, deadline_s=math.inf)",
+        "execute(transaction)",
+        f"{SIMULATED}a_plan_that_is_applied_late_is_corrected",
+    ),
+    one(
         "partitions-7-owner-outlives-lease",
         "the grants of a dead worker end with its lease",
         STEPS,

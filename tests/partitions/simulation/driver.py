@@ -86,11 +86,8 @@ class Driver:
                 raise
             return version
 
-    async def find_leader(self, deadline_s=None):
-        def serve(reply):
-            reply(SimpleNamespace(level=self._voters.state.level))
-
-        return await self._ask(("find_leader",), serve, deadline_s)
+    async def _reach_level(self, level, _what, _deadline_s):
+        assert self._voters.state.level >= level
 
     def lose(self):
         pass
