@@ -19,7 +19,7 @@ from trex_paxos.dashboard.cli.common import USAGE, Call, end, reports_errors
 from trex_paxos.dashboard.cli.wrapper import processes
 from trex_paxos.dashboard.cli.wrapper.job import TO_GROUP, CallerSignals, JobEvent, say
 from trex_paxos.dashboard.cli.wrapper.keeper import VARIABLE, FrontLine, is_fatal
-from trex_paxos.dashboard.cli.wrapper.trees import Tree, Trees
+from trex_paxos.dashboard.cli.wrapper.trees import KILLED_S, Tree, Trees
 from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.partitions.groups import STOP_S
@@ -27,8 +27,6 @@ from trex_paxos.voters.client.partitions.runs import Partition
 from trex_paxos.voters.client.partitions.waiting import LOG
 from trex_paxos.voters.client.partitions.worker import Worker
 
-KILLED_S: Final = 2.0
-"""A command that still runs this many seconds after SIGKILL is reported as overdue."""
 _NOTICES: Final = {
     "client.worker.joined": "worker {worker!r} has joined {group!r}",
     "client.worker.waiting": "worker {worker!r} waits to join: {why}",
@@ -126,6 +124,7 @@ class PartitionKeeper:
                     self._has_joined = True
                     await self._must_leave.wait()
         finally:
+            await self._trees.end_all()  # a worker without a lease leaves its overdue runs behind
             collecting.cancel()
 
     def _read_signal(self, joining: anyio.CancelScope) -> None:

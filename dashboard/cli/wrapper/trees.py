@@ -21,6 +21,9 @@ from trex_paxos.dashboard.cli.wrapper.job import CallerSignals, start_apart
 from trex_paxos.voters.client.leases import DRIFT, HeldLease
 from trex_paxos.voters.driver.connection_state import clock_s
 
+KILLED_S: Final = 2.0
+"""A process that still exists this many seconds after SIGKILL cannot be ended."""
+
 
 def last_chance_s(ttl_ms: int) -> float:
     """Seconds from the loss of a lease to SIGKILL: half of the margin by which a client gives a
@@ -40,12 +43,12 @@ class Tree:
         self.ended: Final = asyncio.Event()
         """No process of it is left."""
         self.sessions: Final = {pid}
-        self._lease = lease
+        self.lease: Final = lease
         self._kill_at_s: float | None = None
 
     def signal(self, members: list[int], kill_after_s: float) -> None:
         """Send its ``members`` SIGTERM at the first call, and SIGKILL when their time is up."""
-        now_s, lease = clock_s(), self._lease
+        now_s, lease = clock_s(), self.lease
         if self._kill_at_s is None:
             self._kill_at_s = now_s + kill_after_s
             for pid in members:
@@ -79,6 +82,14 @@ class Trees:
         tree.must_end = True
         self._wake.set()
         await tree.ended.wait()
+
+    async def end_all(self) -> None:
+        """End the trees that are left when their leases are gone, as far as SIGKILL can."""
+        left = list(self._trees)
+        patience_s = max((last_chance_s(tree.lease.ttl_ms) for tree in left), default=0)
+        with anyio.move_on_after(patience_s + KILLED_S, shield=True):
+            for tree in left:
+                await self.end(tree)
 
     async def run(self) -> None:
         """Collect and end processes until cancelled."""

@@ -6,6 +6,7 @@ import re
 import shlex
 import signal
 import subprocess
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -52,11 +53,11 @@ class Group:
         self.folder = folder
         self.workers = []
 
-    def run(self, name, script, *options):
+    def run(self, name, script, *options, program=(TREX,)):
         words = ["partitions", "run", self.name, "--name", name, "--ttl", "600", *options]
         with (self.folder / f"{name}.err").open("a") as err:
             process = subprocess.Popen(
-                [TREX, *words, "--", "sh", "-c", script],
+                [*program, *words, "--", "sh", "-c", script],
                 cwd=self.folder,
                 stderr=err,
                 start_new_session=True,
@@ -196,6 +197,20 @@ def test_a_worker_that_is_cut_off_kills_its_commands_and_joins_again(cluster, gr
     assert group.starts(len(before) + 1)[-1].token > before[-1].token
     assert "ends its commands and joins again" in group.read("a.err")
     assert group.read("overlaps") == ""
+
+
+def test_a_worker_that_loses_its_lease_while_it_leaves_kills_an_overdue_command(group):
+    impatient = (
+        "from trex_paxos.dashboard.cli.wrapper import partition_keeper as keeper; "
+        "keeper.STOP_S = 0; from trex_paxos.commands import trex; trex()"
+    )
+    options = ("--count", "1", "--ttl", "12", "--kill-after", "inf")
+    worker = group.run("a", STUBBORN, *options, program=(sys.executable, "-c", impatient))
+    (start,) = group.starts(1)
+    worker.terminate()
+    until(lambda: "was told to stop, and has not" in group.do("show").out)
+    follow_advice(group.do("show").out)
+    assert worker.wait(SOON_S) == common.REFUSED and not start.lives
 
 
 def test_a_failed_command_starts_again_and_one_that_returned_does_not(group):
