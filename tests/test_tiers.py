@@ -25,6 +25,7 @@ FEATURES = {
     "trex import": "e2e/test_client.py::test_an_import_goes_on_through_killed_leaders",
     "plans of the ring": "e2e/operations/test_changing_ring.py::test_the_commands_of_the_page_move_the_data_first",
     "nodes of a store": "node/test_node.py::test_a_node_returns_with_what_it_has_missed_and_nothing_moves",
+    "shared work": "partitions/test_worker.py::test_a_join_and_a_stop_move_only_what_they_must",
     "changing the voters": "e2e/operations/test_voters_verbs.py::test_the_commands_of_the_page_replace_add_and_remove",
     "backup and restore": "e2e/operations/test_recovery.py::test_all_five_voters_are_lost_and_a_backup_brings_them_back",
     "salvage": "e2e/operations/test_recovery.py::test_two_survivors_of_five_are_put_together",

@@ -51,7 +51,7 @@ def sql(
     Tables: members, ring, config, leases, leased, locks, elections, voters, commits, history,
     ballots, listener; for all rings: rings, ring_members, ring_ranges, ring_shares. The state at an
     earlier slot: members_at(slot), config_at(slot), ring_members_at(slot), diff(a, b). For
-    nodes of a store: ring_nodes, ring_health, ring_zone_loss, ring_plans.
+    nodes of a store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
     """
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError

@@ -4,7 +4,8 @@ The voters know nothing of groups. A group is a set of keys (``layout``), which 
 by transactions (``steps``). One worker at a time is the *planner*: it writes down which worker
 should have which partitions (``assignment``, ``planning``). That is only advice. A worker owns a
 partition while the partition's owner key is on its lease, so a slow or deposed planner can delay
-work, but cannot cause two owners. ``view`` reads a group for operators and routers.
+work, but cannot cause two owners. ``view`` reads a group for operators and routers, and
+``observer`` follows it over time.
 
 The code cites these rules:
 

@@ -42,8 +42,8 @@ class Planner:
         self._keys = keys
         self._own = Planning(worker, lease)
         self._worker = worker
-        self._partitions: Sequence[str] = numbered(count)
-        self._has_names = not count
+        self._count = count
+        self._names: Sequence[str] = ()
         self._names_slot = -1
         """The slot of the group's key before the names were last read."""
 
@@ -111,10 +111,12 @@ class Planner:
         return watched
 
     async def _read_partitions(self) -> Sequence[str]:
-        if self._has_names and (slot := await self._slot_of(self._keys.group)) != self._names_slot:
-            self._partitions = tuple(await self._read(self._keys.names, Mark))
+        if self._count:
+            return numbered(self._count)
+        if (slot := await self._slot_of(self._keys.group)) != self._names_slot:
+            self._names = tuple(await self._read(self._keys.names, Mark))
             self._names_slot = slot
-        return self._partitions
+        return self._names
 
     async def _read(self, prefix: str, kind: type[R]) -> dict[str, Stored[R]]:
         return records_below(prefix, await self._client.list(prefix), kind)
