@@ -17,6 +17,9 @@ from trex_paxos import connect
 from trex_paxos.voters import Partition
 
 CONNECT_S = 120.0
+CONNECTING_MAX = 10
+"""Workers of one process that connect at a time. Hundreds of TLS handshakes in one busy event loop
+would all run out of time together, which workers with processes of their own do not."""
 
 
 def _note(kind: str, worker: str, partitions: Iterable[str]) -> None:
@@ -25,6 +28,7 @@ def _note(kind: str, worker: str, partitions: Iterable[str]) -> None:
 
 def trex(names: Sequence[str], group: str, count: int, ttl_ms: int) -> None:
     """Be these workers until SIGTERM. Each has its own connection and lease."""
+    connecting = asyncio.Semaphore(CONNECTING_MAX)
 
     async def be(name: str, must_stop: asyncio.Event) -> None:
         async def work(partition: Partition) -> None:
@@ -34,11 +38,11 @@ def trex(names: Sequence[str], group: str, count: int, ttl_ms: int) -> None:
             finally:
                 _note("end", name, [partition.name])
 
-        async with (
-            connect(deadline_s=CONNECT_S) as client,
-            client.partitions.worker(group, work, count=count, name=name, ttl_ms=ttl_ms),
-        ):
-            await must_stop.wait()
+        async with connect(deadline_s=CONNECT_S) as client:
+            async with connecting:
+                await client.get(group)  # any request makes it connect
+            async with client.partitions.worker(group, work, count=count, name=name, ttl_ms=ttl_ms):
+                await must_stop.wait()
 
     async def be_all() -> None:
         must_stop = asyncio.Event()
