@@ -25,6 +25,14 @@ def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
         yield _overdue(group, worker)
     if failing := [each for each in group.workers if each.troubles.failing_count]:
         yield _failing(group, failing)
+    if idle := [each for each in group.workers if each.troubles.returned_count]:
+        total = sum(each.troubles.returned_count for each in idle)
+        words = (
+            f"{plural(total, 'function has', 'functions have')} returned, so nobody works on "
+            f"{_some(idle[0].troubles.returned)}"
+        )
+        advice = "If that is not meant, let the function raise, or restart its worker."
+        yield _finding(group, "note", words, advice)
     if kept := [each for each in group.partitions if each.state == "kept"]:
         words = (
             f"{plural(len(kept), 'partition')} kept for a worker in its grace time, without an "
@@ -70,6 +78,8 @@ def _overdue(group: GroupInfo, worker: WorkerInfo) -> Finding:
         f"Such a partition cannot move. {_show(group)} has the details. If the worker hangs, "
         f"`trex partitions end-hold {arguments}` takes all its partitions."
     )
+    if not worker.owns:
+        advice = "It has lost its partitions, but that work may still run. End its process."
     return _finding(group, "warn", words, advice, short)
 
 

@@ -101,6 +101,33 @@ async def test_a_thread_that_outlives_its_cancelled_task_keeps_the_partition(
         may_end.set()
 
 
+async def test_a_failed_function_is_not_called_again_while_its_thread_runs(client, monkeypatch):
+    monkeypatch.setattr(runs, "PAUSE_S_MIN", 0)
+    has_begun, may_end, calls = threading.Event(), threading.Event(), []
+
+    def slow():
+        has_begun.set()
+        may_end.wait(60)
+
+    async def fail():
+        await until_async(has_begun.is_set)
+        raise TimeoutError
+
+    async def work(_):
+        calls.append(may_end.is_set())
+        if calls[1:]:
+            await anyio.sleep_forever()
+        await asyncio.gather(asyncio.to_thread(slow), fail())
+
+    async with client.partitions.worker("mail", work, count=1):
+        try:
+            await info_when(client, lambda info: info.workers[0].troubles.failing or calls[1:])
+        finally:
+            may_end.set()
+        await until_async(lambda: calls[1:])
+    assert calls == [False, True]
+
+
 async def test_a_function_that_raises_is_shown_and_called_again(client, monkeypatch):
     monkeypatch.setattr(runs, "PAUSE_S_MIN", 0.001)
     monkeypatch.setattr(runs, "RECOVERED_S", 0.05)

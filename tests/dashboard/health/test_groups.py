@@ -43,6 +43,12 @@ def examined(values):
             "2 functions fail, such as that of partition 0: OSError: x",
             "`trex partitions show g`",
         ),
+        (
+            WELL | below("g", {"troubles/-a b": Troubles(returned=("1",), returned_count=1)}),
+            "note",
+            "1 function has returned, so nobody works on partition 1",
+            "restart its worker",
+        ),
     ],
 )
 def test_each_trouble_is_named_with_the_command_that_helps(values, level, words, advice):

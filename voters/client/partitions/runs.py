@@ -123,8 +123,11 @@ class Run:
         try:
             await self._call_until_stopped()
         finally:
-            if isinstance(self.partition, Partition):
-                await pool_threads.wait_for_threads(self.partition.fence)
+            await self._wait_for_threads()
+
+    async def _wait_for_threads(self) -> None:
+        if isinstance(self.partition, Partition):
+            await pool_threads.wait_for_threads(self.partition.fence)
 
     async def _call_until_stopped(self) -> None:
         pause_s = PAUSE_S_MIN
@@ -142,6 +145,7 @@ class Run:
             if anyio.current_time() - began_s >= RECOVERED_S:
                 pause_s = PAUSE_S_MIN
             self._set_failure(shortened(error_text(error)))
+            await self._wait_for_threads()  # no token could tell two calls of one grant apart
             await anyio.sleep(pause_s)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
         if not self.is_stopping:

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 LEAVE_S: Final = 5.0
 """Seconds that a worker's last requests may take. After that, its lease is left to expire."""
+NOTICE_S: Final = 1.0
+"""A worker that takes longer to leave says why, so that nobody presses Ctrl-C again."""
 REPORT_S: Final = 1.0
 """A worker writes its troubles at most once in this many seconds."""
 JOIN_TRIES: Final = 20
@@ -310,6 +312,17 @@ class _Membership:
             step = steps.leaving(self._keys, self._settings.name, presence, is_for_good, now_ms())
             with suppress(TrexError):
                 await self._client.execute(step, deadline_s=LEAVE_S)
+        with anyio.move_on_after(NOTICE_S) as scope:
+            await self._wait_for_runs()
+        if scope.cancelled_caught:
+            why = (
+                f"{len(self._runs.by_name)} functions still run. If this program is interrupted "
+                "now, they may go on beside the next owner"
+            )
+            self._log(logging.WARNING, "client.worker.stopping", why=why)
+            await self._wait_for_runs()
+
+    async def _wait_for_runs(self) -> None:
         runs = self._runs.by_name.values()
         with self._observing(self._news):
             while any(run.partition.held or not run.is_overdue for run in runs):

@@ -94,7 +94,7 @@ def partition_rows(group: GroupInfo, now_ms: int) -> Rows:
 
 def _listed(names: Sequence[str], total: int, group: GroupInfo) -> str:
     """``names``, which may be a part of ``total``, in few words: "0-7, 12 and 40 more"."""
-    parts = _ranges(names) if group.count else [(name, 1) for name in names]
+    parts = _ranges(names) if group.count else [(_quoted(name), 1) for name in names]
     text, left = "", total
     for part, size in parts:
         if text and len(text) + len(part) > LISTED_CHARS_MAX:
@@ -102,6 +102,11 @@ def _listed(names: Sequence[str], total: int, group: GroupInfo) -> str:
         text += f", {part}" if text else part
         left -= size
     return f"{text} and {count(left)} more" if left > 0 else text
+
+
+def _quoted(name: str) -> str:
+    """``name``, so that it does not look like several."""
+    return repr(name) if " " in name or "," in name else name
 
 
 def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
@@ -146,6 +151,8 @@ def _troubles(group: GroupInfo, worker: WorkerInfo) -> Iterator[tuple[str, str]]
     if troubles.overdue:
         names = _listed(troubles.overdue, troubles.overdue_count, group)
         advice = f"If it hangs: {command_line('end-hold', group.name, worker.name)}"
+        if not worker.owns:
+            advice = "It has lost its partitions, but that work may still run. End its process"
         yield f"{at} {names} was told to stop, and has not", advice
     if troubles.returned:
         names = _listed(troubles.returned, troubles.returned_count, group)
