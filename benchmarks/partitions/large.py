@@ -13,6 +13,8 @@ from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 
 PROCESSES = 2
+NEW_CLUSTER_S = 15.0
+"""A new cluster writes a slot of its own within this time, which the rest must not count."""
 SETTLE_AIM_S = 30.0
 AIM_WORKERS = 100
 """The aim is for groups of up to this size."""
@@ -39,6 +41,7 @@ def _measure(cluster: LocalCluster, workers: int, asked: Namespace) -> None:
         for process in range(PROCESSES):
             group.start(len(range(process, workers, PROCESSES)))
         group.settle()
+        time.sleep(max(0.0, began_s + NEW_CLUSTER_S - time.monotonic()))
         settled_s, settled_slot, grants = group.last_note_s - began_s, log_end(), group.grants
         aim = {"ratio": settled_s / SETTLE_AIM_S} if workers <= AIM_WORKERS else {}
         show_case(
