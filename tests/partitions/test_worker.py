@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextlib import suppress
 
 import anyio
 import pytest
@@ -13,7 +14,8 @@ from tests.waiting import until_async
 from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected, do
-from trex_paxos.voters.client.partitions import runs, worker
+from trex_paxos.voters.client.api import keeper_of
+from trex_paxos.voters.client.partitions import owning, runs, worker
 
 pytestmark = pytest.mark.anyio
 
@@ -223,6 +225,24 @@ async def test_a_worker_joins_again_after_its_lease_has_ended(client, crew):
         await until_async(lambda: len(crew.starts) == 4)
         await crew.reaches(a=2)
         assert all(first.partitions[name] > token for name, token in old.items())
+
+
+async def test_a_grant_that_arrives_with_the_loss_of_the_lease_blocks_nothing(
+    client, crew, monkeypatch
+):
+    carry_out = owning.Owning._carry_out
+
+    async def answer_too_late(self, step):
+        done = await carry_out(self, step)
+        monkeypatch.undo()
+        keeper_of(client).lose(self._lease)
+        with suppress(asyncio.CancelledError):  # the answer wins the race with the cancellation
+            await anyio.sleep_forever()
+        return done
+
+    monkeypatch.setattr(owning.Owning, "_carry_out", answer_too_late)
+    async with crew.worker(client, "a", count=2):
+        await crew.reaches(a=2)
 
 
 async def test_a_grace_time_keeps_partitions_unless_the_worker_leaves_for_good(client, crew):

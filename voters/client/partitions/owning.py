@@ -113,7 +113,9 @@ class Owning:
         return self._is_wanted(name) and name not in self._tokens and name not in self._waiting
 
     def _is_wanted(self, name: str) -> bool:
-        return name in self._assigned and not self._runs.is_closed
+        # An answer may come after the runs were stopped, and nothing would stop a later one.
+        is_over = self._runs.is_closed or self._lease.lost.is_set()
+        return name in self._assigned and not is_over
 
     async def _take(self, names: list[str], tasks: TaskGroup) -> None:
         owner = Owner(self._worker, self._address, now_ms())

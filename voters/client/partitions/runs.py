@@ -141,15 +141,13 @@ class Run:
                 self.has_returned = True
                 self._set_failure("")
                 self._log(logging.INFO, "client.partition.returned", "it is not called again")
-                break
+                await anyio.sleep_forever()  # it keeps the partition, which it would only get again
             if anyio.current_time() - began_s >= RECOVERED_S:
                 pause_s = PAUSE_S_MIN
             self._set_failure(shortened(error_text(error)))
             await self._wait_for_threads()  # no token could tell two calls of one grant apart
             await anyio.sleep(pause_s)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
-        if not self.is_stopping:
-            await anyio.sleep_forever()  # it keeps the partition, which it would only get again
 
     async def _call(self) -> BaseException | None:
         """Call the function. Logs and returns what it raises."""
