@@ -142,6 +142,7 @@ class Run:
                 self._set_failure("")
                 self._log(logging.INFO, "client.partition.returned", "it is not called again")
                 await anyio.sleep_forever()  # it keeps the partition, which it would only get again
+                return
             if anyio.current_time() - began_s >= RECOVERED_S:
                 pause_s = PAUSE_S_MIN
             self._set_failure(shortened(error_text(error)))
