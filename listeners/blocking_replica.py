@@ -21,8 +21,8 @@ from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.listeners.read_replica import DEADLINE_S, ReadReplica, open_replica
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.cluster_file import ClusterSource
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.methods import Method
+from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import service_of
 
 T = TypeVar("T")
 _WHAT: Final = "read replica"

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from typing import Any, Final, NoReturn, TypeAlias
 
 from trex_paxos.core.metadata.calls import BUCKETS
-from trex_paxos.service.buckets import bucket_of
-from trex_paxos.service.definition import Service
+from trex_paxos.service.definition.keys import bucket_of
+from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import Service
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.methods import Method
 
 Target: TypeAlias = Callable[..., Any]
 _TARGET: Final = "_trex_target"

@@ -20,9 +20,9 @@ from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.methods import Method
-from trex_paxos.service.sharded import ShardedMachine
+from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.shards.machine import ShardedMachine
 
 DEADLINE_S: Final = 5.0
 """The default deadline of a read replica's waits, in seconds."""

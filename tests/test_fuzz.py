@@ -79,7 +79,7 @@ KNOWN = {
     "trex_core/wire/frames.py": "wire.",
     "trex_core/metadata/commands.py": "metadata.",
     "trex_core/metadata/calls.py": "calls.",
-    "src/trex_paxos/service/codec.py": "service.",
+    "src/trex_paxos/service/values/codec.py": "service.",
     **{
         f"src/trex_paxos/service/values/{name}.py": "service."
         for name in (
@@ -94,16 +94,16 @@ KNOWN = {
         )
     },
     "voters/storage/results.py": None,  # entries of a fixed size, each with a checksum
-    "src/trex_paxos/service/meaning.py": None,  # what its own voter wrote
-    "src/trex_paxos/service/forms/pieces.py": "service.",
-    "src/trex_paxos/service/objects/table.py": "objects.",
-    "src/trex_paxos/service/replays/kept_calls.py": "objects.",
-    "src/trex_paxos/service/replays/code.py": None,  # what its own voter wrote
+    "src/trex_paxos/service/calls/meaning.py": None,  # what its own voter wrote
+    "src/trex_paxos/service/snapshots/pieces.py": "service.",
+    "src/trex_paxos/service/snapshots/objects/table.py": "objects.",
+    "src/trex_paxos/service/calls/kept_calls.py": "objects.",
+    "src/trex_paxos/service/calls/fingerprint.py": None,  # what its own voter wrote
     "src/trex_paxos/service/values/constraints.py": "service.",
     "src/trex_paxos/service/values/steps.py": "service.",
     "src/trex_paxos/service/values/zones.py": "objects.",
     "src/trex_paxos/service/dumps/showing.py": "dumps.dump",
-    "src/trex_paxos/service/sharded.py": "shards.",
+    "src/trex_paxos/service/shards/machine.py": "shards.",
     "src/trex_paxos/service/dumps/checking.py": "dumps.load",
     "src/trex_paxos/service/dumps/dumping.py": "dumps.dump",
     "voters/shards/groups.py": None,  # the result of a request, from a voter by TLS
@@ -129,7 +129,7 @@ KNOWN = {
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
-    "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
+    "src/trex_paxos/service/snapshots/sqlite_pages.py": None,  # what SQLite has just serialised
     "listeners/etcd/wire/mapping.py": "etcd.",
     "listeners/etcd/wire/http2/connection.py": "etcd.http2",
     "listeners/etcd/wire/http2/headers.py": "etcd.http2",

@@ -18,7 +18,7 @@ from trex_paxos.core.seed import SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, encode_snapshot
 from trex_paxos.service import query
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.shards.machine import machine_for
 
 MODULE = "benchmarks.dashboard.dumps"
 

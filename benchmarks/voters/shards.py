@@ -39,7 +39,7 @@ from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.service import command, query
-from trex_paxos.service.buckets import bucket_of
+from trex_paxos.service.definition.keys import bucket_of
 from trex_paxos.voters.shards.groups import ShardGroup, find_groups, open_groups
 from trex_paxos.voters.shards.mover import BucketProgress, Mover
 

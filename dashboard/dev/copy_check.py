@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.calls import Raised, encode_call_result, without_texts
+from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.methods import Method
 
 CALLS_MAX: Final = 100
 """A method is no longer checked after this many calls in a row without a clock or chance."""

@@ -39,7 +39,7 @@ from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.runtime.process import BROKEN
 
 if TYPE_CHECKING:
-    from trex_paxos.service.definition import Service
+    from trex_paxos.service.definition.service import Service
 
 START_S: Final = 120.0
 """Seconds that each step of the start may take on a busy machine."""
@@ -273,7 +273,7 @@ def _until_signal() -> Iterator[list[int]]:
 
 def _load(service: str) -> Service:
     from trex_paxos.service import ServiceError
-    from trex_paxos.service.definition import load_service, service_of
+    from trex_paxos.service.definition.service import load_service, service_of
 
     try:
         return service_of(load_service(service))

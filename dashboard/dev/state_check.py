@@ -11,11 +11,11 @@ from functools import partial
 from typing import Final
 
 from trex_paxos.dashboard.dev.copy_check import CopyCheck
-from trex_paxos.service import state
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.methods import Method
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.shards.machine import machine_for
+from trex_paxos.service.snapshots import state
 
 SMALL_BYTES: Final = 16_000
 """The size up to which a state, or a bucket, is checked after each command."""
@@ -31,7 +31,7 @@ class StateCheck:
     def __init__(self, cls: type, report: Callable[[str], None]) -> None:
         self._service = service_of(cls)
         self._report = report
-        has_database = bool(self._service.pristine.databases)
+        has_database = bool(self._service.initial.databases)
         self._small_bytes = SMALL_DATABASE_BYTES if has_database else SMALL_BYTES
         self._bytes_left = CHECKS_MAX * self._small_bytes
         self._slot = 0

@@ -34,7 +34,7 @@ from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
-from trex_paxos.service.calling.results import json_of_result
+from trex_paxos.service.values.for_callers.results import json_of_result
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 

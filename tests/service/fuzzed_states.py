@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 from tests.fuzz.mutate import spoilt
 from tests.service.local import Local
 from trex_paxos.service import command
-from trex_paxos.service.replays.kept_calls import KeptCalls
+from trex_paxos.service.calls.kept_calls import KeptCalls
 
 
 class Diary:

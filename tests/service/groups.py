@@ -8,7 +8,8 @@ from tests.service.local import Local
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import BucketPart, BucketRead, BucketStep, Returned, ShardsInit
 from trex_paxos.service import command, current, query
-from trex_paxos.service.buckets import StepResult, bucket_of, data_hash
+from trex_paxos.service.definition.keys import bucket_of
+from trex_paxos.service.shards.buckets import StepResult, data_hash
 
 KEY = "ann"
 BUCKET = bucket_of(KEY)

@@ -2,8 +2,8 @@
 
 from trex_paxos.core.metadata.calls import Raised, Returned, decode_call_result
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
-from trex_paxos.service.outcomes import error_of
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.calls.outcomes import error_of
+from trex_paxos.service.shards.machine import machine_for
 
 
 class Local:

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from trex_paxos.service.codec import Codec
+from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.packing import DEPTH_MAX, check_depth, decode_untyped
 
 BIG = 10**5000

@@ -25,8 +25,8 @@ from pydantic import (
 from tests.service.local import Local
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import ServiceError, command
-from trex_paxos.service.codec import Codec
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.values.codec import Codec
 
 
 def even(number):

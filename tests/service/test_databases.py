@@ -10,7 +10,7 @@ from tests.service.local import Local
 from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service import command
-from trex_paxos.service.databases import begun, ended, load_pages, settings_of, why_lost
+from trex_paxos.service.definition.databases import begun, ended, load_pages, settings_of, why_lost
 
 with_autocommit = pytest.mark.skipif(
     sys.version_info < (3, 12), reason="autocommit is new in Python 3.12"

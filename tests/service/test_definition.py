@@ -14,7 +14,7 @@ from tests.service.local import Local
 from tests.service.test_codec import Colour, Node, Point
 from trex_paxos.core.metadata.calls import decode_request
 from trex_paxos.service import ServiceError, command, query
-from trex_paxos.service.definition import load_service, service_of
+from trex_paxos.service.definition.service import load_service, service_of
 from trex_paxos.service.machine import ServiceMachine
 
 GOOD = "\n@command\ndef good(self) -> None: ..."

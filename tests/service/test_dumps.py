@@ -27,7 +27,7 @@ from trex_paxos.service import bucket_of, command
 from trex_paxos.service.dumps.checking import parsed
 from trex_paxos.service.dumps.dumping import DumpError, SavedService, ServiceDump
 from trex_paxos.service.dumps.loading import seed_of
-from trex_paxos.service.forms import typed
+from trex_paxos.service.snapshots import typed
 
 
 def backup(local, data=None, **tail):

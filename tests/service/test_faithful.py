@@ -22,9 +22,9 @@ from tests.service.local import Local
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.calls import Lost, ServiceCall, decode_request, encode_request
 from trex_paxos.service import ServiceError, command, query
-from trex_paxos.service.codec import Codec
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.forms.typed import PIECE_ITEMS
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.snapshots.typed import PIECE_ITEMS
+from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.hashes import EQUAL_HASHES_MAX
 from trex_paxos.service.values.packing import encode_unsorted
 

@@ -25,7 +25,7 @@ from tests.service.local import Local
 from tests.service.test_schemas import fits, parsed, value_of
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import ServiceError, command, query
-from trex_paxos.service.calling.results import json_of_result
+from trex_paxos.service.values.for_callers.results import json_of_result
 
 KEY = SecretStr("hush")
 

@@ -15,8 +15,8 @@ import pytest
 
 from tests.service.local import Local
 from trex_paxos.service import ServiceError, command
-from trex_paxos.service.codec import Codec
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.kinds import Unfaithful, Walk
 from trex_paxos.service.values.objects import blank_struct, set_stored
 from trex_paxos.service.values.packing import encode_unsorted

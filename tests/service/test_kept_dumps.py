@@ -25,8 +25,8 @@ from tests.service.test_kept import (
     noted,
 )
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
-from trex_paxos.service import command, query, state
-from trex_paxos.service.forms import typed
+from trex_paxos.service import command, query
+from trex_paxos.service.snapshots import state, typed
 
 
 def holding(annotation, value):

@@ -15,7 +15,7 @@ from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import Declined, ServiceCall, joined_state, split_state
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError, bucket_of, command, query
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ClassTooOld
 from trex_paxos.service.values.packing import encode_unsorted
 

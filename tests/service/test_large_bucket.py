@@ -20,10 +20,11 @@ from trex_paxos.core.metadata.calls import (
     decode_call_result,
     encode_request,
 )
-from trex_paxos.service import bucket_of, command, sharded
-from trex_paxos.service.buckets import PART_BYTES
-from trex_paxos.service.forms import typed
-from trex_paxos.service.forms.typed import PIECE_ITEMS
+from trex_paxos.service import bucket_of, command
+from trex_paxos.service.shards import machine as sharded
+from trex_paxos.service.shards.buckets import PART_BYTES
+from trex_paxos.service.snapshots import typed
+from trex_paxos.service.snapshots.typed import PIECE_ITEMS
 
 FREED_BY = SimpleQueue()
 

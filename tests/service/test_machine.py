@@ -22,9 +22,9 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.service import command, current, query
-from trex_paxos.service.context import with_room
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.outcomes import error_of
+from trex_paxos.service.calls.outcomes import error_of
+from trex_paxos.service.definition.context import with_room
+from trex_paxos.service.definition.service import service_of
 
 
 class OverdrawnError(Exception):

@@ -12,8 +12,8 @@ import pytest
 from tests.service.groups import BUCKET, KEY, Diaries, LocalGroup
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import BucketPart, BucketPlace, BucketStep, Moved, ShardsInit
-from trex_paxos.service import sharded
-from trex_paxos.service.buckets import founded, last_step, place_after
+from trex_paxos.service.shards import machine as sharded
+from trex_paxos.service.shards.buckets import founded, last_step, place_after
 
 NAMES = ("a", "b", "c")
 STATUSES = ("none", "serving", "frozen", "dropped", "refused")

@@ -10,8 +10,8 @@ import pytest
 from trex_paxos import BaseTrexError
 from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.service import command
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.outcomes import error_of, raised_of
+from trex_paxos.service.calls.outcomes import error_of, raised_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.voters import ConfigError, Fenced
 
 

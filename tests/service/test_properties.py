@@ -14,7 +14,7 @@ from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
-from trex_paxos.service.forms import typed
+from trex_paxos.service.snapshots import typed
 
 HARMLESS = ("member_added", "field_added", "reordered")
 """The edits that a new version must be allowed."""

@@ -17,8 +17,8 @@ from tests.service.local import Local
 from tests.service.programs import Program
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import command, query
-from trex_paxos.service.calling.results import json_of_result
-from trex_paxos.service.schemas import VALUES_MAX
+from trex_paxos.service.calls.schemas import VALUES_MAX
+from trex_paxos.service.values.for_callers.results import json_of_result
 
 T = TypeVar("T")
 

@@ -21,10 +21,11 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
-from trex_paxos.service import command, query, sharded, state
-from trex_paxos.service.buckets import StepResult, founded
-from trex_paxos.service.forms import typed
+from trex_paxos.service import command, query
 from trex_paxos.service.machine import ClassTooOld
+from trex_paxos.service.shards import machine as sharded
+from trex_paxos.service.shards.buckets import StepResult, founded
+from trex_paxos.service.snapshots import state, typed
 
 NOWHERE, SERVED = BucketPlace(), StepResult(BucketPlace("serving", 2))
 ENTRIES = [f"entry {number}" for number in range(9)]

@@ -16,8 +16,8 @@ from tests.voters.here import SOON_S
 from tests.voters.server.test_voter import no_archive
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import BucketPlace, ShardsInit
-from trex_paxos.service.buckets import StepResult
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.shards.buckets import StepResult
+from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.server.archive_process import ArchiveChild
 

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from trex_paxos.service.sqlite_pages import scrubbing
+from trex_paxos.service.snapshots.sqlite_pages import scrubbing
 
 STATEMENTS = (
     "INSERT INTO t(a, b) VALUES ('aN', printf('%.Nc', 'x'))",

@@ -15,7 +15,7 @@ from trex_paxos.core.metadata.encoding import pieces_in
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import command, query
-from trex_paxos.service.forms.typed import PIECE_ITEMS
+from trex_paxos.service.snapshots.typed import PIECE_ITEMS
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
 

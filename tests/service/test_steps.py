@@ -17,7 +17,7 @@ from pydantic import BaseModel, Field, Json
 from tests.service.local import Local
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import command
-from trex_paxos.service.schemas import VALUES_MAX
+from trex_paxos.service.calls.schemas import VALUES_MAX
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.service.values.steps import STEPS_MAX, PackedCounts, values_in_json
 

@@ -16,9 +16,9 @@ import pytest
 from tests.service.local import Local
 from tests.service.objects.holding import holder, holding
 from trex_paxos.core.machine import StateOvertaken, StateUnwritable
-from trex_paxos.service import ServiceError, command, query, state
-from trex_paxos.service.forms import typed
-from trex_paxos.service.judge.portrait import Difference, Portrait, TrialSide
+from trex_paxos.service import ServiceError, command, query
+from trex_paxos.service.snapshots import state, typed
+from trex_paxos.service.snapshots.verify.portrait import Difference, Portrait, TrialSide
 from trex_paxos.service.values.kinds import Walk
 
 TOKYO = dt.timezone(dt.timedelta(hours=9))
@@ -165,7 +165,7 @@ def test_below_level_7_an_int_in_a_float_is_converted_with_a_warning():
 def test_the_trial_finds_what_a_codec_loses(monkeypatch):
     live = Local(Stock, level=7)
     live.machine.instance.fees.append(1)
-    monkeypatch.setattr("trex_paxos.service.forms.trial.Walk", lambda **_: Walk(is_state=True))
+    monkeypatch.setattr("trex_paxos.service.snapshots.trial.Walk", lambda **_: Walk(is_state=True))
     assert repr(live.restored().machine.instance.fees) == "[1]"
     assert "Stock.fees[0] is an int" in live.machine.notices.texts[0]
 

@@ -15,7 +15,7 @@ from tests.testing import planted
 from tests.testing.subjects import Faulty, Forgets, OwnSnapshot, OwnStamp, Right, StartsWrong
 from trex_paxos.core.metadata.calls import decode_request
 from trex_paxos.service import ServiceError, command
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.testing import NotDeterministic, check_deterministic
 from trex_paxos.testing.call_lists import listed_calls
 

@@ -7,7 +7,8 @@ import pytest
 from tests.voters.here import SOON_S
 from trex_paxos import connect_service, connect_service_blocking
 from trex_paxos.dashboard.dev.state_check import SMALL_BYTES
-from trex_paxos.service import command, query, state
+from trex_paxos.service import command, query
+from trex_paxos.service.snapshots import state
 from trex_paxos.testing import (
     NotRestorable,
     open_cluster,

@@ -25,9 +25,9 @@ from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
-from trex_paxos.service.definition import Service, service_of
-from trex_paxos.service.methods import Method
-from trex_paxos.service.outcomes import error_of
+from trex_paxos.service.calls.outcomes import error_of
+from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import Service, service_of
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import (
     Failed,

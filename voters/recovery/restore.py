@@ -44,9 +44,9 @@ from trex_paxos.core.snapshot import (
     snapshot_digest,
 )
 from trex_paxos.core.wire.messages import Kind
+from trex_paxos.service.calls.fingerprint import code_of
+from trex_paxos.service.calls.kept_calls import KeptCall, KeptCalls, checksum_of
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.replays.code import code_of
-from trex_paxos.service.replays.kept_calls import KeptCall, KeptCalls, checksum_of
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file

@@ -26,8 +26,8 @@ def machine_named(service: str | None, machine: str | None = None) -> Machine | 
 
 def _service(path: str) -> Machine:
     from trex_paxos.service import ServiceError
-    from trex_paxos.service.definition import load_service
-    from trex_paxos.service.sharded import machine_for
+    from trex_paxos.service.definition.service import load_service
+    from trex_paxos.service.shards.machine import machine_for
 
     try:
         return machine_for(load_service(path))

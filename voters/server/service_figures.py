@@ -12,7 +12,7 @@ from trex_paxos.core.monitoring.alarms import one_line
 from trex_paxos.core.monitoring.services import pack_buckets
 from trex_paxos.core.wire.messages import MethodFigures, ServiceFigures
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.sharded import Holdings
+from trex_paxos.service.shards.machine import Holdings
 
 PAGE_S: Final = 0.2
 """Minimum time between two tips with a page, in seconds. The others have more listeners."""

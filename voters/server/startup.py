@@ -34,7 +34,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.durable import sync_path, write_whole
 from trex_paxos.runtime.http.binding import HttpOptions, bound
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.machine_check import MachineCheck

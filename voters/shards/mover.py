@@ -27,7 +27,7 @@ from trex_paxos.core.metadata.calls import (
     moved_to,
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
-from trex_paxos.service.buckets import StepResult, founded, last_step
+from trex_paxos.service.shards.buckets import StepResult, founded, last_step
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.voters.shards.groups import (

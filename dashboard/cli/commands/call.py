@@ -238,7 +238,7 @@ def _print(result: bytes, *, as_json: bool) -> None:
     import msgspec
 
     from trex_paxos.dashboard.fmt import json_line, visible
-    from trex_paxos.service.calling.results import json_of_result
+    from trex_paxos.service.values.for_callers.results import json_of_result
 
     is_terminal = sys.stdout.isatty()
     text = json_line(msgspec.Raw(json_of_result(result)), for_terminal=is_terminal)

@@ -165,7 +165,7 @@ def load(
     from trex_paxos.runtime import files
     from trex_paxos.runtime.durable import write_whole
     from trex_paxos.service import ServiceError
-    from trex_paxos.service.definition import load_service
+    from trex_paxos.service.definition.service import load_service
     from trex_paxos.service.dumps.checking import parsed
     from trex_paxos.service.dumps.dumping import DumpError
     from trex_paxos.service.dumps.loading import seed_of

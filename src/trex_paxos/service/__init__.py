@@ -5,8 +5,8 @@ command, :data:`current` has the time and the random numbers that are equal at e
 docs/guides/service.md.
 """
 
-from trex_paxos.service.buckets import bucket_of
-from trex_paxos.service.context import current
-from trex_paxos.service.marks import ServiceError, command, query
+from trex_paxos.service.definition.context import current
+from trex_paxos.service.definition.keys import bucket_of
+from trex_paxos.service.definition.marks import ServiceError, command, query
 
 __all__ = ["ServiceError", "bucket_of", "command", "current", "query"]

@@ -7,12 +7,13 @@ from itertools import compress
 from operator import call, gt
 from typing import Any, TypeVar
 
-from trex_paxos.service.databases import file_of
-from trex_paxos.service.deferred import UnreadStates
-from trex_paxos.service.definition import Service, making, refusal, why_unannotated
-from trex_paxos.service.marks import ServiceError
-from trex_paxos.service.objects.classes import anatomy_of
-from trex_paxos.service.state import faults_of, why_not_restorable
+from trex_paxos.service.definition.class_info import class_info_of
+from trex_paxos.service.definition.databases import file_of
+from trex_paxos.service.definition.marks import ServiceError
+from trex_paxos.service.definition.service import Service, making, refusal, why_unannotated
+from trex_paxos.service.snapshots.deferred import UnreadStates
+from trex_paxos.service.snapshots.objects.constants import constants_of
+from trex_paxos.service.snapshots.state import faults_of, why_not_restorable
 
 _T = TypeVar("_T")
 
@@ -23,12 +24,12 @@ def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  #
     title = service.cls.__name__
     with making(service.cls):
         instance = run(service.cls)
-    service.pristine  # noqa: B018 - the kinds learn from it
+    service.initial  # noqa: B018 - the kinds learn from it
     if service.has_own_snapshot:
         faults = []
     else:
         # Read now, before a command or a deployment can change them.
-        service.constants, service.shared_variables, service.object_versions  # noqa: B018
+        constants_of(service), service.shared_variables, service.object_versions
         faults = _faults_of_holders(service, instance)
         if not service.asks_for_objects and (untyped := _faults_of_types(service, instance)):
             raise refusal(service.cls, faults + untyped, is_of_state=True)
@@ -41,19 +42,19 @@ def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  #
 
 def _faults_of_holders(service: Service, instance: object) -> list[str]:
     """What a restore could not put where the new instance expects it."""
-    title, pristine = service.cls.__name__, service.pristine
+    title, initial = service.cls.__name__, service.initial
     faults = [
         f"a database's function, or an attribute that is no state, holds a part of {title}.{name}, "
         f"and would keep the old one after a restore. Let it read `self.{name}` each time, as a "
         "lambda does"
-        for name in sorted(pristine.held_within)
+        for name in sorted(initial.held_within)
     ]
-    if anatomy_of(service.cls).is_opaque:
+    if class_info_of(service.cls).is_opaque:
         faults.append(
             f"{title} has a native base class, whose data a snapshot would lose. Keep an object "
             "of that class in an attribute instead"
         )
-    for name in pristine.settings:
+    for name in initial.settings:
         database = getattr(instance, name)
         if database is getattr(service.cls, name, None):
             faults.append(f"all instances share {title}.{name}. Set it in __init__")
@@ -66,7 +67,7 @@ def _faults_of_holders(service: Service, instance: object) -> list[str]:
 
 
 def _faults_of_types(service: Service, instance: object) -> list[str]:
-    title, pristine = service.cls.__name__, service.pristine
+    title, initial = service.cls.__name__, service.initial
     faults, fit = why_unannotated(instance, (*service.attributes, *service.not_state)), []
     for name, codec in service.attributes.items():
         value: Any = getattr(instance, name, None)
@@ -74,15 +75,15 @@ def _faults_of_types(service: Service, instance: object) -> list[str]:
             faults.append(f"{title}.{name} has no value. Set it in __init__")
         elif codec and value is getattr(service.cls, name, None) and not value.__hash__:
             faults.append(f"all instances share {title}.{name}. Set it in __init__")
-        elif codec or name not in pristine.settings:
+        elif codec or name not in initial.settings:
             fit.append(name)
     return faults + [f"after __init__, {each}" for each in faults_of(service, instance, fit)]
 
 
 def check_separate(service: Service, one: object, other: object) -> None:
     """Raise :class:`ServiceError` if two new instances share an attribute that can change."""
-    databases = service.pristine.databases
-    for name in (*service.pristine.declared, *databases):
+    databases = service.initial.databases
+    for name in (*service.initial.declared, *databases):
         value = getattr(one, name, None)
         if value is getattr(other, name, None) and (name in databases or not value.__hash__):
             raise ServiceError(
@@ -96,12 +97,12 @@ def as_query(
 ) -> Callable[..., _T]:
     """``query``, so that it leaves the defaultdicts of ``instance`` as they were. Reading a missing
     key adds it, and only one replica runs a query."""
-    if not service.pristine.has_defaultdicts:
+    if not service.initial.has_defaultdicts:
         return query
 
     def undone(*args: object, **kwargs: object) -> _T:
         with unread.exclusive():
-            found = service.pristine.defaultdicts_of(instance)
+            found = service.initial.defaultdicts_of(instance)
             sizes = list(map(len, found))
             try:
                 return query(*args, **kwargs)

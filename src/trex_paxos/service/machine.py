@@ -44,23 +44,23 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.service import state
-from trex_paxos.service.comparing.versions import object_versions
-from trex_paxos.service.context import MOMENT, CommandMoment, with_room
-from trex_paxos.service.counts import counts_for
-from trex_paxos.service.databases import begun, ended
-from trex_paxos.service.deferred import UnreadStates
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.forms.restoring import check_layout
+from trex_paxos.service.calls.counts import counts_for
+from trex_paxos.service.calls.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
+from trex_paxos.service.calls.long_requests import RequestReader
+from trex_paxos.service.calls.outcomes import is_listed, raised_of
+from trex_paxos.service.calls.schemas import ServiceSchemas
+from trex_paxos.service.calls.watching.watch import INIT, CommandWatch
+from trex_paxos.service.definition.context import MOMENT, CommandMoment, with_room
+from trex_paxos.service.definition.databases import begun, ended
+from trex_paxos.service.definition.methods import VALUE_BYTES_MAX, Method
+from trex_paxos.service.definition.notices import Notices
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.definition.versions import object_versions
 from trex_paxos.service.instances import as_query, new_instance
-from trex_paxos.service.methods import VALUE_BYTES_MAX, Method
-from trex_paxos.service.outcomes import is_listed, raised_of
-from trex_paxos.service.parsing.long_requests import RequestReader
-from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
-from trex_paxos.service.schemas import ServiceSchemas
+from trex_paxos.service.snapshots import state
+from trex_paxos.service.snapshots.deferred import UnreadStates
+from trex_paxos.service.snapshots.restoring import check_layout
 from trex_paxos.service.values.packing import encode_unsorted
-from trex_paxos.service.watching.notices import Notices
-from trex_paxos.service.watching.watch import INIT, CommandWatch
 
 SHARDS: Final = "any keys"
 """In the ``interface`` of a sharded class. No other class can apply the steps of a move."""
@@ -119,7 +119,7 @@ class ServiceMachine(MetadataMachine):
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
         self._unread: Final = UnreadStates()
-        self._databases = self.service.pristine.databases
+        self._databases = self.service.initial.databases
         self._loaded: tuple[bytes, ServiceHead, bytes, Any] | None = None
 
     def service_level_command(self, level: int) -> bytes:
@@ -412,7 +412,7 @@ class ServiceMachine(MetadataMachine):
                 begun([getattr(instance, name) for name in databases])
             is_kept = False
             try:
-                if method.is_command or not self.service.pristine.has_defaultdicts:
+                if method.is_command or not self.service.initial.has_defaultdicts:
                     value = method.function(instance, *args, **kwargs)
                 else:
                     value = self.bound(method, instance)(*args, **kwargs)

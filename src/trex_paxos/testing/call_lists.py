@@ -8,7 +8,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from trex_paxos.service.definition import Service
+from trex_paxos.service.definition.service import Service
 from trex_paxos.testing.outline import clipped
 
 CallList: TypeAlias = Iterable[Sequence[Any]] | Callable[[Any], object]

@@ -40,8 +40,8 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.dev.state_check import StateCheck
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.group import VoterGroup

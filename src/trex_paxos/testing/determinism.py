@@ -17,7 +17,7 @@ from typing import Final
 import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.service import ServiceError
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.testing import surroundings
 from trex_paxos.testing.call_lists import CallList, listed_calls
 from trex_paxos.testing.class_source import StatementSkipped, source_of

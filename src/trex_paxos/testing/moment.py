@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 
-from trex_paxos.service.context import running
+from trex_paxos.service.definition.context import running
 
 
 def set_current(

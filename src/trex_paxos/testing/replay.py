@@ -33,7 +33,7 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.values.packing import decode_untyped
 from trex_paxos.testing.class_source import ClassSource, load_class
@@ -145,8 +145,8 @@ class _Replayer:
     def _attributes(self, machine: ServiceMachine) -> dict[str, object]:
         found = {name: getattr(machine.instance, name, None) for name in self._service.attributes}
         found |= attributes_of(machine.instance)
-        pristine = self._service.pristine
-        not_state = pristine.ignored.difference(pristine.databases)
+        initial = self._service.initial
+        not_state = initial.ignored.difference(initial.databases)
         return {name: value for name, value in found.items() if name not in not_state}
 
     def _without_caches(self, paths: list[str]) -> list[str]:

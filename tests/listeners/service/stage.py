@@ -24,7 +24,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners import ListenerOptions, open_listener, open_replica
 from trex_paxos.service import command, query
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.testing import open_cluster
 

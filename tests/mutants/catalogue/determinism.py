@@ -60,7 +60,7 @@ MUTANTS = (
     one(
         "determinism-sees-old-data-in-sqlite",
         "the unused bytes of a database are not in its snapshot",
-        "src/trex_paxos/service/forms/pieces.py",
+        "src/trex_paxos/service/snapshots/pieces.py",
         "in scrubbing(image):",
         "in [image]:",
         "service/test_databases.py::test_a_snapshot_has_nothing_of_a_deleted_row",

@@ -19,7 +19,7 @@ _ROWS = (
     (
         "field-of-a-snapshot-is-dropped",
         "a renamed field loses no data",
-        "forms/typed.py",
+        "snapshots/typed.py",
         "if not self._is_newer and (lost",
         "if self._is_newer and (lost",
         _RENAMED,
@@ -27,7 +27,7 @@ _ROWS = (
     (
         "field-of-a-call-is-dropped",
         "a renamed field loses no data",
-        "methods.py",
+        "definition/methods.py",
         "decode(data, is_whole=True)",
         "decode(data)",
         _RENAMED,
@@ -107,7 +107,7 @@ _ROWS = (
     (
         "async-method-sees-the-loop",
         "an async method has the same result with an event loop and without one",
-        "calling/coroutines.py",
+        "definition/coroutines.py",
         "asyncio._set_running_loop(_LOOP)",
         "pass",
         "service/test_async_methods.py::test_one_that_waits_raises_and_leaves_nothing_behind",
@@ -115,7 +115,7 @@ _ROWS = (
     (
         "generator-is-left-to-the-loop",
         "nothing of a command runs after it",
-        "calling/coroutines.py",
+        "definition/coroutines.py",
         "sys.set_asyncgen_hooks(None, None)",
         "pass",
         "service/test_async_methods.py::test_it_sees_no_task_and_its_generators_are_closed_at_once",
@@ -123,7 +123,7 @@ _ROWS = (
     (
         "failed-commit-stays-open",
         "no transaction outlives its command",
-        "databases.py",
+        "definition/databases.py",
         "database.rollback()",
         "pass",
         _DATABASE,
@@ -131,7 +131,7 @@ _ROWS = (
     (
         "half-transaction-is-kept",
         "a command that raises does not commit",
-        "databases.py",
+        "definition/databases.py",
         "databases if is_kept or is_old else ()",
         "databases",
         _ROLLED_BACK,
@@ -139,7 +139,7 @@ _ROWS = (
     (
         "rollback-below-level-6",
         "a logged command keeps its result",
-        "databases.py",
+        "definition/databases.py",
         "is_old = level < SERVICES_LEVEL",
         "is_old = False",
         _ROLLED_BACK,
@@ -147,7 +147,7 @@ _ROWS = (
     (
         "rollback-undoes-init",
         "a command that raises undoes nothing of __init__",
-        "databases.py",
+        "definition/databases.py",
         "ended([database], is_kept=True)",
         "pass",
         _ROLLED_BACK,
@@ -155,7 +155,7 @@ _ROWS = (
     (
         "rowid-outlives-command",
         "a restored database answers as the live one",
-        "databases.py",
+        "definition/databases.py",
         "            execute(reset)\n",
         "            pass\n",
         _DATABASES + "a_command_does_not_see_the_counters_of_the_one_before",
@@ -163,7 +163,7 @@ _ROWS = (
     (
         "room-depends-on-depth",
         "every replica has the same room on its stack",
-        "context.py",
+        "definition/context.py",
         "left.value = _ROOM",
         "taken = 0",
         _MACHINE + "every_replica_has_the_same_room_on_its_stack",
@@ -171,7 +171,7 @@ _ROWS = (
     (
         "watch-takes-room",
         "a watched command has the same room on its stack",
-        "watching/observation.py",
+        "calls/watching/observation.py",
         " or left.value < 2 * _OWN_ROOM",
         "",
         "service/watching/test_watch.py::test_a_recursion_ends_at_the_same_depth",
@@ -179,7 +179,7 @@ _ROWS = (
     (
         "watch-raises",
         "no exception of the watch reaches a command",
-        "watching/observation.py",
+        "calls/watching/observation.py",
         "except Exception:  # noqa: BLE001 - it would",
         "except MemoryError:  # it would",
         "service/watching/test_watch.py::test_a_fault_of_the_watch_does_not_reach_the_command",
@@ -195,7 +195,7 @@ _ROWS = (
     (
         "large-sets-are-sorted-in-parts",
         "equal states give equal bytes, also in several pieces",
-        "forms/typed.py",
+        "snapshots/typed.py",
         "packed if cls in (set, frozenset) else encode_unsorted(packed)",
         "encode_unsorted(packed)",
         _EQUAL,
@@ -235,7 +235,7 @@ _ROWS = (
     (
         "connection-is-not-checked",
         "a snapshot counts only if a connection holds nothing more than its pages",
-        "forms/pieces.py",
+        "snapshots/pieces.py",
         "    if why:\n        raise StateUnwritable(why)\n",
         "",
         _FAITHFUL + "what_a_command_has_put_into_a_connection_is_named",
@@ -244,7 +244,7 @@ _ROWS = (
         "query-adds-keys",
         "a query leaves the state as it is",
         "instances.py",
-        "    if not service.pristine.has_defaultdicts:\n",
+        "    if not service.initial.has_defaultdicts:\n",
         "    if True:\n",
         _FAITHFUL + "a_dict_comes_back_as_what_init_made_it_and_a_query_adds_no_key",
     ),
@@ -259,7 +259,7 @@ _ROWS = (
     (
         "hooks-end-below-level-6",
         "a logged call keeps its result",
-        "parsing/long_requests.py",
+        "calls/long_requests.py",
         "is_below_6=level < SERVICES_LEVEL",
         "is_below_6=False",
         _FAITHFUL + "below_level_6_a_call_runs_its_hooks_as_it_did",
@@ -275,7 +275,7 @@ _ROWS = (
     (
         "bucket-layout-is-not-checked",
         "a class that would read a bucket otherwise does not take it",
-        "forms/restoring.py",
+        "snapshots/restoring.py",
         "check_layout(service, bytes(data), is_newer=is_newer)",
         "pass",
         "service/test_versions.py::test_a_bucket_moves_only_to_a_class_that_reads_it_alike",
@@ -283,7 +283,7 @@ _ROWS = (
     (
         "equal-hashes-reach-the-voter",
         "no argument stops a voter by its hashes",
-        "methods.py",
+        "definition/methods.py",
         "if not is_logged:",
         "if False:",
         _FAITHFUL + "keys_with_equal_hashes_are_refused_before_they_are_decoded",
@@ -291,7 +291,7 @@ _ROWS = (
     (
         "attribute-is-dropped",
         "a class does not load a snapshot that it would lose a part of",
-        "forms/typed.py",
+        "snapshots/typed.py",
         "elif not self._is_newer and name not in service.not_state:",
         "elif False:",
         _STATE + "a_snapshot_that_does_not_fit_the_class_is_refused_and_changes_nothing",
@@ -299,7 +299,7 @@ _ROWS = (
     (
         "sqlite-header-differs",
         "equal databases give equal bytes",
-        "forms/pieces.py",
+        "snapshots/pieces.py",
         "image[24:28], image[92:100] = bytes(4), bytes(8)",
         "pass",
         _DATABASE,
@@ -307,7 +307,7 @@ _ROWS = (
     (
         "new-exceptions-below-level-6",
         "a logged command keeps its result",
-        "outcomes.py",
+        "calls/outcomes.py",
         "is_old = level < SERVICES_LEVEL",
         "is_old = False",
         "service/test_outcomes.py::test_below_its_level_the_result_is_that_of_the_last_release",
@@ -315,7 +315,7 @@ _ROWS = (
     (
         "exception-by-its-name",
         "a caller gets only the class that was raised",
-        "outcomes.py",
+        "calls/outcomes.py",
         "if _class_named(kind.__name__, service) is kind:",
         "if _class_named(kind.__name__, service):",
         _MACHINE + "any_other_exception_gives_only_its_name_and_message",

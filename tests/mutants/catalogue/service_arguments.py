@@ -8,7 +8,7 @@ MUTANTS = (
     one(
         "budget-for-a-logged-call",
         "a call in the log is never refused",
-        _SERVICE + "parsing/long_requests.py",
+        _SERVICE + "calls/long_requests.py",
         "call, is_logged=True)",
         "call, is_logged=False)",
         "service/test_steps.py::test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log",
@@ -25,7 +25,7 @@ MUTANTS = (
     one(
         "constraints-in-the-log",
         "a call in the log is never refused",
-        _SERVICE + "methods.py",
+        _SERVICE + "definition/methods.py",
         "if not is_logged and not is_below_6:",
         "if not is_below_6:",
         "service/test_constraints.py::test_a_constraint_is_checked_by_each_way_in_but_not_in_the_log",
@@ -42,7 +42,7 @@ MUTANTS = (
     one(
         "masked-command-below-level-7",
         "older voters keep the same results",
-        _SERVICE + "parsing/long_requests.py",
+        _SERVICE + "calls/long_requests.py",
         "if call.is_masked and not _may_mask(method, level):",
         "if False:",
         "service/test_hiding.py::test_below_level_7_no_command_is_masked_since_an_older_voter_would_keep_another_result",

@@ -18,7 +18,7 @@ _ROWS = (
         "value.fold and (cls is dt.time or value.tzinfo is None)",
         _SUPPORTED,
     ),
-    ("any-layout", "forms/restoring.py", "faults", _VERSIONS),
+    ("any-layout", "snapshots/restoring.py", "faults", _VERSIONS),
     (
         "any-order",
         "values/layout.py",

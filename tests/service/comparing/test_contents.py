@@ -18,8 +18,8 @@ from tests.service.local import Local
 from trex_paxos.core.monitoring.fingerprints import OwnHashes, StateHash
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.service import command
-from trex_paxos.service.comparing import own_snapshots
-from trex_paxos.service.comparing.own_snapshots import own_chunks
+from trex_paxos.service.snapshots.comparing import own_snapshots
+from trex_paxos.service.snapshots.comparing.own_snapshots import own_chunks
 
 ticks = count()
 

@@ -13,11 +13,11 @@ from tests.service.groups import LocalGroup, cut, value_in
 from trex_paxos.core.metadata.calls import Declined, ShardsAsk, decode_call_result, encode_request
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service import command
-from trex_paxos.service.buckets import GroupReport
-from trex_paxos.service.comparing import versions
-from trex_paxos.service.comparing.versions import object_versions
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition import versions
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.definition.versions import object_versions
 from trex_paxos.service.machine import ClassTooOld
+from trex_paxos.service.shards.buckets import GroupReport
 
 LIMITED = list[Annotated[int, msgspec.Meta(ge=0)]]
 LIMITED_IN_0_2_0 = bytes.fromhex("e82a2ba2883d753c")

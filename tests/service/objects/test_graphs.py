@@ -33,7 +33,7 @@ import pytest
 from tests.service.objects.holding import back_again, holding
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.monitoring.fingerprints import BasisChunk
-from trex_paxos.service.objects import writing
+from trex_paxos.service.snapshots.objects import writing
 
 HOOKS = []
 

@@ -10,8 +10,8 @@ from tests.service.local import Local
 from tests.service.objects.holding import holder
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.service.forms.pieces import OBJECTS, piece
-from trex_paxos.service.objects.table import OBJECT, Shape, encode_piece
+from trex_paxos.service.snapshots.objects.table import OBJECT, Shape, encode_piece
+from trex_paxos.service.snapshots.pieces import OBJECTS, piece
 
 SHAPES = [
     Shape("memory", "object", attributes=("held",), declared=("held",)),

@@ -11,7 +11,7 @@ from tests.voters.here import SOON_S
 from tests.voters.server.test_replay import running
 from trex_paxos import connect_service
 from trex_paxos.service import command, current, query
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Failed
 from trex_paxos.voters.config import StartError

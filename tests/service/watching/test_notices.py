@@ -1,6 +1,6 @@
 """Warnings about a user's class."""
 
-from trex_paxos.service.watching.notices import NOTICES_MAX, TEXT_BYTES_MAX, Notices
+from trex_paxos.service.definition.notices import NOTICES_MAX, TEXT_BYTES_MAX, Notices
 
 
 def test_a_key_is_reported_once_until_it_is_withdrawn():

@@ -13,7 +13,7 @@ import pytest
 from tests.service.local import Local
 from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.service import ServiceError, command
-from trex_paxos.service.watching import observation, watch
+from trex_paxos.service.calls.watching import observation, watch
 
 HEAD = """\
 import copy, dataclasses, functools, logging, os, random, secrets, sqlite3, time, uuid

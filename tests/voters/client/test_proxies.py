@@ -31,7 +31,7 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import Kind, Outcome, Submit
 from trex_paxos.service import command, query
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters import (
     Failed,

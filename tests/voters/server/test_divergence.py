@@ -22,7 +22,7 @@ from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Divergence, Listene
 from trex_paxos.dashboard.health import uncompared
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.service import command
-from trex_paxos.service.definition import service_of
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.driver import Driver

@@ -10,8 +10,8 @@ import pytest
 from tests.voters.here import SOON_S
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import command, query
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.parsing.long_requests import SMALL_BYTES
+from trex_paxos.service.calls.long_requests import SMALL_BYTES
+from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected

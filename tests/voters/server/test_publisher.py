@@ -36,7 +36,7 @@ from trex_paxos.core.wire.messages import (
     Waits,
     encode_value,
 )
-from trex_paxos.service.definition import NAME_CHARS_MAX
+from trex_paxos.service.definition.service import NAME_CHARS_MAX
 from trex_paxos.voters.server import publisher
 from trex_paxos.voters.server.publisher import Publisher
 from trex_paxos.voters.server.status import ERROR_BYTES_MAX, WHY_CHARS_MAX

@@ -13,8 +13,8 @@ from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect_service, open_driver
 from trex_paxos.core.paxos.state import FixedRecord
 from trex_paxos.service import command
-from trex_paxos.service.definition import service_of
-from trex_paxos.service.sharded import machine_for
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.voters.config import StartError, VoterFailedError
 from trex_paxos.voters.recovery.salvage import salvage
 from trex_paxos.voters.server import voter as server

@@ -19,7 +19,8 @@ from trex_paxos.core.metadata.calls import Moved
 from trex_paxos.core.monitoring.services import count_buckets, unpack_buckets
 from trex_paxos.core.monitoring.vitals import REPORT_S, decode_vitals
 from trex_paxos.core.wire.messages import Transition
-from trex_paxos.service import command, counts, query
+from trex_paxos.service import command, query
+from trex_paxos.service.calls import counts
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.server.service_figures import PAGE_METHODS, PAGE_S, ServiceReporter
 

@@ -11,7 +11,7 @@ from tests.linear.accounts import Accounts, name_in
 from tests.voters.shards.sets import StoppedError, group_set, stop_after
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.calls import ShardsInit
-from trex_paxos.service import sharded
+from trex_paxos.service.shards import machine as sharded
 from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unauthorized, Unavailable
 from trex_paxos.voters.shards.groups import find_groups, open_groups
 from trex_paxos.voters.shards.mover import Mover

@@ -27,9 +27,9 @@ from trex_paxos.core.paxos.state import FixedRecord, State, contiguous
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import Kind, OutcomeStatus
+from trex_paxos.service.calls.fingerprint import CodeHistory, parts_in_words
+from trex_paxos.service.calls.meaning import CallMeaning
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.meaning import CallMeaning
-from trex_paxos.service.replays.code import CodeHistory, parts_in_words
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica

@@ -19,12 +19,13 @@ from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Seed, commands_in, encode_seed, merge
 from trex_paxos.core.snapshot import encode_snapshot
-from trex_paxos.service.buckets import GroupTable, bucket_of
+from trex_paxos.service.calls.kept_calls import KEPT_LAYOUT
+from trex_paxos.service.definition.keys import bucket_of
 from trex_paxos.service.dumps.objects import ObjectView
 from trex_paxos.service.dumps.showing import STATE_PLACE, JsonView, Place, decode_stored, single
-from trex_paxos.service.forms.pieces import OBJECTS
-from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT
-from trex_paxos.service.sharded import split_holdings
+from trex_paxos.service.shards.buckets import GroupTable
+from trex_paxos.service.shards.machine import split_holdings
+from trex_paxos.service.snapshots.pieces import OBJECTS
 from trex_paxos.service.values.packing import encode_unsorted
 
 FORMAT: Final = 1

@@ -21,15 +21,16 @@ from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.seed import Seed, decode_seed
 from trex_paxos.core.wire.messages import CHAIN_BYTES
-from trex_paxos.service import state
-from trex_paxos.service.buckets import GroupTable, bucket_of, founded
-from trex_paxos.service.codec import Codec
-from trex_paxos.service.definition import Service
+from trex_paxos.service.definition.keys import bucket_of
+from trex_paxos.service.definition.service import Service
 from trex_paxos.service.dumps.checking import JsonReader
 from trex_paxos.service.dumps.dumping import EXACT, FORM, FORMAT, OWN, DumpError, seed_with
 from trex_paxos.service.dumps.showing import STATE_PLACE, Place, is_spread
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.sharded import Holdings, machine_for, split_holdings
+from trex_paxos.service.shards.buckets import GroupTable, founded
+from trex_paxos.service.shards.machine import Holdings, machine_for, split_holdings
+from trex_paxos.service.snapshots import state
+from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.containers import DictKind
 from trex_paxos.service.values.kinds import ValueKind
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from trex_paxos.service.dumps.showing import escaped, single
-from trex_paxos.service.objects.table import OBJECT, VALUE, ObjectTable, Shape
+from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 DEPTH_MAX: Final = 40
 """Objects that lie deeper are listed under ``$deeper``, because readers of JSON recurse."""

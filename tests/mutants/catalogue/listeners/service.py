@@ -120,8 +120,8 @@ MUTANTS = (
     one(
         "read-replica-uses-sqlite-in-any-thread",
         "a SQLite connection is used in the thread that made it",
-        "src/trex_paxos/service/definition.py",
-        " or self.pristine.databases)",
+        "src/trex_paxos/service/definition/service.py",
+        " or self.initial.databases)",
         ")",
         IN_THREADS + "test_a_query_of_another_thread_waits_for_the_end_of_a_command",
         "ProgrammingError",

@@ -95,7 +95,7 @@ MUTANTS = (
     one(
         "replay-kept-calls-lose-their-time",
         "the calls in a restored state see the time that they first saw",
-        "src/trex_paxos/service/replays/kept_calls.py",
+        "src/trex_paxos/service/calls/kept_calls.py",
         "partial(int, call.time_ms)",
         "int",
         WAYS + "a_state_that_cannot_be_written_is_restored",

@@ -1,1 +1,0 @@
-"""How a replica calls the methods of a class, and what a caller without the class gets to see."""

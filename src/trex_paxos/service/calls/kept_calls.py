@@ -1,0 +1,79 @@
+"""A service's state that cannot be written, kept as an earlier state and the commands after it.
+
+Only a restore makes this form (``voters.recovery.restore``), as the first snapshot of a new
+cluster. The metadata stands beside it as usual, so listeners follow. A replica of the service runs
+the commands again whenever it loads that snapshot, each with its old slot and time.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from trex_paxos.core.metadata.calls import is_service, without_texts
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service.calls.fingerprint import Code, changed_parts, code_of, parts_in_words
+
+KEPT_LAYOUT: Final = b"calls"
+"""The ``StateHead.layout`` of this form. The mark is in the head, because the bytes of a class's
+own ``snapshot`` may be anything that a caller has stored."""
+
+
+class KeptCall(NamedTuple):
+    """A command that was applied, and the :func:`checksum_of` its result."""
+
+    slot: int
+    time_ms: int
+    command: bytes
+    checksum: int
+
+
+def checksum_of(command: bytes, result: bytes) -> int:
+    """A checksum of what must be equal in each run of ``command``."""
+    return crc32(without_texts(result)) if is_service(command) else 0
+
+
+class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
+    """The bytes of a machine's state, the ``calls`` after it, and the ``code`` that ran them."""
+
+    base: bytes
+    calls: list[KeptCall]
+    code: Code
+
+    def encode(self) -> bytes:
+        """The bytes that :func:`decode_kept` reads."""
+        return msgspec.msgpack.encode(self)
+
+    def run(self, machine: MetadataMachine, cls: type) -> str:
+        """Bring a spare ``machine`` of the class ``cls`` to this state. Returns a warning if that
+        may not be the state that was kept, and else ""."""
+        machine.restore(self.base)
+        other_results = 0
+        for call in self.calls:
+            machine.slot_time_ms = partial(int, call.time_ms)
+            result = machine.apply(call.slot, call.command)
+            other_results += checksum_of(call.command, result) != call.checksum
+        differences = []
+        if changes := changed_parts(self.code, code_of(cls)):
+            differences.append(f"under changed code ({parts_in_words(changes)})")
+        if other_results:
+            differences.append(f"with other results for {other_results:,} of them")
+        if not differences:
+            return ""
+        return (
+            "The calls that this cluster was restored from have been replayed "
+            f"{' and '.join(differences)}. So the state may differ from the restored one: check "
+            "the data. To get that back, restore the same files again, with the old code."
+        )
+
+
+def decode_kept(data: bytes) -> KeptCalls:
+    """Raises ``StateError``."""
+    try:
+        return msgspec.msgpack.decode(data, type=KeptCalls)
+    except ValueError as error:
+        raise StateError(f"the calls in the snapshot are damaged: {error}") from error

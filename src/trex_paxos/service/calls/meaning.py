@@ -1,0 +1,83 @@
+"""What the calls in a journal take for granted, and whether an edited class still agrees.
+
+A logged call has an enum's member as its value, and lacks the arguments that its caller left out.
+Without a snapshot, it also builds on what ``__init__`` made. A change to any of these changes the
+state in a replay, even where every result stays the same.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+from zlib import crc32
+
+import msgspec
+
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots import state
+from trex_paxos.service.values.layout import StateLayout
+from trex_paxos.service.values.packing import encode_unsorted
+
+
+class _Recorded(msgspec.Struct, frozen=True, array_like=True):
+    level_known: int
+    layouts: dict[str, bytes]
+    """Of each command's arguments, and under "" of the state."""
+    defaults: dict[str, dict[str, bytes]]
+    """By command and argument."""
+    initial: dict[str, int]
+    """A checksum of each attribute of a new instance."""
+
+
+class CallMeaning:
+    """The meaning that ``service`` gives to logged calls."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._layouts = {"": service.layout}
+        defaults: dict[str, dict[str, bytes]] = {}
+        for name, method in service.methods.items():
+            if method.is_command:
+                codecs, defaults[name] = method.parameters, {}
+                self._layouts[name] = StateLayout({at: it.kind for at, it in codecs.items()})
+                for at, each in inspect.signature(method.function).parameters.items():
+                    if each.default is not each.empty:
+                        with suppress(TypeError, ValueError):  # it does not fit its annotation
+                            defaults[name][at] = codecs[at].encode(each.default)
+        initial: dict[str, int] = {}
+        for name, data in state.parts_of(service, service.cls()):
+            initial[name] = crc32(data, initial.get(name, 0))
+        layouts = {name: layout.data for name, layout in self._layouts.items()}
+        self._mine = _Recorded(service.level_known, layouts, defaults, initial)
+        self.data: Final = encode_unsorted(self._mine)
+        """The bytes for a voter to keep."""
+
+    def changes(
+        self, data: bytes, given: Collection[tuple[str, tuple[str, ...]]], *, is_from_start: bool
+    ) -> list[str]:
+        """How calls meant something else to the class that recorded ``data``. ``given`` has their
+        methods, with the names of their arguments. A replay ``is_from_start`` if it began without a
+        snapshot. Damaged data gives none."""
+        if not given or data == self.data:
+            return []
+        try:
+            old = msgspec.msgpack.decode(data, type=_Recorded)
+        except ValueError:
+            return []
+        found: list[str] = []
+        title, new = self._service.cls.__name__, self._mine
+        is_newer = old.level_known > new.level_known
+        for name in dict.fromkeys(("", *(method for method, _ in given))):
+            path, layout = f"{title}.{name}".rstrip("."), old.layouts.get(name, b"")
+            with suppress(ValueError, LookupError):  # the call was declined, or this is damaged
+                found += self._layouts[name].faults(path, layout, is_newer=is_newer)
+        for method, arguments in given:
+            for name, default in old.defaults.get(method, {}).items():
+                if name not in arguments and new.defaults.get(method, {}).get(name) != default:
+                    found.append(f"the default of {name!r} in {title}.{method} has changed")
+        for name, checksum in old.initial.items() if is_from_start else ():
+            if new.initial.get(name, checksum) != checksum:
+                found.append(f"__init__ gives {title}.{name} another value")
+        return list(dict.fromkeys(found))

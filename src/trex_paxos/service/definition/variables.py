@@ -1,0 +1,125 @@
+"""The variables of classes and modules that the user's methods use.
+
+No snapshot has them. If a command changes one, as ``Ticket.last += 1`` does, a restart would
+silently set it back.
+"""
+
+from __future__ import annotations
+
+import enum
+import gc
+import itertools
+import sys
+import types
+from collections import deque
+from collections.abc import Collection, Iterator
+from typing import Any, Final, NamedTuple
+
+from trex_paxos.service.definition.class_info import LEAVES
+
+_CONTAINERS: Final = (dict, list, set, deque)
+_ITEMS_MAX: Final = 200
+"""Of a larger container, the length and this many items show a change."""
+_DEPTH_MAX: Final = 2
+
+
+class Variable(NamedTuple):
+    """The attribute ``name`` of a class or module."""
+
+    owner: Any
+    name: str
+
+    @property
+    def title(self) -> str:
+        """As in the source."""
+        return f"{self.owner.__name__}.{self.name}"
+
+
+class SharedVariables:
+    """Those of ``modules``, unless ``not_state`` has their name or title. Make this before the
+    first command."""
+
+    def __init__(self, modules: Collection[str], not_state: Collection[str]) -> None:
+        loaded = [sys.modules[name] for name in modules if name in sys.modules]
+        classes = [cls for module in loaded for cls in _classes_of(module)]
+        used = {name for cls in classes for name in _names_used_by(cls)}
+        found = (
+            Variable(owner, name)
+            for owner in (*classes, *loaded)
+            for name, value in list(vars(owner).items())
+            if name in used and not _is_pythons(owner, name) and _is_data(value, modules)
+        )
+        self._outlines = {
+            each: _outline(vars(each.owner)[each.name])
+            for each in found
+            if each.name not in not_state and each.title not in not_state
+        }
+
+    def changed(self) -> list[Variable]:
+        """Those that differ from what they were at the start. Any thread may ask."""
+        return [
+            each
+            for each, outline in self._outlines.items()
+            if _outline(vars(each.owner).get(each.name)) != outline
+        ]
+
+
+def _classes_of(module: types.ModuleType) -> list[type]:
+    values = list(vars(module).values())
+    classes = [each for each in values if issubclass(type(each), type)]
+    return [cls for cls in classes if cls.__module__ == module.__name__]
+
+
+def _names_used_by(cls: type) -> Iterator[str]:
+    """The names in the methods of ``cls``, and in the functions of its module that they call."""
+    todo: list[object] = list(vars(cls).values())
+    met = set(map(id, todo))
+    for each in todo:  # the list grows meanwhile
+        inner: list[Any] = []
+        if isinstance(each, classmethod | staticmethod | property):
+            inner = gc.get_referents(each)
+        elif isinstance(each, types.FunctionType):
+            names = list(_names_in(each.__code__))
+            yield from names
+            inner = [*map(each.__globals__.get, names), getattr(each, "__wrapped__", None)]
+        for function in inner:
+            is_own = isinstance(function, types.FunctionType)
+            if is_own and function.__module__ == cls.__module__ and id(function) not in met:
+                met.add(id(function))
+                todo.append(function)
+
+
+def _names_in(code: types.CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for each in code.co_consts:
+        if isinstance(each, types.CodeType):
+            yield from _names_in(each)
+
+
+def _is_pythons(owner: object, name: str) -> bool:
+    """Whether Python keeps this variable, as an enum does with the flags that were combined."""
+    is_of_enum = isinstance(owner, enum.EnumType) and name[0] == name[-1] == "_"
+    return name.startswith("__") or is_of_enum
+
+
+def _is_data(value: object, modules: Collection[str]) -> bool:
+    cls = type(value)
+    if cls in LEAVES or issubclass(cls, (*_CONTAINERS, itertools.count)):
+        return True
+    is_own_object = cls.__module__ in modules and bool(cls.__dictoffset__)  # as a singleton is
+    return is_own_object and not callable(value) and not issubclass(cls, enum.Enum)
+
+
+def _outline(value: Any, depth: int = _DEPTH_MAX) -> object:  # noqa: ANN401
+    cls = type(value)
+    if cls in (float, itertools.count):
+        return repr(value)
+    if cls in LEAVES:
+        return value
+    base: Any = next((each for each in _CONTAINERS if issubclass(cls, each)), None)
+    if base is None:
+        is_looked_into = depth == _DEPTH_MAX and hasattr(value, "__dict__")
+        return _outline(vars(value)) if is_looked_into else id(value)
+    items = dict.values(value) if base is dict else base.__iter__(value)
+    sample = list(itertools.islice(items, _ITEMS_MAX if depth else 0))
+    return base.__len__(value), [_outline(each, depth - 1) for each in sample]

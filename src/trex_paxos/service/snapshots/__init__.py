@@ -1,0 +1,1 @@
+"""A service's state as bytes: captured in one of two forms, verified by a trial, and restored."""

@@ -1,0 +1,87 @@
+"""Objects that a module makes when it is imported, such as ``MISSING = object()``.
+
+Code compares them with ``is``, so a copy would not do. A state refers to them by their names, for
+as long as no command has changed them.
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+import types
+from collections.abc import Collection, Iterator
+from itertools import islice
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from trex_paxos.service.definition.class_info import class_info_of
+from trex_paxos.service.definition.listed_names import Names
+from trex_paxos.service.definition.object_rules import Rules
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots.objects.writing import ObjectWriter, UnwritableError
+
+_PIECES_MAX: Final = 2
+"""A larger object is data, which a state holds a copy of."""
+
+
+def is_constant(value: object, names: Names) -> bool:
+    """Whether ``value`` is such an object, if a module or class has it."""
+    cls: Any = type(value)
+    if cls is object:
+        return True
+    if not names.is_listed(cls.__module__) or cls.__hash__ is None or callable(value):
+        return False
+    info = class_info_of(cls)
+    return not (issubclass(cls, enum.Enum) or info.is_frozen or info.is_copied_by_hooks)
+
+
+class Constants:
+    """Those of ``modules``. Make this before the first command."""
+
+    def __init__(self, rules: Rules, modules: Collection[str]) -> None:
+        self._rules = rules._replace(declared=(), ignored=())
+        found: dict[tuple[bool, str], object] = {}
+        for module in modules:
+            for path, value in _variables(module):
+                if is_constant(value, rules.names):
+                    # Other modules may have imported it. Its class is the best hint to its home.
+                    is_abroad = type(value).__module__ != module
+                    found[is_abroad, rules.names.constant_name(module, path)] = value
+        names = {id(found[key]): key for key in sorted(found, reverse=True)}  # the first stays
+        self._contents = {key[1]: (found[key], self._content(found[key])) for key in names.values()}
+
+    def unchanged(self) -> dict[str, object]:
+        """The constants that still hold what they did at the start, by their names."""
+        return {
+            name: value
+            for name, (value, content) in self._contents.items()
+            if content is not None and self._content(value) == content
+        }
+
+    def _content(self, value: object) -> list[bytes] | None:
+        writer = ObjectWriter(self._rules, {}, keeps_caches=False)
+        try:
+            pieces = list(islice(writer.pieces(types.SimpleNamespace(it=value)), _PIECES_MAX + 1))
+        except UnwritableError:
+            return None
+        return pieces if len(pieces) <= _PIECES_MAX else None
+
+
+_by_service: Final[WeakKeyDictionary[Service, Constants]] = WeakKeyDictionary()
+
+
+def constants_of(service: Service) -> Constants:
+    """Those that the state of ``service`` may refer to. Ask for this before the first command."""
+    if service not in _by_service:
+        _by_service[service] = Constants(service.object_rules, service.listed_modules)
+    return _by_service[service]
+
+
+def _variables(module: str) -> Iterator[tuple[str, object]]:
+    for name, value in list(getattr(sys.modules.get(module), "__dict__", {}).items()):
+        yield name, value
+        if issubclass(type(value), type) and value.__module__ == module:
+            yield from ((f"{name}.{inner}", each) for inner, each in list(vars(value).items()))
+        elif type(value) is types.ModuleType:  # as in `import marks` and `marks.MISSING`
+            found = list(vars(value).items())
+            yield from ((f"{name}.{inner}", each) for inner, each in found if type(each) is object)

@@ -1,0 +1,131 @@
+"""Making one object of its parts, by the recipe of its row, and only by listed names."""
+
+from __future__ import annotations
+
+import datetime as dt
+import enum
+import inspect
+import operator
+import types
+from collections.abc import Mapping
+from typing import Any, Final
+
+from trex_paxos.service.definition.class_info import class_info_of
+from trex_paxos.service.definition.listed_names import UnlistedError, is_routine
+from trex_paxos.service.definition.object_rules import Rules
+from trex_paxos.service.snapshots.objects.class_changes import MisreadError
+from trex_paxos.service.snapshots.objects.constants import is_constant
+from trex_paxos.service.snapshots.objects.rows import TEXTS
+from trex_paxos.service.snapshots.objects.table import Shape
+
+_SPECIAL_METHODS: Final = ("__contains__", "__getitem__", "__len__", "__next__")
+
+
+class Recipes:
+    """``given`` are the objects that the state may refer to, by the writer's names."""
+
+    def __init__(self, rules: Rules, given: Mapping[str, object]) -> None:
+        self._rules, self._given = rules, given
+        self._found: dict[str, Any] = {}
+
+    def find(self, name: str) -> Any:  # noqa: ANN401
+        """The class or function with this name."""
+        if name not in self._found:
+            self._found[name] = self._rules.names.find(name)
+        return self._found[name]
+
+    def built(self, shape: Shape, parts: list[Any]) -> object:
+        """The object of a row that is made at once, and not by a hook."""
+        match shape.recipe:
+            case "text":
+                return TEXTS[self.find(shape.name)][1](*parts)
+            case "time":
+                text, fold, zone = parts
+                cls = dt.datetime if shape.name == "datetime:datetime" else dt.time
+                local = cls.fromisoformat(text)
+                return local.replace(tzinfo=zone, fold=fold) if zone or fold else local
+            case "member":
+                return _member(self.find(shape.name), *parts)
+            case "name":
+                return self.find(*parts)
+            case "given":
+                return self._given_object(*parts)
+            case "method":
+                return _method(*parts)
+            case "function":
+                return self._function(*parts)
+            case _:
+                raise MisreadError(f"a row of the recipe {shape.recipe!r} stands within another")
+
+    def _given_object(self, name: str) -> object:
+        if name in self._given:
+            return self._given[name]
+        if name.startswith("."):
+            raise MisreadError(f"the state refers to the attribute {name[1:]!r}, which is gone")
+        found = self._rules.names.find_constant(name)
+        if not is_constant(found, self._rules.names):
+            raise UnlistedError(f"the state refers to the constant {name.lstrip(':')}. Keep it")
+        return found
+
+    def _function(
+        self,
+        name: str,
+        cells: tuple[types.CellType, ...] | None,
+        defaults: tuple[object, ...] | None,
+        named_defaults: dict[str, object],
+        attributes: dict[str, object],
+    ) -> types.FunctionType:
+        code, variables = self._rules.names.find_code(name)
+        function = types.FunctionType(code, variables, None, defaults, cells)
+        function.__kwdefaults__ = dict(named_defaults) or None
+        vars(function).update(attributes)
+        return function
+
+
+def _member(cls: Any, name: Any) -> enum.Enum:  # noqa: ANN401
+    if not isinstance(cls, enum.EnumType):
+        raise MisreadError(f"{cls.__name__} is no enum any more")
+    members: Any = cls
+    if type(name) is str and name not in members.__members__:
+        raise MisreadError(f"{cls.__name__} has no member {name} any more. Keep it as an alias")
+    member: enum.Enum = members[name] if type(name) is str else members(name)
+    return member
+
+
+def _method(owner: object, function: Any) -> object:  # noqa: ANN401
+    if not isinstance(function, str):
+        return types.MethodType(function, owner)
+    found = inspect.getattr_static(owner, function, None)
+    is_special = function.startswith("__") and function not in _SPECIAL_METHODS
+    if is_special or not is_routine(found):
+        raise UnlistedError(f"{type(owner).__name__}.{function} is no method that a state may hold")
+    return getattr(owner, function)
+
+
+def called(make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
+    """Only what has a listed name is called. An object such as a ``partial`` is not."""
+    if not isinstance(make, type) and not is_routine(make):
+        raise UnlistedError(f"an object of the class {type(make).__name__} may not be called")
+    if make is operator.attrgetter and any("__" in each for each in arguments):
+        raise UnlistedError("an attrgetter may not read Python's special attributes")
+    return make(*arguments)
+
+
+def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
+    """Give an object its items, entries and state, as the copy protocol says."""
+    state, count, *rest = parts
+    if (state is not None or rest) and isinstance(
+        new, type | types.ModuleType | types.FunctionType
+    ):
+        raise UnlistedError("a state may not change a class, module or function")
+    for item in rest[:count]:
+        new.append(item)
+    for key, value in zip(rest[count::2], rest[count + 1 :: 2], strict=True):
+        new[key] = value
+    if state is None:
+        return
+    if hasattr(type(new), "__setstate__"):
+        new.__setstate__(state)
+        return
+    for attributes in state if type(state) is tuple else (state,):
+        class_info_of(type(new)).store(new, attributes or {})

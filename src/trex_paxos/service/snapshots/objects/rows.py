@@ -1,0 +1,265 @@
+"""One object as a row of the table: its shape, and the objects that are its parts."""
+
+from __future__ import annotations
+
+import copyreg
+import datetime as dt
+import enum
+import itertools
+import logging
+import sys
+import threading
+import types
+import weakref
+from collections.abc import Callable, Collection
+from decimal import Decimal
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+from msgspec.structs import astuple, replace
+
+from trex_paxos.service.definition.class_info import OPTIONS, ClassInfo, class_info_of, items_of
+from trex_paxos.service.definition.object_rules import Rules
+from trex_paxos.service.snapshots.objects.table import Place, Shape
+
+Described: TypeAlias = tuple[Shape, list[Any]]
+_Layout: TypeAlias = tuple[Shape, dict[str, Any] | None]
+"""For objects with some attributes: their shape, and the class's defaults for its fields. None if
+the shape has just those attributes, in that order."""
+
+TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] = {
+    Decimal: (str, Decimal),
+    UUID: (str, UUID),
+    complex: (repr, complex),
+    dt.date: (dt.date.isoformat, dt.date.fromisoformat),
+}
+"""The classes of the recipe "text", each with its way there and back."""
+
+_LOCKS: Final = {type(make()): make for make in (threading.Lock, threading.RLock)}
+_NAMED: Final = (type, types.MethodDescriptorType, types.WrapperDescriptorType)
+_CONSTANT_MODULES: Final = ("datetime", "fractions", "ipaddress", "pathlib", "re", "zoneinfo")
+"""The objects of their classes never change."""
+
+
+class Form(NamedTuple):
+    """How the objects of one class are written."""
+
+    place: Place
+    describe: Callable[[Any], Described]
+
+
+class _ValueState(dict[Any, Any]):
+    """The state that ``__getstate__`` has made of a value. It is a new dict each time, so it must
+    be written as a value too. Else the bytes would show which values were shared."""
+
+
+class Forms(dict[type, Form]):
+    """The form for each class, made when it is first asked for. That and ``describe`` raise
+    ``UnlistedError``, or whatever the user's hooks raise."""
+
+    def __init__(self, rules: Rules, *, keeps_caches: bool) -> None:
+        self._rules, self._names, self._keeps_caches = rules, rules.names, keeps_caches
+        self._shapes: dict[tuple[object, ...], Shape] = {}
+        self._layouts: dict[type, dict[tuple[str, ...], _Layout]] = {}
+        """Of the classes whose objects have nothing but a ``__dict__``."""
+        self.has_met_caches = False
+        """Whether an object had a cached_property with a value."""
+        self.given: Final = self._shape(Shape("given", "inline"))
+
+    def __missing__(self, cls: type) -> Form:
+        self[cls] = form = self._special(cls) or self._ordinary(cls)
+        return form
+
+    def of_service(self, instance: object) -> Described:
+        """The row of the instance itself. Its hooks are not asked, since ``__init__`` makes it."""
+        info = class_info_of(type(instance))
+        found = _class_defaults(info.cls, self._rules.declared) | info.attributes(instance)
+        names = sorted(set(self._kept(info, found)).difference(self._rules.ignored))
+        shape = Shape("memory", "object", "", info.base, tuple(names), self._rules.declared)
+        return self._shape(shape), [*(found[name] for name in names), *_items(info, instance)]
+
+    def of_alike(self, objects: list[Any]) -> tuple[Shape, list[Any]] | None:
+        """The shape of ``objects``, and all their parts in turn, if they have one class and the
+        same attributes in the order of a row. This makes no call for each object."""
+        cls = type(objects[0])
+        if cls not in self._layouts or len(set(map(type, objects))) > 1:
+            return None
+        dicts: list[Any] = list(map(vars, objects))
+        names = tuple(dicts[0])
+        shape, defaults = self._layouts[cls].get(names, (None, {}))
+        if shape is None or defaults is not None:
+            return None
+        if list(chain.from_iterable(dicts)) != list(names) * len(dicts):
+            return None
+        return shape, list(chain.from_iterable(map(dict.values, dicts)))
+
+    def _shape(self, shape: Shape) -> Shape:
+        return self._shapes.setdefault(astuple(shape), shape)
+
+    def _form(self, shape: Shape, parts_of: Callable[[Any], list[Any]]) -> Form:
+        shape = self._shape(shape)
+        return Form(shape.place, lambda value: (shape, parts_of(value)))
+
+    def _special(self, cls: type[Any]) -> Form | None:
+        """The form for what the copy protocol does not show, or not well."""
+        name_of = self._names.name_of
+        if cls in TEXTS:
+            text_of = TEXTS[cls][0]
+            return self._form(Shape("text", "inline", name_of(cls)), lambda it: [text_of(it)])
+        if cls in (dt.datetime, dt.time):
+            return self._form(Shape("time", "inline", name_of(cls)), _time_parts)
+        if issubclass(cls, enum.Enum):
+            return self._form(Shape("member", "inline", name_of(cls)), _member_parts)
+        if issubclass(cls, _NAMED) or cls.__name__ == "cython_function_or_method":
+            return self._form(Shape("name", "inline"), lambda it: [name_of(it)])
+        if cls in (types.FunctionType, types.BuiltinFunctionType, types.MethodType):
+            return Form("value", self._routine)
+        if cls is types.CellType:
+            return self._form(Shape("cell", "object"), _cell_parts)
+        if cls is _ValueState:
+            shape = Shape("memory", "value", "builtins:dict", "dict")
+            return self._form(shape, partial(items_of, "dict"))
+        return None
+
+    def _routine(self, routine: Any) -> Described:  # noqa: ANN401
+        owner = getattr(routine, "__self__", None)
+        if isinstance(routine, types.MethodType):
+            return self._shape(Shape("method", "value")), [owner, routine.__func__]
+        if owner is not None and not isinstance(owner, types.ModuleType):
+            return self._shape(Shape("method", "value")), [owner, routine.__name__]
+        if "<" not in routine.__qualname__:
+            return self._shape(Shape("name", "value")), [self._names.name_of(routine)]
+        return self._shape(Shape("function", "value")), [
+            self._names.name_of_code(routine),
+            routine.__closure__,
+            routine.__defaults__,
+            _ValueState(routine.__kwdefaults__ or ()),
+            _ValueState(vars(routine)),
+        ]
+
+    def _ordinary(self, cls: type[Any]) -> Form:
+        info = class_info_of(cls)
+        is_plain = cls in self._rules.plain and not info.is_opaque
+        if info.is_copied_by_hooks and not is_plain:
+            place: Place = "value" if _is_constant(info) else "object"
+            shape = Shape("call", place, cls.__name__, info.base, declared=info.declared)
+            return self._form(shape, partial(_call_parts, place))
+        place = "value" if info.is_frozen else "object"
+        has_hooks = bool(info.hooks)
+        name = self._names.name_of(cls)
+        bare = Shape("memory", place, name, info.base, (), info.declared, has_hooks)
+        if cls in (list, tuple, set, frozenset):
+            return self._form(bare, list)
+        if not info.slots and not info.has_dict:
+            return self._form(bare, partial(_items, info))
+        layouts = {} if info.slots or info.base else self._layouts.setdefault(cls, {})
+        return Form(place, partial(self._from_memory, info, bare, layouts))
+
+    def _from_memory(
+        self, info: ClassInfo, bare: Shape, layouts: dict[tuple[str, ...], _Layout], value: object
+    ) -> Described:
+        """``layouts`` has one for each list of attributes that an object of this class has had."""
+        found = info.attributes(value)
+        if (known := layouts.get(names := tuple(found))) is None:
+            known = layouts[names] = self._layout(info, bare, names)
+        shape, defaults = known
+        if defaults is None:
+            parts = list(found.values())
+        else:
+            parts = list(map((defaults | found).__getitem__, shape.attributes))
+        if info.base:
+            parts += _items(info, value)
+        return shape, parts
+
+    def _layout(self, info: ClassInfo, bare: Shape, names: tuple[str, ...]) -> _Layout:
+        defaults = {} if info.base else _class_defaults(info.cls, info.fields)
+        kept = tuple(self._kept(info, dict.fromkeys((*names, *defaults))))
+        return self._shape(replace(bare, attributes=kept)), None if kept == names else defaults
+
+    def _kept(self, info: ClassInfo, names: Collection[str]) -> list[str]:
+        if not all(type(name) is str for name in names):
+            raise TypeError("the name of one of its attributes is no str")
+        self.has_met_caches |= not info.caches.isdisjoint(names)
+        return info.kept(names, keeps_caches=self._keeps_caches)
+
+
+def _class_defaults(cls: type, names: Collection[str]) -> dict[str, Any]:
+    """What an object gets from its class for those of ``names`` that it lacks. A restore from the
+    typed form gives it these as its own, and the bytes must not show that."""
+    members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
+    found = {name: members[name] for name in names if name in members}
+    return {name: each for name, each in found.items() if not hasattr(type(each), "__get__")}
+
+
+def _items(info: ClassInfo, value: object) -> list[Any]:
+    if not info.base:
+        return []
+    items = items_of(info.base, value)
+    return [getattr(value, OPTIONS[info.base]), *items] if info.base in OPTIONS else items
+
+
+def _time_parts(value: dt.datetime | dt.time) -> list[Any]:
+    zone = value.tzinfo
+    return [(value if zone is None else value.replace(tzinfo=None)).isoformat(), value.fold, zone]
+
+
+def _member_parts(member: enum.Enum) -> list[Any]:
+    is_named = type(member).__members__.get(member.name) is member
+    return [member.name if is_named else member.value]
+
+
+def _cell_parts(cell: types.CellType) -> list[Any]:
+    try:
+        return [cell.cell_contents]
+    except ValueError:
+        return []
+
+
+def _is_constant(info: ClassInfo) -> bool:
+    """Whether objects that are written by their hooks cannot change."""
+    cls: Any = info.cls
+    if info.is_frozen or issubclass(cls, dt.tzinfo | logging.Logger | weakref.ref):
+        return True
+    if cls.__hash__ in (None, object.__hash__):
+        return False
+    is_standard = cls.__module__.partition(".")[0] in _CONSTANT_MODULES
+    return is_standard or (info.is_opaque and not info.has_dict and not info.slots)
+
+
+def _call_parts(place: Place, value: Any) -> list[Any]:  # noqa: ANN401
+    """A function, the number of its arguments, those, a state, the number of items, those, and the
+    keys and values of entries in turn."""
+    reduced: tuple[Any, ...] = (*_reduced(value), None, None, None, None)
+    make, arguments, state, items, entries, setter = reduced[:6]
+    if setter is not None:
+        raise TypeError("its __reduce__ has a sixth part")
+    if place == "value" and type(state) is dict:
+        state = _ValueState(state)
+    items, entries = list(items or ()), chain.from_iterable(entries or ())
+    return [make, len(arguments), *arguments, state, len(items), *items, *entries]
+
+
+def _reduced(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
+    cls = type(value)
+    if cls in _LOCKS:
+        return _LOCKS[cls], ()
+    if cls is weakref.ref:
+        return cls, (value(),)
+    if cls is itertools.count:  # it has no hooks since Python 3.14
+        numbers = repr(value).removeprefix("count(").removesuffix(")").split(",")
+        return cls, tuple(map(_number, numbers))
+    if cls is getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None) and value.key:
+        return cls, (value.key,)
+    if cls.__module__.startswith("pathlib"):  # since Python 3.12 its hook shows how it was joined
+        return cls, (str(value),)
+    reducer = copyreg.dispatch_table.get(cls)
+    reduced: tuple[Any, ...] | str = reducer(value) if reducer else value.__reduce_ex__(4)
+    if isinstance(reduced, str):
+        raise TypeError("it can only be copied by its name")
+    return reduced
+
+
+def _number(text: str) -> int | float:
+    return int(text) if text.strip(" -").isdigit() else float(text)

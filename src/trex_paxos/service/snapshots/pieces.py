@@ -1,0 +1,89 @@
+"""What both forms of a state have in common: its pieces, and its SQLite databases.
+
+The bytes of a state are pieces (``metadata.encoding``), each a MessagePack array of a name, some
+data, and the names of the fields within that data's type. The name is that of an attribute, or one
+of the constants here. Each piece is quick to encode and decode, so a thread that does it leaves the
+interpreter to the voter's loop in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.metadata.encoding import piece_of, pieces_in
+from trex_paxos.service.definition.databases import settings_of, size_of, why_lost
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots.comparing.rows import database_chunks
+from trex_paxos.service.snapshots.sqlite_pages import scrubbing
+from trex_paxos.service.values.packing import encode_unsorted
+
+LAYOUT: Final = ""
+"""The name in the first piece of a moving bucket, which holds its layout."""
+NEEDS_LEVEL_7: Final = "\x7f7"
+"""The name in an empty piece of a moving bucket that no group below that level may take."""
+OBJECTS: Final = "\x7fobjects"
+"""The name in the pieces of the object form."""
+
+NamedPiece: TypeAlias = tuple[str, memoryview, frozenset[str]]
+
+_piece: Final = msgspec.msgpack.Decoder(NamedPiece)
+
+
+def piece(name: str, data: bytes, fields: Iterable[str] = ()) -> bytes:
+    """The bytes of one piece."""
+    return piece_of(encode_unsorted((name, data, fields)))
+
+
+def large_piece(
+    name: str, data: bytes, fields: Iterable[str] = ()
+) -> Generator[bytes, None, bytes]:
+    """Returns :func:`piece`. It yields an empty chunk before each copy of ``data``, as a chance for
+    the reader to pause."""
+    yield b""
+    body = encode_unsorted((name, data, fields))
+    yield b""
+    return piece_of(body)
+
+
+def named_pieces(data: bytes) -> Iterator[NamedPiece]:
+    """The inverse of :func:`piece`, for a whole state. Raises ``StateError`` or ``ValueError``."""
+    return map(_piece.decode, pieces_in(data))
+
+
+def unwritable(service: Service, name: str, fault: str, error: BaseException) -> StateUnwritable:
+    """The error for an ``error`` in the attribute or method ``name``."""
+    path = f"{service.cls.__name__}.{name}".rstrip(".")
+    return StateUnwritable(f"{path} {fault}: {type(error).__name__}: {error}")
+
+
+def image_of(service: Service, name: str, database: Any) -> bytes:  # noqa: ANN401 - of sqlite3
+    """The bytes of a SQLite database; none for an empty one, which cannot be serialised. Call this
+    in the thread of the connection. Raises ``StateUnwritable``."""
+    path = f"{service.cls.__name__}.{name}"
+    try:
+        why = why_lost(path, settings_of(database), service.initial.settings[name])
+        image = bytearray(database.serialize() if size_of(database) else b"")
+    except Exception as error:
+        raise unwritable(service, name, "cannot be written", error) from error
+    if why:
+        raise StateUnwritable(why)
+    if image:
+        image[24:28], image[92:100] = bytes(4), bytes(8)  # change counters, and SQLite's version
+    return bytes(image)
+
+
+def database_pieces(service: Service, name: str, image: bytes) -> Iterator[bytes]:
+    """The piece for :func:`image_of`. An empty chunk is a chance for the reader to pause."""
+    try:
+        for scrubbed in scrubbing(image):
+            if scrubbed is None:
+                yield b""
+            else:
+                whole = yield from large_piece(name, scrubbed)
+                yield from database_chunks(image, whole)
+    except Exception as error:
+        raise unwritable(service, name, "is damaged", error) from error

@@ -1,0 +1,177 @@
+"""From the bytes of a state, in either form, to an instance that has it.
+
+The functions that return generators work in steps. Each item is a chance for the thread to pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from contextvars import Context
+from typing import Any, Final, TypeAlias, TypeVar
+
+from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service.definition.context import MOMENT, CommandMoment, with_room
+from trex_paxos.service.definition.databases import load_pages
+from trex_paxos.service.definition.initial_state import can_change, reached
+from trex_paxos.service.definition.listed_names import UnlistedError
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots import typed
+from trex_paxos.service.snapshots.objects.class_changes import MisreadError
+from trex_paxos.service.snapshots.objects.reading import ObjectReader
+from trex_paxos.service.snapshots.objects.table import OBJECT, ObjectTable
+from trex_paxos.service.snapshots.pieces import (
+    LAYOUT,
+    NEEDS_LEVEL_7,
+    OBJECTS,
+    NamedPiece,
+)
+
+_LEVELS: Final = {LAYOUT: SERVICES_LEVEL, NEEDS_LEVEL_7: OBJECTS_LEVEL, OBJECTS: OBJECTS_LEVEL}
+"""The feature level that a group needs to take a bucket with such a piece."""
+
+_T = TypeVar("_T")
+Steps: TypeAlias = Generator[None, None, _T]
+
+
+class StoredObjects:
+    """A state in the object form. The writer ``is_newer`` if it knew a higher level."""
+
+    def __init__(self, *, is_newer: bool) -> None:
+        self.is_newer: Final = is_newer
+        self.table = ObjectTable()
+        self.images: Final[dict[str, bytes]] = {}
+        self.instance: object = None
+        """It may have been made in advance, in place of the table."""
+        self.is_read_once = False
+        """If so, the table is freed while the instance grows."""
+        self.numbers: Mapping[int, int] = {}
+        """Of the objects in the newest instance, by their ids."""
+        self.blanks: list[object] = []
+        """Those of them that no hook has made."""
+
+
+Loaded: TypeAlias = dict[str, Any] | StoredObjects | bytes
+"""A decoded state: the values by attribute, objects, or the bytes for a class's own ``restore``."""
+
+
+def finished(steps: Steps[_T]) -> _T:
+    """Do all ``steps``, and return their result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: _T = end.value
+            return result
+
+
+def decoding(
+    service: Service,
+    pieces: Iterable[NamedPiece],
+    *,
+    is_newer: bool,
+    bucket_level: int | None = None,
+) -> Steps[Loaded]:
+    """Decode a state, in any thread. Raises ``StateError``. For a bucket in the log,
+    ``bucket_level`` is the feature level of the group that takes it."""
+    level = OBJECTS_LEVEL if bucket_level is None else bucket_level
+    values = typed.TypedState(service, is_newer=is_newer, is_below_6=level < SERVICES_LEVEL)
+    objects: StoredObjects | None = None
+    try:
+        for name, data, fields in pieces:
+            if level < (needed := _LEVELS.get(name, 0)):
+                raise StateError(
+                    f"it is of feature level {needed}. Run `trex upgrade raise` for this group"
+                )
+            if name == LAYOUT:
+                check_layout(service, bytes(data), is_newer=is_newer)
+            elif name == OBJECTS:
+                objects = objects or StoredObjects(is_newer=is_newer)
+                objects.table.add(data)
+            elif name != NEEDS_LEVEL_7:
+                values.add(name, data, fields)
+            yield
+    except StateError:
+        raise
+    except (ValueError, LookupError, TypeError, RecursionError) as error:
+        raise StateError(f"the state of {service.cls.__name__} is damaged: {error!r}") from error
+    if objects is None:
+        return values.values()
+    objects.images.update(values.values())
+    return objects
+
+
+def check_layout(service: Service, layout: bytes, *, is_newer: bool) -> None:
+    """Raise ``StateError`` if this class would misread a state that was written with ``layout``."""
+    title = service.cls.__name__
+    try:
+        faults = service.layout.faults(title, layout, is_newer=is_newer)
+    except (ValueError, LookupError, TypeError, RecursionError) as error:
+        raise StateError(f"the layout of the snapshot is damaged: {error!r}") from error
+    if faults:
+        raise StateError(
+            f"this version of {title} would change the meaning of stored data: "
+            f"{'; '.join(faults)}. To change a type, add a new field, and fill it by a command"
+        )
+
+
+def restoring(service: Service, loaded: Loaded) -> Steps[Any]:
+    """A new instance with a decoded state. What that lacks stays as ``__init__`` made it. Raises
+    ``StateError``, or whatever the user's code raises."""
+    if isinstance(loaded, StoredObjects):
+        if loaded.instance is not None:
+            return loaded.instance
+        return (yield from _from_objects(service, loaded))
+    instance = service.cls()
+    if isinstance(loaded, bytes):
+        instance.restore(loaded)
+    else:
+        with_room(typed.fill, service, instance, loaded)
+    return instance
+
+
+def _from_objects(service: Service, stored: StoredObjects) -> Steps[object]:
+    instance, initial = service.cls(), service.initial
+    for name, image in stored.images.items():
+        if image:
+            load_pages(getattr(instance, name), image)
+    try:
+        reader = ObjectReader(
+            service.object_rules,
+            stored.table,
+            instance,
+            initial.given_in(instance),
+            held=_held(service, instance, stored.table),
+            is_newer=stored.is_newer,
+        )
+        yield from before_all_time(reader.steps(frees_rows=stored.is_read_once))
+    except MemoryError:
+        raise
+    except Exception as error:  # whatever the user's hooks raise
+        cause = error.args[0] if isinstance(error, UnlistedError | MisreadError) else repr(error)
+        title = service.cls.__name__
+        raise StateError(f"{title} cannot load the objects of the snapshot: {cause}") from error
+    stored.numbers, stored.blanks = reader.numbers, reader.blanks
+    return instance
+
+
+def _held(service: Service, instance: object, table: ObjectTable) -> dict[str, object]:
+    """The attributes whose objects must stay, because something that stays holds them. That may
+    also be an attribute which this version has added."""
+    declared, held = service.initial.declared, set(service.initial.held)
+    values = {name: getattr(instance, name, None) for name in declared}
+    stored = table.shapes[table.rows[OBJECT][0][0]].attributes
+    if added := [value for name, value in values.items() if name not in stored]:
+        within = reached(added, [instance])
+        held.update(name for name, it in values.items() if id(it) in within and can_change(it))
+    return {name: values[name] for name in held}
+
+
+def before_all_time(steps: Iterator[None]) -> Iterator[None]:
+    """``steps``, in which ``current.time`` is 0. A cache that has the log's clock may read it while
+    it is restored, and must not find that anything has expired. Each step has the same room on the
+    stack at every replica."""
+    context = Context()
+    context.run(MOMENT.set, CommandMoment(0, 1, 0))
+    while with_room(context.run, next, steps, steps) is None:
+        yield

@@ -1,0 +1,79 @@
+"""The size of a state without writing it, and freeing a large one."""
+
+from __future__ import annotations
+
+import gc
+import types
+from itertools import islice
+from typing import Any, Final
+
+from trex_paxos.core.levels import OBJECTS_LEVEL
+from trex_paxos.service.definition.databases import size_of
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots import typed
+from trex_paxos.service.values.containers import COLLECTIONS
+from trex_paxos.service.values.locks import local_kind
+from trex_paxos.service.values.packing import encode_unsorted, field_names, field_of
+
+SAMPLE_ITEMS: Final = 32
+"""Number of a collection's items from which its size is estimated."""
+_SAMPLES: Final = (SAMPLE_ITEMS, 8, 8, 4, 4, 4)
+"""The same for objects without types, at each depth."""
+_SMALL_BYTES: Final = 4
+
+
+def estimated_bytes(service: Service, instance: object, level: int) -> int:
+    """About the size of the encoded state at a feature level, from samples of its collections."""
+    initial = service.initial
+    size = sum(size_of(getattr(instance, name)) for name in initial.databases)
+    values = [getattr(instance, name, None) for name in initial.declared]
+    if not service.asks_for_objects:
+        try:
+            return size + sum(map(_of_typed, values))
+        except (TypeError, RecursionError):  # the typed form fails as well
+            if level < OBJECTS_LEVEL:
+                raise
+    met = {id(instance)}
+    return size + sum(_of_object(value, met, 0) for value in values)
+
+
+def items_in(service: Service, instance: object) -> list[object]:
+    """The items of an instance's large collections. They outlast it in this list, so that it is
+    freed quickly."""
+    items: list[object] = []
+    for name in service.initial.declared:
+        value: Any = getattr(instance, name, None)
+        if type(value) in typed.LARGE and len(value) > typed.PIECE_ITEMS:
+            items += value
+            items += value.values() if isinstance(value, dict) else ()
+    return items
+
+
+def _of_typed(value: object) -> int:
+    if not isinstance(value, (dict, *COLLECTIONS)):
+        try:
+            return len(encode_unsorted(value))
+        except TypeError:  # msgspec alone does not know it
+            fields = field_names(value)
+            is_text = type(value).__str__ is not object.__str__ or local_kind(type(value))
+            if not fields and not is_text:
+                raise
+            return sum(len(it) + _of_typed(field_of(value, it)) for it in fields) or len(str(value))
+    if not value:
+        return 1
+    sample = list(islice(value.items() if isinstance(value, dict) else value, SAMPLE_ITEMS))
+    return sum(map(_of_typed, sample)) * len(value) // len(sample)
+
+
+def _of_object(value: object, met: set[int], depth: int) -> int:
+    if isinstance(value, str | bytes | bytearray):
+        return len(value) + 1
+    is_code = isinstance(value, type | types.ModuleType | types.FunctionType)
+    if is_code or id(value) in met or depth == len(_SAMPLES):
+        return _SMALL_BYTES
+    met.add(id(value))
+    if not (parts := gc.get_referents(value)):
+        return getattr(value, "nbytes", _SMALL_BYTES)
+    # Keys and values come in turn, so a sample is taken from the start, not spread evenly.
+    sample = parts[: _SAMPLES[depth]]
+    return sum(_of_object(each, met, depth + 1) for each in sample) * len(parts) // len(sample)

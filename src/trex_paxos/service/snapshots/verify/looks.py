@@ -1,0 +1,372 @@
+"""How the judge looks into the objects of each class.
+
+A look takes many objects at once, and gives *columns*: all the values at one place of them, such as
+the attribute ``cents`` of 2,000 payments. So its loops run in C, and commands wait only briefly.
+
+Objects are read as they lie in memory, without their properties and descriptors. A class that says
+itself how it is copied, by ``__reduce__`` or ``__getstate__``, is asked instead.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import datetime as dt
+import heapq
+import inspect
+import itertools
+import sys
+import types
+import weakref
+from abc import ABC, abstractmethod
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cached_property, lru_cache, partial
+from itertools import chain, repeat
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from trex_paxos.service.snapshots.verify.atoms import ABSENT, Factory, is_atom, is_unbound, order_of
+
+LENGTH: Final = "<length>"
+"""The step to the number of a container's items."""
+
+_CONTAINERS: Final = (OrderedDict, defaultdict, dict, list, tuple, deque, set, frozenset)
+_COPY_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__")
+_FAITHFUL: Final = (
+    "builtins",
+    "collections",
+    "types",
+    "dataclasses",
+    "attr",
+    "msgspec",
+    "pydantic",
+)
+"""The copy hooks of these packages say nothing that the attributes do not."""
+_WITHOUT_DATA: Final = ("object", "Generic", "SimpleNamespace", "Struct", "_StructMixin")
+"""Native classes that hold nothing beside attributes."""
+_NO_STATE: Final = frozenset(("__dict__", "__weakref__", "__orig_class__", "_attrs_cached_hash"))
+_STANDARD: Final = sys.stdlib_module_names
+_IS_HEAP_TYPE, _IS_IMMUTABLE_TYPE = 1 << 9, 1 << 8
+_ORDER_DEPTH: Final = 6
+_SORTED_AT_ONCE: Final = 20_000
+
+
+class ValueColumn(NamedTuple):
+    """The ``values`` at the place ``step`` of some objects. Each object has one, or as many as
+    ``counts`` says. In the step, ``{}`` stands for a value's key in ``keys``, or its index."""
+
+    step: str
+    values: list[Any]
+    counts: list[int] | None = None
+    keys: list[Any] | None = None
+    is_derived: bool = False
+    """Whether equal objects may differ in having it."""
+    is_followed: bool = True
+    """Whether the judge looks into the values too. If not, only their identity counts."""
+
+
+class SurplusError(Exception):
+    """The restored object at the index ``args[0]`` has the additional attribute ``args[1]``."""
+
+
+class Look(ABC):
+    """A way to see what the objects of a class hold."""
+
+    def survey(self, live: list[Any]) -> Any:  # noqa: ANN401, ARG002
+        """What decides the columns of these objects, and of their restored counterparts."""
+        return None
+
+    @abstractmethod
+    def columns(self, objects: list[Any], survey: Any) -> Iterator[ValueColumn]:  # noqa: ANN401
+        """The values in ``objects``."""
+
+
+class _ByFunctions(Look):
+    """A look that has one function for each column."""
+
+    def __init__(self, getters: Mapping[str, Callable[[Any], object]]) -> None:
+        self._getters = getters
+
+    def columns(self, objects: list[Any], survey: None) -> Iterator[ValueColumn]:  # noqa: ARG002
+        for step, getter in self._getters.items():
+            yield ValueColumn(step, list(map(getter, objects)))
+
+
+class _ByCopyProtocol(Look):
+    def columns(self, objects: list[Any], survey: None) -> Iterator[ValueColumn]:  # noqa: ARG002
+        steps = ("", "<arguments>", "<state>", "<items>", "<entries>")
+        rows = map(_reduced, objects)
+        for step, values in zip(steps, zip(*rows, strict=True), strict=True):
+            yield ValueColumn(step, list(values))
+
+
+def _reduced(value: object) -> tuple[object, ...]:
+    reducer = copyreg.dispatch_table.get(type(value))
+    try:
+        reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
+    except TypeError:  # such as a lock: only its class and its identity count
+        return (None,) * 5
+    if isinstance(reduced, str):
+        return reduced, None, None, None, None
+    make, arguments, state, items, entries = (*reduced, None, None, None)[:5]
+    return make, arguments, state, items and list(items), entries and list(entries)
+
+
+class _Survey(NamedTuple):
+    names: list[str] | None
+    """The attributes in ``__dict__``. None if they differ too much from object to object."""
+    filled: dict[str, list[int]]
+    """For each cached_property, the indexes of the objects in which it has a value."""
+    has_shared_dicts: bool
+    unbound: list[bool]
+    """For each defaultdict, whether its factory is bound to no object."""
+
+
+class _ByMemory(Look):
+    """A look at the attributes of objects, and at their items if they are containers."""
+
+    def __init__(self, cls: type, looks: Looks, ignored: Collection[str] = ()) -> None:
+        self._cls, self._looks = cls, looks
+        self._ignored = _NO_STATE.union(ignored)
+        self._base: Any = next((it for it in _CONTAINERS if issubclass(cls, it)), None)
+        members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
+        self._caches = {name for name, it in members.items() if isinstance(it, cached_property)}
+        self._slots = [
+            (name, member)
+            for base in cls.__mro__
+            if base.__module__ not in ("builtins", "collections")
+            for name, member in vars(base).items()
+            if isinstance(member, types.MemberDescriptorType)
+            and name not in self._ignored
+            and members[name] is not None
+        ]
+
+    def survey(self, live: list[Any]) -> _Survey:
+        dicts = self._dicts(live)
+        is_shared = _most_references(dicts) > _UNSHARED
+        found = set().union(*dicts) - self._ignored
+        filled = {
+            name: [at for at, each in enumerate(dicts) if name in each]
+            for name in sorted(found & self._caches)
+        }
+        names: list[str] | None = sorted(found - self._caches, key=str)
+        if len(found) * len(dicts) > 4 * sum(map(len, dicts)) + 100_000:
+            names = None
+        factories = map(attrgetter("default_factory"), live if self._base is defaultdict else ())
+        return _Survey(names, filled, is_shared, list(map(is_unbound, factories)))
+
+    def columns(self, objects: list[Any], survey: _Survey) -> Iterator[ValueColumn]:
+        if self._base is not None:
+            yield from self._items(objects, survey)
+        for name, slot in self._slots:
+            yield ValueColumn(f".{name}", _in_slot(slot, objects))
+        dicts = self._dicts(objects)
+        if survey.names is None:
+            yield ValueColumn(".__dict__", dicts)
+            return
+        if survey.has_shared_dicts:  # as after `self.__dict__ = self`
+            yield ValueColumn(".__dict__", dicts, is_derived=True, is_followed=False)
+        for name in survey.names:
+            values = map(dict.get, dicts, repeat(name), repeat(self._default(name)))
+            yield ValueColumn(f".{name}", list(values))
+        self._check_no_surplus(dicts, survey.names)
+        for name, indexes in survey.filled.items():  # a restored object computes it now
+            cached = [None] * len(objects)
+            for at in indexes:
+                cached[at] = getattr(objects[at], name)
+            yield ValueColumn(f".{name}", cached, is_derived=True)
+
+    def _dicts(self, objects: list[Any]) -> list[dict[str, Any]]:
+        return list(map(vars, objects)) if self._cls.__dictoffset__ else []
+
+    def _default(self, name: str) -> object:
+        """What an object without the attribute ``name`` gets from its class."""
+        default = inspect.getattr_static(self._cls, str(name), ABSENT)
+        return ABSENT if hasattr(type(default), "__get__") else default
+
+    def _check_no_surplus(self, dicts: list[dict[str, Any]], names: list[str]) -> None:
+        for name in set().union(*dicts).difference(names, self._caches, self._ignored):
+            default = self._default(name)
+            for at, each in enumerate(dicts):
+                value = each.get(name, default)
+                if value is not default and (type(value) is not type(default) or value != default):
+                    raise SurplusError(at, name)
+
+    def _items(self, objects: list[Any], survey: _Survey) -> Iterator[ValueColumn]:
+        base = self._base
+        if issubclass(base, dict):
+            counts, keys, values = _entries(base, objects)
+            yield ValueColumn(LENGTH, counts)
+            yield ValueColumn("<key {}>", keys, counts)
+            yield ValueColumn("[{}]", values, counts, keys)
+        else:
+            counts, rows = list(map(base.__len__, objects)), map(base.__iter__, objects)
+            yield ValueColumn(LENGTH, counts)
+            if base in (set, frozenset):
+                members = self._looks.in_order(list(map(tuple, rows)))
+                yield ValueColumn("<member>", list(chain.from_iterable(members)), counts)
+            else:
+                yield ValueColumn("[{}]", list(chain.from_iterable(rows)), counts)
+        if base is deque:
+            yield ValueColumn(".maxlen", [each.maxlen for each in objects])
+        if base is defaultdict:
+            pairs = zip(map(attrgetter("default_factory"), objects), survey.unbound, strict=True)
+            factories = [Factory(make) if unbound else make for make, unbound in pairs]
+            yield ValueColumn(".default_factory", factories, is_derived=True)
+
+
+def _in_slot(slot: types.MemberDescriptorType, objects: list[Any]) -> list[Any]:
+    try:
+        return list(map(slot.__get__, objects))
+    except AttributeError:
+        values = []
+        for each in objects:
+            try:
+                values.append(slot.__get__(each))
+            except AttributeError:
+                values.append(ABSENT)
+        return values
+
+
+def _entries(base: Any, objects: list[Any]) -> tuple[list[int], list[Any], list[Any]]:  # noqa: ANN401
+    """The sizes, keys and values of dicts."""
+    if base is OrderedDict:  # its values() would call a subclass's __getitem__
+        rows = list(map(tuple, map(OrderedDict.__iter__, objects)))
+        pairs = zip(objects, rows, strict=True)
+        values = [dict.__getitem__(each, key) for each, row in pairs for key in row]
+        return list(map(len, rows)), list(chain.from_iterable(rows)), values
+    keys = list(chain.from_iterable(map(dict.keys, objects)))
+    values = list(chain.from_iterable(map(dict.values, objects)))
+    return list(map(dict.__len__, objects)), keys, values
+
+
+class _Probe:
+    """Shows how many references a ``__dict__`` has that nothing else holds."""
+
+
+def _most_references(dicts: list[dict[str, Any]]) -> int:
+    return max(map(sys.getrefcount, dicts), default=0)
+
+
+_PROBE: Final = _Probe()
+_UNSHARED: Final = _most_references([vars(_PROBE)])
+
+
+def _cell_contents(cell: types.CellType) -> object:
+    try:
+        return cell.cell_contents
+    except ValueError:
+        return ABSENT
+
+
+def _function_parts(function: types.FunctionType) -> object:
+    if "<" not in function.__qualname__:  # it is defined once, so it must be the same object
+        return id(function)
+    defaults = function.__defaults__, function.__kwdefaults__
+    return function.__code__, function.__closure__, defaults, dict(vars(function))
+
+
+_SPECIAL: Final[dict[type, Mapping[str, Callable[[Any], object]]]] = {
+    types.FunctionType: {"<function>": _function_parts},
+    types.CellType: {"<variable>": _cell_contents},
+    types.MethodType: {name: attrgetter(name[1:]) for name in (".__self__", ".__func__")},
+    types.BuiltinMethodType: {name: attrgetter(name[1:]) for name in (".__self__", ".__name__")},
+    weakref.ref: {"()": weakref.ref.__call__},
+    itertools.count: {"": repr},
+}
+"""The copy protocol does not show these, or not in each version of Python."""
+
+
+class Looks:
+    """The look for each class, for one side of a trial.
+
+    ``plain`` are classes whose copy hooks are not asked. ``ranks`` has a number for some objects,
+    by their ids. Objects that stand for each other should have equal ones, so that sets can be put
+    into the same order on both sides. A wrong rank can only make the trial fail."""
+
+    def __init__(self, plain: Collection[type], ranks: Mapping[int, int]) -> None:
+        self._plain, self._ranks = plain, ranks
+        self._looks: dict[type, Look] = {}
+
+    def of_service(self, cls: type, ignored: Collection[str]) -> Look:
+        """The look at the instance of a service, without its attributes that are no state."""
+        return _ByMemory(cls, self, ignored)
+
+    def of(self, cls: type) -> Look:
+        """The look at other objects."""
+        if cls not in self._looks:
+            if cls in _SPECIAL:
+                self._looks[cls] = _ByFunctions(_SPECIAL[cls])
+            elif _has_hidden_data(cls) or (_has_copy_hooks(cls) and cls not in self._plain):
+                self._looks[cls] = _ByCopyProtocol()
+            else:
+                self._looks[cls] = _ByMemory(cls, self)
+        return self._looks[cls]
+
+    def close(self) -> None:
+        """Let go of the looks, which refer to this. In a cycle, the ranks would stay for long."""
+        self._looks.clear()
+
+    def in_order(self, sets: list[tuple[Any, ...]]) -> list[list[Any]]:
+        """The members of each set, in an order that does not depend on hashes."""
+        is_simple = set(map(type, chain.from_iterable(sets))) == {str}
+        key = None if is_simple else self._order_of
+        if max(map(len, sets)) <= _SORTED_AT_ONCE:
+            return list(map(partial(sorted, key=key), sets))
+        return [_sorted_in_steps(each, key) for each in sets]
+
+    def _order_of(self, value: object, depth: int = _ORDER_DEPTH) -> tuple[str, Any]:
+        cls = type(value)
+        if is_atom(cls):
+            return order_of(value)
+        if id(value) in self._ranks:
+            return "a ranked object", self._ranks[id(value)]
+        if depth <= 0:
+            return f"a deep {cls.__name__}", 0
+        # Tuples and frozen objects hold no cycle, so they are followed to their end.
+        depth -= 0 if is_value(cls) else 2
+        look = self.of(cls)
+        columns = look.columns([value], look.survey([value]))
+        parts = (part for column in columns if not column.is_derived for part in column.values)
+        return f"the parts of {cls.__name__}", [self._order_of(part, depth) for part in parts]
+
+
+def _sorted_in_steps(members: tuple[Any, ...], key: Any) -> list[Any]:  # noqa: ANN401
+    """One call of ``sorted`` would keep the interpreter from the voter's loop until its end."""
+    starts = range(0, len(members), _SORTED_AT_ONCE)
+    runs = [sorted(members[at : at + _SORTED_AT_ONCE], key=key) for at in starts]
+    return list(heapq.merge(*runs, key=key))
+
+
+def is_value(cls: Any) -> bool:  # noqa: ANN401 - any class
+    """Whether the objects of ``cls`` cannot change, so that an equal one may stand for another."""
+    if cls is types.FunctionType or issubclass(cls, dt.tzinfo):
+        return True
+    if cls.__hash__ is None or cls.__hash__ is object.__hash__:
+        return False
+    is_closed = cls.__setattr__ is not object.__setattr__ or _has_hidden_data(cls)
+    return is_closed or issubclass(cls, tuple | frozenset) or _package_of(cls) in _STANDARD
+
+
+def _package_of(thing: object) -> str:
+    module = getattr(getattr(thing, "__objclass__", thing), "__module__", None) or ""
+    return module.partition(".")[0]
+
+
+def _has_copy_hooks(cls: type) -> bool:
+    hooks = (getattr(cls, name) for name in _COPY_HOOKS if hasattr(cls, name))
+    return cls in copyreg.dispatch_table or any(_package_of(it) not in _FAITHFUL for it in hooks)
+
+
+@lru_cache(maxsize=4096)
+def _has_hidden_data(cls: Any) -> bool:  # noqa: ANN401 - any class
+    """Whether a base of ``cls`` is native code, and holds more than items and attributes."""
+    for base in cls.__mro__:
+        is_native = (
+            not base.__flags__ & _IS_HEAP_TYPE
+            or base.__flags__ & _IS_IMMUTABLE_TYPE
+            or isinstance(vars(base).get("__new__"), types.BuiltinFunctionType)
+        )
+        if is_native and base not in _CONTAINERS and base.__name__ not in _WITHOUT_DATA:
+            return True
+    return False

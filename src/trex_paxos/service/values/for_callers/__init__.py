@@ -1,0 +1,1 @@
+"""Results for callers that do not have the class."""
