@@ -71,12 +71,14 @@ def decoding(
     *,
     is_newer: bool,
     bucket_level: int | None = None,
+    layout: bytes = b"",
 ) -> Steps[Loaded]:
     """Decode a state, in any thread. Raises ``StateError``. For a bucket in the log,
     ``bucket_level`` is the feature level of the group that takes it."""
     level = OBJECTS_LEVEL if bucket_level is None else bucket_level
     values = typed.TypedState(service, is_newer=is_newer, is_below_6=level < SERVICES_LEVEL)
     objects: StoredObjects | None = None
+    check_layout(service, layout, is_newer=is_newer)
     try:
         for name, data, fields in pieces:
             if level < (needed := _LEVELS.get(name, 0)):
