@@ -65,3 +65,5 @@ STAMPS_LEVEL: Final = 8
 """Nodes of a store that carry stamps, and the ring setting ``report_after_ms``."""
 PARTITIONS_LEVEL: Final = 8
 """A lease holds more keys, so that one worker can own all partitions of a group."""
+ORIGIN_LEVEL: Final = 8
+"""A service's snapshot names the versions and the commands of the program that wrote it."""

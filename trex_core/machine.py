@@ -8,7 +8,7 @@ command cannot stop the cluster.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol, Self, TypeAlias
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import OutcomeStatus
@@ -68,6 +68,18 @@ class StateUnwritable(ValueError, BaseTrexError):  # noqa: N818 - reports a fail
 class StateOvertaken(StateUnwritable):
     """The state had to be read a second time for a snapshot, but a command has changed it since it
     was captured. Capture it again: the next capture does not raise this."""
+
+
+class LocalChunk(bytes):
+    """A chunk of a snapshot whose bytes may differ between equal replicas."""
+
+    common: bytes
+
+    def __new__(cls, data: bytes, *, common: bytes) -> Self:
+        """Replicas compare ``common`` in place of ``data``."""
+        chunk = super().__new__(cls, data)
+        chunk.common = common
+        return chunk
 
 
 class Machine(Protocol):

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
+from trex_paxos.core.machine import LocalChunk
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
@@ -229,9 +230,11 @@ class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
 
 class StateHead(ServiceHead, frozen=True, array_like=True):
     """The head of a snapshot. ``layout`` says what the numbers and positions in the state mean
-    (``service.values.layout``). Older programs write none, and ignore it."""
+    (``service.values.layout``). Older programs write none, and ignore it. ``origin`` describes the
+    program that wrote it (``service.calls.origin``), so it may differ between equal replicas."""
 
     layout: bytes = b""
+    origin: bytes = b""
 
 
 ShardRequest: TypeAlias = ShardsAsk | ShardsInit | BucketStep | BucketRead | BucketSize
@@ -332,7 +335,10 @@ def joined_state(
     """The chunks of a snapshot, from the chunks of its two parts."""
     fields = msgspec.structs.astuple(head)
     count = 6 if head.layout else 4 + head.is_sharded
-    yield _STATE_MARK + piece_of(_encoder.encode(fields[:count]))
+    first = _STATE_MARK + piece_of(_encoder.encode(fields[:count]))
+    if head.origin:
+        first = LocalChunk(_STATE_MARK + piece_of(_encoder.encode(fields)), common=first)
+    yield first
     yield from metadata
     yield piece_of()
     yield from service

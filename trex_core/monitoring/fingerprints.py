@@ -18,6 +18,7 @@ from zlib import crc32
 
 import msgspec
 
+from trex_paxos.core.machine import LocalChunk
 from trex_paxos.core.sessions import Delivered, Sessions
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Fingerprints, OutcomeStatus
 
@@ -238,7 +239,8 @@ class StateHash:
             each = opened[name]
             fields = (name, each.next, each.unanswered, each.used_slot, each.owner)
             self._hash.update(_encoder.encode(fields))
-        for chunk in self._unfolded():
+        for written in self._unfolded():
+            chunk = written.common if isinstance(written, LocalChunk) else written
             if isinstance(chunk, BasisChunk):
                 self._note(chunk)
             elif self._is_replaced:
@@ -247,7 +249,7 @@ class StateHash:
                 self._content.update(chunk)
             self._hash.update(chunk)
             self.size_bytes += len(chunk)
-            yield chunk
+            yield written
 
     def _unfolded(self) -> Iterator[bytes]:
         for chunk in self._machine:

@@ -1,7 +1,8 @@
 """The versions on which the form of a service's objects depends.
 
 Replicas with other versions may write equal objects as different bytes. So they compare such states
-only if they name the same versions (``fingerprints.BasisChunk``).
+only if they name the same versions (``fingerprints.BasisChunk``). A snapshot names them too, so
+that a refusal can say what has changed.
 """
 
 from __future__ import annotations
@@ -30,6 +31,24 @@ def object_versions(cls: type, packages: Iterable[str] = ()) -> tuple[str, ...]:
     return tuple(sorted(versions))
 
 
+def named_versions(cls: type, listed: Iterable[str], classes: Iterable[type]) -> dict[str, str]:
+    """The versions that a snapshot of the service ``cls`` names, by package: of Python, of the
+    ``listed`` packages, and of the released ones that define ``cls``, ``classes`` or their bases.
+
+    The service's own source is left out, so that an ordinary deployment changes no snapshot.
+    """
+    modules = (base.__module__ for each in (cls, *classes) for base in each.__mro__)
+    own = _top_level([cls.__module__, __name__])
+    listed = _top_level(listed) - own
+    versions = {"Python": f"{sys.version_info.major}.{sys.version_info.minor}"}
+    for package in sorted((_top_level(modules) - own) | listed):
+        if release := _release(package):
+            versions[package] = release
+        elif package in listed:
+            versions[package] = _source_version(package).removeprefix(f"{package} ")
+    return versions
+
+
 def _top_level(modules: Iterable[str]) -> set[str]:
     """The packages of ``modules``, without those that come with Python."""
     return {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
@@ -46,18 +65,31 @@ def _places(package: str) -> list[Path]:
     return [Path(each) for each in folders or [file] if each]
 
 
+def _is_installed(package: str) -> bool:
+    return any(_INSTALLED.intersection(place.parts) for place in _places(package))
+
+
 @functools.cache
-def _package_version(package: str) -> str:
-    """The number of an installed release. Any other code may change without a new number."""
-    if not any(_INSTALLED.intersection(place.parts) for place in _places(package)):
-        return _source_version(package)
+def _release(package: str) -> str:
+    """The number of a package's release, or "". It may be in a folder of ``pip --target``."""
+    beside = (each for place in _places(package) for each in place.parent.glob("*.dist-info"))
+    if not (_is_installed(package) or any(beside)):
+        return ""
     from importlib import metadata  # it takes long to import, and most services never get here
 
     try:
         numbers = {metadata.version(package)}
     except metadata.PackageNotFoundError:  # it is installed under another name, as yaml is
         numbers = set(map(metadata.version, metadata.packages_distributions().get(package, ())))
-    return f"{package} {' '.join(sorted(numbers))}" if numbers else _source_version(package)
+    return " ".join(sorted(numbers))
+
+
+@functools.cache
+def _package_version(package: str) -> str:
+    """The number of an installed release. Any other code may change without a new number."""
+    if _is_installed(package) and (release := _release(package)):
+        return f"{package} {release}"
+    return _source_version(package)
 
 
 @functools.cache

@@ -1,0 +1,160 @@
+"""The origin of a snapshot: the versions and the commands of the program that wrote it.
+
+No restore depends on it. It lets a refusal say what has changed, and a rehearsal tell whether new
+code would understand the calls that the old code accepts.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
+
+import msgspec
+
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.definition.versions import named_versions
+from trex_paxos.service.values.layout import StateLayout
+from trex_paxos.service.values.packing import encode_unsorted
+
+WAY_ON: Final = (
+    "The stored data is unchanged, and the code and versions that wrote it can go on from it. "
+    "Try a new version with `trex service rehearse` before you deploy it"
+)
+
+
+class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
+    """What a call of a command takes for granted. Without a ``layout``, only its level and the
+    names of its arguments are known."""
+
+    level: int
+    arguments: tuple[str, ...]
+    layout: bytes = b""
+    defaults: dict[str, bytes] = {}
+
+
+class Origin(msgspec.Struct, frozen=True, array_like=True):
+    """The ``versions`` by package, and the ``commands`` by name. Both are empty if unknown."""
+
+    versions: dict[str, str] = {}
+    commands: dict[str, StoredCommand] = {}
+
+    def encode(self) -> bytes:
+        """The bytes for ``StateHead.origin``."""
+        return encode_unsorted(self)
+
+
+class VersionChange(NamedTuple):
+    """A package with two versions. One is None if that program does not name the package."""
+
+    package: str
+    old: str | None
+    new: str | None
+
+
+def decode_origin(data: bytes) -> Origin:
+    """Damaged data counts as none."""
+    try:
+        return msgspec.msgpack.decode(data, type=Origin)
+    except (ValueError, RecursionError, OverflowError):
+        return Origin()
+
+
+@functools.lru_cache(maxsize=64)
+def origin_of(service: Service) -> Origin:
+    """That of this program. Ask for it at the start: later, a deployment may replace its files."""
+    methods = [method for _, method in sorted(service.methods.items())]
+    codecs = [codec for codec in service.attributes.values() if codec]
+    codecs += [codec for method in methods for codec in method.parameters.values()]
+    classes = {cls for codec in codecs for kind in codec.kind.within() for cls in kind.classes}
+    return Origin(
+        named_versions(service.cls, service.state_packages, classes),
+        {method.name: _stored(method) for method in methods if method.is_command},
+    )
+
+
+def layout_of(method: Method) -> StateLayout:
+    """The layout of a method's arguments."""
+    return StateLayout({name: codec.kind for name, codec in method.parameters.items()})
+
+
+def defaults_of(method: Method) -> dict[str, bytes]:
+    """The encoded default of each argument that has one."""
+    defaults = {}
+    for name, each in inspect.signature(method.function).parameters.items():
+        if each.default is not each.empty:
+            with suppress(TypeError, ValueError):  # it does not fit its annotation
+                defaults[name] = method.parameters[name].encode(each.default)
+    return defaults
+
+
+def _stored(method: Method) -> StoredCommand:
+    arguments = tuple(method.parameters)
+    return StoredCommand(method.level, arguments, layout_of(method).data, defaults_of(method))
+
+
+def misread_calls(service: Service, commands: Mapping[str, StoredCommand], level: int) -> list[str]:
+    """How ``service`` would refuse or misread calls of ``commands`` at the service ``level``."""
+    faults: list[str] = []
+    for name, old in commands.items():
+        if old.level > level:  # no such call can be in the log
+            continue
+        method = service.methods.get(name)
+        if method is None or not method.is_command:
+            faults.append(f"{service.cls.__name__} has no command {name} any more")
+        elif method.level > level:
+            faults.append(f"{method.title} is in use, and would need level {method.level}")
+        else:
+            faults += _misread_arguments(method, old)
+    return faults
+
+
+def _misread_arguments(method: Method, old: StoredCommand) -> Iterator[str]:
+    defaults = defaults_of(method)
+    for name in old.arguments:
+        if name not in method.parameters:
+            yield f"{method.title} has no argument {name!r} any more"
+        elif name in old.defaults and defaults.get(name) != old.defaults[name]:
+            yield f"the default of {name!r} in {method.title} has changed"
+    for name in sorted(method.required.difference(old.arguments)):
+        yield f"the new argument {name!r} of {method.title} has no default"
+    with suppress(ValueError, LookupError):  # the layout is damaged
+        yield from layout_of(method).faults(method.title, old.layout, is_newer=False)
+
+
+def version_changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[VersionChange]:
+    """The packages whose versions differ. None are known to if ``old`` is empty."""
+    changes = (VersionChange(name, old.get(name), new.get(name)) for name in {**old, **new})
+    return [change for change in changes if old and change.old != change.new]
+
+
+def versions_in_words(old: Mapping[str, str], new: Mapping[str, str], reader: str) -> str:
+    """A sentence on data that was written with the versions ``old``, for a ``reader`` that has
+    ``new``."""
+
+    def listed(versions: Mapping[str, str | None]) -> str:
+        return ", ".join(f"{name} {it}" if it else f"no {name}" for name, it in versions.items())
+
+    if not old:
+        return f"It does not name the versions that wrote it, and {reader} has {listed(new)}"
+    if not (changes := version_changes(old, new)):
+        return f"It was written with the versions that {reader} has: {listed(new)}"
+    before = listed({change.package: change.old for change in changes})
+    now = listed({change.package: change.new for change in changes})
+    return f"It was written with {before}, and {reader} has {now}"
+
+
+@contextmanager
+def naming_versions(service: Service, origin: bytes) -> Iterator[None]:
+    """Add both sides' versions, and the way on, to a refusal of a snapshot with this ``origin``."""
+    try:
+        yield
+    except StateError as error:
+        old, new = decode_origin(origin).versions, origin_of(service).versions
+        versions = versions_in_words(old, new, "this program")
+        error.args = (f"{str(error).rstrip('.')}. {versions}. {WAY_ON}",)
+        raise
