@@ -98,6 +98,11 @@ class Names:
             self._names[thing] = self._new_name(thing)
         return self._names[thing]
 
+    def modules_named(self) -> set[str]:
+        """The modules of the classes that a state has held, and of their bases."""
+        classes = [it for it in (*self._known.values(), *self._names) if isinstance(it, type)]
+        return {base.__module__ for cls in classes for base in cls.__mro__}
+
     def find(self, name: str) -> Any:  # noqa: ANN401
         """The class or function with this name. Raises :class:`UnlistedError`."""
         if name in self._known:

@@ -16,11 +16,13 @@ from collections.abc import Collection, Iterator
 from typing import Any, Final, NamedTuple
 
 from trex_paxos.service.definition.class_info import LEAVES
+from trex_paxos.service.definition.listed_names import Names
 
 _CONTAINERS: Final = (dict, list, set, deque)
 _ITEMS_MAX: Final = 200
 """Of a larger container, the length and this many items show a change."""
 _DEPTH_MAX: Final = 2
+_CACHE_WORDS: Final = ("cache", "memo")
 
 
 class Variable(NamedTuple):
@@ -28,6 +30,18 @@ class Variable(NamedTuple):
 
     owner: Any
     name: str
+    is_own: bool
+    """Whether it is of the service's own code. Only its author knows a library's for sure."""
+
+    @property
+    def value(self) -> object:
+        """What it holds now."""
+        return vars(self.owner).get(self.name)
+
+    @property
+    def module(self) -> str:
+        """The name of the module that defines it."""
+        return str(self.owner.__module__ if isinstance(self.owner, type) else self.owner.__name__)
 
     @property
     def title(self) -> str:
@@ -36,32 +50,52 @@ class Variable(NamedTuple):
 
 
 class SharedVariables:
-    """Those of ``modules``, unless ``not_state`` has their name or title. Make this before the
-    first command."""
+    """Those of the service's own ``modules`` and of the other ``listed`` ones, unless ``not_state``
+    has their name or title. Make this before the first command."""
 
-    def __init__(self, modules: Collection[str], not_state: Collection[str]) -> None:
-        loaded = [sys.modules[name] for name in modules if name in sys.modules]
-        classes = [cls for module in loaded for cls in _classes_of(module)]
-        used = {name for cls in classes for name in _names_used_by(cls)}
-        found = (
-            Variable(owner, name)
-            for owner in (*classes, *loaded)
-            for name, value in list(vars(owner).items())
-            if name in used and not _is_pythons(owner, name) and _is_data(value, modules)
-        )
+    def __init__(
+        self,
+        modules: Collection[str],
+        not_state: Collection[str],
+        listed: Collection[str] = (),
+        names: Names | None = None,
+    ) -> None:
+        self._names = names
+        of_libraries = _variables_in(set(listed).difference(modules), is_own=False)
         self._outlines = {
-            each: _outline(vars(each.owner)[each.name])
-            for each in found
+            each: _outline(each.value)
+            for each in (*_variables_in(modules, is_own=True), *filter(_may_be_state, of_libraries))
             if each.name not in not_state and each.title not in not_state
         }
 
     def changed(self) -> list[Variable]:
-        """Those that differ from what they were at the start. Any thread may ask."""
+        """Those that differ from what they were at the start. Any thread may ask. A library's
+        module counts once the state has held one of its classes: the others keep its own books."""
+        held = self._names.modules_named() if self._names else ()
         return [
             each
             for each, outline in self._outlines.items()
-            if _outline(vars(each.owner).get(each.name)) != outline
+            if (each.is_own or each.module in held) and _outline(each.value) != outline
         ]
+
+
+def _variables_in(modules: Collection[str], *, is_own: bool) -> Iterator[Variable]:
+    loaded = [sys.modules[name] for name in sorted(modules) if sys.modules.get(name)]
+    classes = [cls for module in loaded for cls in _classes_of(module)]
+    used = {name for cls in classes for name in _names_used_by(cls)}
+    for owner in (*classes, *loaded):
+        for name, value in list(vars(owner).items()):
+            if name in used and not _is_pythons(owner, name) and _is_data(value, modules):
+                yield Variable(owner, name, is_own)
+
+
+def _may_be_state(variable: Variable) -> bool:
+    """Libraries fill caches and set flags at their first use. What is left are counters, and the
+    containers of classes, such as a registry."""
+    if any(word in variable.name.lower() for word in _CACHE_WORDS):
+        return False
+    is_registry = isinstance(variable.owner, type) and isinstance(variable.value, _CONTAINERS)
+    return is_registry or type(variable.value) in (int, itertools.count)
 
 
 def _classes_of(module: types.ModuleType) -> list[type]:

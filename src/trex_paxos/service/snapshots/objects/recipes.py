@@ -16,7 +16,7 @@ from trex_paxos.service.definition.object_rules import Rules
 from trex_paxos.service.snapshots.objects.class_changes import MisreadError
 from trex_paxos.service.snapshots.objects.constants import is_constant
 from trex_paxos.service.snapshots.objects.rows import TEXTS
-from trex_paxos.service.snapshots.objects.table import Shape
+from trex_paxos.service.snapshots.objects.table import ObjectTable, Shape
 
 _SPECIAL_METHODS: Final = ("__contains__", "__getitem__", "__len__", "__next__")
 
@@ -33,6 +33,13 @@ class Recipes:
         if name not in self._found:
             self._found[name] = self._rules.names.find(name)
         return self._found[name]
+
+    def translate(self, table: ObjectTable) -> None:
+        """Fit the rows of Python's own classes to this Python. Do this before reading any."""
+
+    def called(self, make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
+        """The object of a row of the recipe "call"."""
+        return called(make, arguments)
 
     def built(self, shape: Shape, parts: list[Any]) -> object:
         """The object of a row that is made at once, and not by a hook."""

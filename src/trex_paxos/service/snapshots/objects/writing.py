@@ -57,7 +57,9 @@ class ObjectWriter:
     """Writes one state. ``given`` are objects that each replica has already, by their names. A
     cached_property is left out unless it ``keeps_caches``: a query fills it at one replica only."""
 
-    def __init__(self, rules: Rules, given: Mapping[str, object], *, keeps_caches: bool) -> None:
+    def __init__(
+        self, rules: Rules, given: Mapping[str, object], *, keeps_caches: bool, level: int = 0
+    ) -> None:
         self.forms: Final = Forms(rules, keeps_caches=keeps_caches)
         self.numbers: Final[dict[int, int]] = {}
         """Of each object, by its id."""
@@ -368,6 +370,7 @@ def _fault(part: object, cause: Exception) -> str:
         return f"cannot be kept: {cause.args[0]}"
     return (
         f"is {with_article(type(part))}, which cannot be kept ({type(cause).__name__}: {cause}). "
-        "If it is state, keep its data in plain values. If it may be lost at each start, keep it "
-        "in an attribute of the service, and name that in `not_state`"
+        "If it is state, keep its data in plain values, or give the service the methods snapshot() "
+        "and restore(data), which save and load it. If it may be lost at each start, keep it in an "
+        "attribute of the service, and name that in `not_state`"
     )
