@@ -15,6 +15,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+OBJECT_FORM: Final = "TRex object form 2"
+"""Version 0.3.0 writes queues, lambdas and some subclasses as other bytes."""
+
 _INSTALLED: Final = frozenset(("site-packages", "dist-packages"))
 
 
