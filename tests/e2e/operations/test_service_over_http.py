@@ -12,7 +12,8 @@ import pytest
 from anyio.to_thread import run_sync
 
 from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S
-from tests.e2e.operations.test_service_upgrades import BOOKING, Voters, earlier, shops, three_voters
+from tests.e2e.operations.test_service_upgrades import BOOKING, earlier, shops
+from tests.e2e.service_voters import Voters, three_voters
 from tests.etcd.test_process import event, start
 from tests.releases import ROOT
 from trex_paxos.core.access import Grant
