@@ -284,7 +284,7 @@ _ROWS = (
         "equal-hashes-reach-the-voter",
         "no argument stops a voter by its hashes",
         "definition/methods.py",
-        "if not is_logged:",
+        "if not is_logged and len(data) > HARMLESS_BYTES:",
         "if False:",
         _FAITHFUL + "keys_with_equal_hashes_are_refused_before_they_are_decoded",
     ),

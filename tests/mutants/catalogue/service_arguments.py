@@ -26,7 +26,7 @@ MUTANTS = (
         "constraints-in-the-log",
         "a call in the log is never refused",
         _SERVICE + "definition/methods.py",
-        "if not is_logged and not is_below_6:",
+        "if codec.constraints and not is_logged and not is_below_6:",
         "if not is_below_6:",
         "service/test_constraints.py::test_a_constraint_is_checked_by_each_way_in_but_not_in_the_log",
         dies_of="ClassTooOld",

@@ -133,7 +133,9 @@ class RequestReader:
 
     def preparation(self, slot: int, command: bytes, level: int) -> Callable[[], None] | None:
         """For a large call, a function that does the work of :meth:`logged` in any thread."""
-        call, method = self._decoded(command) if len(command) > SMALL_BYTES else (None, None)
+        if len(command) <= SMALL_BYTES:
+            return None
+        call, method = self._decoded(command)
         if method is None or not isinstance(call, ServiceCall) or not _is_large(call):
             return None
 

@@ -228,13 +228,13 @@ class Method:
             if (codec := self.parameters.get(name)) is None:
                 raise TypeError(f"{self.title} has no argument {name[:100]!r}")
             try:
-                if not is_logged:
+                if not is_logged and len(data) > HARMLESS_BYTES:
                     codec.check_cost(data)
                 decode = codec.decode_below_6 if is_below_6 else codec.decode
                 values[name] = value = decode(data, is_whole=True)
                 if codec.may_be_deep:
                     check_depth(value)
-                if not is_logged and not is_below_6:
+                if codec.constraints and not is_logged and not is_below_6:
                     codec.check_constraints(value)
             except MemoryError:
                 raise

@@ -20,7 +20,7 @@ WATCHED_S_MAX: Final = 0.04
 
 
 class WatchCutoff:
-    """Ends the watches of all threads. Its own thread runs only while there are any."""
+    """Ends the watches of all threads. Its own thread runs only while they keep coming."""
 
     def __init__(self) -> None:
         self._reset()
@@ -31,6 +31,8 @@ class WatchCutoff:
         self._ends_s: dict[int, float] = {}
         """By the address of the state of each watched thread."""
         self._is_running = False
+        self._has_begun = False
+        """Whether a watch has begun since the thread last woke."""
 
     def begin(self) -> None:
         """Note that this thread is about to set its profile function."""
@@ -38,6 +40,7 @@ class WatchCutoff:
             return
         with self._lock:
             self._ends_s[_api().PyThreadState_Get()] = time.process_time() + WATCHED_S_MAX
+            self._has_begun = True
             if not self._is_running:
                 with suppress(RuntimeError):  # no thread can start: the call is only slower
                     threading.Thread(target=self._run, name="trex-watch", daemon=True).start()
@@ -58,9 +61,11 @@ class WatchCutoff:
                         del self._ends_s[thread]
                         with suppress(Exception):  # an audit hook may refuse it
                             _api()._PyEval_SetProfile(thread, None, None)  # noqa: SLF001
-                if not self._ends_s:
+                # A busy service would start a new thread at once, and its loop waits for that.
+                if not self._ends_s and not self._has_begun:
                     self._is_running = False
                     return
+                self._has_begun = False
 
 
 @cache
