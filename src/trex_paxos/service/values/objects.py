@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import copy
 from collections import deque, namedtuple
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cached_property
 from itertools import chain, islice, repeat
 from operator import attrgetter, contains, is_
@@ -50,6 +51,10 @@ _CACHED_HASH: Final = "_attrs_cached_hash"
 _NOT_STATE: Final = frozenset(("__orig_class__", _CACHED_HASH))
 """Attributes that ``typing`` and attrs add for their own use."""
 _NOTHING: Final = object()
+CHECK_OTHERS: Final[ContextVar[Callable[[type, Collection[str]], None] | None]] = ContextVar(
+    "check_others", default=None
+)
+"""While a state is decoded: it gets each class with the stored attributes that are no fields."""
 _others: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 
 
@@ -306,6 +311,8 @@ class ObjectKind(ValueKind):
         """The inverse of :meth:`_hidden_of`, for an object that has its fields."""
         if hidden:
             encoded = _others.decode(hidden)
+            if check := CHECK_OTHERS.get():
+                check(self.cls, encoded)
             self._add_others(new, decode_attributes(encoded))
         elif hidden is UNSET and self._hook:
             self._add_others(new, self._others_by_hook(new, self._hook))
