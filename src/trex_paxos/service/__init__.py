@@ -8,5 +8,6 @@ docs/guides/service.md.
 from trex_paxos.service.definition.context import current
 from trex_paxos.service.definition.keys import bucket_of
 from trex_paxos.service.definition.marks import ServiceError, command, query
+from trex_paxos.service.definition.migration import StoredObject, migration
 
-__all__ = ["ServiceError", "bucket_of", "command", "current", "query"]
+__all__ = ["ServiceError", "StoredObject", "bucket_of", "command", "current", "migration", "query"]

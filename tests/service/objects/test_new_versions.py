@@ -1,50 +1,14 @@
 """A new version of a class reads old objects as they were meant, or does not start."""
 
-import sys
 import textwrap
-import types
 
 import pytest
 
-from tests.readme import README, blocks
 from tests.service.local import Local
+from tests.service.versions import SHOP, upgraded, version  # noqa: F401
 from trex_paxos.core.metadata.state import StateError
 
-HEAD = """
-import enum, uuid
-from dataclasses import dataclass, field
-from typing import NamedTuple
-from trex_paxos.service import command
-"""
-SHOP = """
-class Shop:
-    state_form = "objects"
-    def __init__(self):
-        self.held = None
-    @command
-    def run(self, code: str) -> None:
-        exec(code, globals(), {"self": self})
-"""
-
-
-@pytest.fixture
-def version(monkeypatch):
-    def started(source, shop=SHOP):
-        module = types.ModuleType("shop")
-        monkeypatch.setitem(sys.modules, "shop", module)
-        exec(HEAD + textwrap.dedent(source) + shop, vars(module))
-        return Local(module.Shop, level=7)
-
-    return started
-
-
-def upgraded(version, old, new, code, shops=(SHOP, SHOP)):
-    before = version(old, shops[0])
-    before("run", code)
-    data, after = before.snapshot(), version(new, shops[1])
-    after.machine.restore(data)
-    return after.machine.instance
-
+# ruff: noqa: F811 - the fixture is imported
 
 DATA = "@dataclass\nclass It:\n    a: int\n"
 ROW = "class It(NamedTuple):\n    a: int\n"
@@ -54,6 +18,14 @@ RENAMING = """
     def __setstate__(self, old):
         self.b = old.get("b", old.get("a"))
 """
+SETSTATE = """
+def __setstate__(self, stored):
+    if isinstance(stored, tuple):  # Python gives __slots__ as the second of two dicts
+        stored = (stored[0] or {}) | stored[1]
+    for name, value in stored.items():
+        object.__setattr__(self, "owner" if name == "user" else name, value)
+"""
+"""As the guide of 0.3.0 had it."""
 KEYS = "def It(n):\n    return [{}, {}][n]\n"
 
 
@@ -86,9 +58,9 @@ def test_what_may_change(version, old, new, read, expected):
         (DATA, DATA + "    b: object = field(default_factory=uuid.uuid4)\n", "differs each time"),
         (DATA, ROW, "another base class"),
         (ROW + "    b: int = 0\n", "class It(NamedTuple):\n b: int\n a: int\n", "by position"),
-        (PLAIN, PLAIN + "        self.b = 5\n", r"lack the new attribute It\.b.*`b = None`"),
-        (PLAIN, PLAIN.replace(".a", ".b"), "no attribute 'a' any more.*__setstate__"),
-        (PLAIN, PLAIN + "        self.b = 5\n    __slots__ = 'a', 'b'\n", "__setstate__ that sets"),
+        (PLAIN, PLAIN + "        self.b = 5\n", r"lack the new attribute It\.b.*@migration"),
+        (PLAIN, PLAIN.replace(".a", ".b"), "no attribute 'a' any more.*@migration"),
+        (PLAIN, PLAIN + "        self.b = 5\n    __slots__ = 'a', 'b'\n", "lack the new"),
         (ENUM, ENUM.replace("A", "C"), "It has no member A any more"),
         (KEYS.format("lambda x: x.a", "lambda x: x.b"), KEYS.format("lambda x: x.c", 0), "no func"),
     ],
@@ -99,14 +71,13 @@ def test_what_would_be_misread_stops_the_start(version, old, new, words):
 
 
 @pytest.mark.parametrize("slots", ["", "    __slots__ = ('a',)\n"])
-def test_the_guide_s_rename_works_and_the_old_version_refuses_the_new_snapshot(version, slots):
-    (method,) = blocks("py", README.parent / "docs" / "guides" / "service.md")
+def test_a_rename_by_setstate_works_and_the_old_version_refuses_the_new_snapshot(version, slots):
     old = PLAIN.replace(".a", ".user") + slots.replace("'a'", "'user'")
-    new = old.replace("user", "owner") + textwrap.indent(method, "    ") + "\n"
+    new = old.replace("user", "owner") + textwrap.indent(SETSTATE, "    ") + "\n"
     for writer in (old, new):
         held = upgraded(version, writer, new, "self.held = It(1)").held
         assert held.owner == 1 and not hasattr(held, "user")
-    with pytest.raises(StateError, match="It has lost its __setstate__"):
+    with pytest.raises(StateError, match="'owner'"):
         upgraded(version, new, old, "self.held = It(1)")
 
 

@@ -7,7 +7,6 @@ state in a replay, even where every result stays the same.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
@@ -15,9 +14,9 @@ from zlib import crc32
 
 import msgspec
 
+from trex_paxos.service.calls.origin import defaults_of, layout_of
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots import state
-from trex_paxos.service.values.layout import StateLayout
 from trex_paxos.service.values.packing import encode_unsorted
 
 
@@ -40,12 +39,7 @@ class CallMeaning:
         defaults: dict[str, dict[str, bytes]] = {}
         for name, method in service.methods.items():
             if method.is_command:
-                codecs, defaults[name] = method.parameters, {}
-                self._layouts[name] = StateLayout({at: it.kind for at, it in codecs.items()})
-                for at, each in inspect.signature(method.function).parameters.items():
-                    if each.default is not each.empty:
-                        with suppress(TypeError, ValueError):  # it does not fit its annotation
-                            defaults[name][at] = codecs[at].encode(each.default)
+                self._layouts[name], defaults[name] = layout_of(method), defaults_of(method)
         initial: dict[str, int] = {}
         for name, data in state.parts_of(service, service.cls()):
             initial[name] = crc32(data, initial.get(name, 0))

@@ -20,9 +20,10 @@ from trex_paxos.service.definition.initial_state import (
 from trex_paxos.service.definition.listed_names import Names
 from trex_paxos.service.definition.marks import LEVEL_MAX, MARK, ClassFaults, ServiceError
 from trex_paxos.service.definition.methods import Method, codec_for, hints_of
+from trex_paxos.service.definition.migration import hook_of
 from trex_paxos.service.definition.object_rules import Rules
 from trex_paxos.service.definition.variables import SharedVariables
-from trex_paxos.service.definition.versions import object_versions
+from trex_paxos.service.definition.versions import OBJECT_FORM, object_versions
 from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.layout import StateLayout
 from trex_paxos.service.values.reading import AnnotationReader
@@ -69,6 +70,14 @@ class Service:
                 f"{cls.__name__} has a method snapshot, but no restore. Add restore(self, data), "
                 "or rename snapshot"
             )
+        with faults.noting():
+            self.migration = hook_of(cls)
+            """The function that converts what other code has stored, if it has one."""
+            if self.migration and self.has_own_snapshot:
+                faults.append(
+                    f"{cls.__name__} has its own snapshot, so its @migration function would never "
+                    "run. Convert old data in restore"
+                )
         self.asks_for_objects = False
         self.not_state: tuple[str, ...] = ()
         """The attributes that ``__init__`` makes at each replica, and that no snapshot has."""
@@ -131,7 +140,9 @@ class Service:
         """Those of its own code. Ask for this before the first command."""
         own = {_package_of(base) for base in self.cls.__mro__} - sys.stdlib_module_names
         modules = [name for name in self.listed_modules if name.partition(".")[0] in own]
-        return SharedVariables(modules, self.not_state)
+        return SharedVariables(
+            modules, self.not_state, self.listed_modules, self.object_rules.names
+        )
 
     @functools.cached_property
     def listed_modules(self) -> list[str]:
@@ -146,7 +157,7 @@ class Service:
     def object_versions(self) -> tuple[str, ...]:
         """On which the bytes of its objects depend. Ask for this before the first command."""
         packages = {*self.state_packages, *map(_package_of, self.object_rules.plain)}
-        return object_versions(self.cls, packages)
+        return (*object_versions(self.cls, packages), OBJECT_FORM)
 
 
 @contextmanager

@@ -5,6 +5,7 @@ The functions that return generators work in steps. Each item is a chance for th
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextvars import Context
 from typing import Any, Final, TypeAlias, TypeVar
@@ -17,9 +18,18 @@ from trex_paxos.service.definition.initial_state import can_change, reached
 from trex_paxos.service.definition.listed_names import UnlistedError
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots import typed
-from trex_paxos.service.snapshots.objects.class_changes import MisreadError
+from trex_paxos.service.snapshots.changes.hook import Migrator
+from trex_paxos.service.snapshots.changes.record import MisreadError
+from trex_paxos.service.snapshots.changes.typed_state import (
+    check_layout,
+    retyped_in,
+    typed_values,
+)
+from trex_paxos.service.snapshots.objects.constants import constants_of
+from trex_paxos.service.snapshots.objects.migrating import ObjectMigration
 from trex_paxos.service.snapshots.objects.reading import ObjectReader
 from trex_paxos.service.snapshots.objects.table import OBJECT, ObjectTable
+from trex_paxos.service.snapshots.objects.writing import ObjectWriter, UnwritableError
 from trex_paxos.service.snapshots.pieces import (
     LAYOUT,
     NEEDS_LEVEL_7,
@@ -39,6 +49,8 @@ class StoredObjects:
 
     def __init__(self, *, is_newer: bool) -> None:
         self.is_newer: Final = is_newer
+        self.retyped: set[tuple[str, str]] = set()
+        """The annotated attributes whose types have changed, each with the name of its class."""
         self.table = ObjectTable()
         self.images: Final[dict[str, bytes]] = {}
         self.instance: object = None
@@ -74,11 +86,11 @@ def decoding(
     layout: bytes = b"",
 ) -> Steps[Loaded]:
     """Decode a state, in any thread. Raises ``StateError``. For a bucket in the log,
-    ``bucket_level`` is the feature level of the group that takes it."""
+    ``bucket_level`` is the feature level of the group that takes it. A snapshot has its ``layout``
+    in its head, and a bucket in a piece."""
     level = OBJECTS_LEVEL if bucket_level is None else bucket_level
-    values = typed.TypedState(service, is_newer=is_newer, is_below_6=level < SERVICES_LEVEL)
+    of_attributes: list[NamedPiece] = []
     objects: StoredObjects | None = None
-    check_layout(service, layout, is_newer=is_newer)
     try:
         for name, data, fields in pieces:
             if level < (needed := _LEVELS.get(name, 0)):
@@ -86,35 +98,33 @@ def decoding(
                     f"it is of feature level {needed}. Run `trex upgrade raise` for this group"
                 )
             if name == LAYOUT:
-                check_layout(service, bytes(data), is_newer=is_newer)
+                layout = bytes(data)
             elif name == OBJECTS:
                 objects = objects or StoredObjects(is_newer=is_newer)
                 objects.table.add(data)
             elif name != NEEDS_LEVEL_7:
-                values.add(name, data, fields)
+                of_attributes.append((name, data, fields))
             yield
+        if objects is None:
+            is_below_6 = level < SERVICES_LEVEL
+            state = typed.TypedState(service, is_newer=is_newer, is_below_6=is_below_6)
+            return (yield from typed_values(state, of_attributes, layout))
+        if service.migration is None:
+            check_layout(service, layout, is_newer=is_newer)
+        else:
+            objects.retyped = retyped_in(service, layout)
+        databases = typed.TypedState(service, is_newer=is_newer)
+        for each in of_attributes:
+            databases.add(*each)
+    except MisreadError as error:
+        title = service.cls.__name__
+        raise StateError(f"{title} cannot load the snapshot: {error}") from error
     except StateError:
         raise
     except (ValueError, LookupError, TypeError, RecursionError) as error:
         raise StateError(f"the state of {service.cls.__name__} is damaged: {error!r}") from error
-    if objects is None:
-        return values.values()
-    objects.images.update(values.values())
+    objects.images.update(databases.values())
     return objects
-
-
-def check_layout(service: Service, layout: bytes, *, is_newer: bool) -> None:
-    """Raise ``StateError`` if this class would misread a state that was written with ``layout``."""
-    title = service.cls.__name__
-    try:
-        faults = service.layout.faults(title, layout, is_newer=is_newer)
-    except (ValueError, LookupError, TypeError, RecursionError) as error:
-        raise StateError(f"the layout of the snapshot is damaged: {error!r}") from error
-    if faults:
-        raise StateError(
-            f"this version of {title} would change the meaning of stored data: "
-            f"{'; '.join(faults)}. To change a type, add a new field, and fill it by a command"
-        )
 
 
 def restoring(service: Service, loaded: Loaded) -> Steps[Any]:
@@ -133,28 +143,59 @@ def restoring(service: Service, loaded: Loaded) -> Steps[Any]:
 
 
 def _from_objects(service: Service, stored: StoredObjects) -> Steps[object]:
-    instance, initial = service.cls(), service.initial
-    for name, image in stored.images.items():
-        if image:
-            load_pages(getattr(instance, name), image)
+    migrator = Migrator(service)
     try:
-        reader = ObjectReader(
-            service.object_rules,
-            stored.table,
-            instance,
-            initial.given_in(instance),
-            held=_held(service, instance, stored.table),
-            is_newer=stored.is_newer,
-        )
-        yield from before_all_time(reader.steps(frees_rows=stored.is_read_once))
+        instance, digest = yield from _read_objects(migrator, stored)
+        if migrator.calls:
+            instance, again = yield from _read_objects(Migrator(service), stored)
+            migrator.check_repeated(digest, again)
     except MemoryError:
         raise
     except Exception as error:  # whatever the user's hooks raise
         cause = error.args[0] if isinstance(error, UnlistedError | MisreadError) else repr(error)
         title = service.cls.__name__
         raise StateError(f"{title} cannot load the objects of the snapshot: {cause}") from error
-    stored.numbers, stored.blanks = reader.numbers, reader.blanks
+    migrator.report()
     return instance
+
+
+def _read_objects(migrator: Migrator, stored: StoredObjects) -> Steps[tuple[object, bytes]]:
+    """A new instance. If the hook has had a part in it, also a hash of its state."""
+    service = migrator.service
+    instance = service.cls()
+    for name, image in stored.images.items():
+        if image:
+            load_pages(getattr(instance, name), image)
+    migration = ObjectMigration(migrator, stored.retyped, is_newer=stored.is_newer)
+    given = service.initial.given_in(instance)
+    held = _held(service, instance, stored.table)
+    reader = ObjectReader(migration, stored.table, instance, given, held=held)
+    try:
+        frees_rows = stored.is_read_once and not migrator.has_hook
+        yield from before_all_time(reader.steps(frees_rows=frees_rows))
+        digest = (yield from _digest_of(service, instance)) if migrator.calls else b""
+    except (MisreadError, MemoryError):
+        raise
+    except Exception as error:
+        if migration.left:  # something still refers to what the hook has declined
+            within = reached([instance])
+            found = (fault for each, fault in migration.left if id(each) in within)
+            raise next(found, migration.left[0][1]) from error
+        if isinstance(error, UnwritableError):
+            raise MisreadError(f"after the @migration function, {error}") from error
+        raise
+    stored.numbers, stored.blanks = reader.numbers, reader.blanks
+    return instance, digest
+
+
+def _digest_of(service: Service, instance: object) -> Steps[bytes]:
+    given = {**constants_of(service).unchanged(), **service.initial.given_in(instance)}
+    writer, hashed = (
+        ObjectWriter(service.object_rules, given, keeps_caches=False),
+        hashlib.blake2b(),
+    )
+    yield from before_all_time(map(hashed.update, writer.pieces(instance)))
+    return hashed.digest() if writer.is_canonical else b""
 
 
 def _held(service: Service, instance: object, table: ObjectTable) -> dict[str, object]:
@@ -163,9 +204,10 @@ def _held(service: Service, instance: object, table: ObjectTable) -> dict[str, o
     declared, held = service.initial.declared, set(service.initial.held)
     values = {name: getattr(instance, name, None) for name in declared}
     stored = table.shapes[table.rows[OBJECT][0][0]].attributes
-    if added := [value for name, value in values.items() if name not in stored]:
-        within = reached(added, [instance])
-        held.update(name for name, it in values.items() if id(it) in within and can_change(it))
+    for added in (name for name in values if name not in stored):
+        within = reached([values[added]], [instance])
+        others = {name: it for name, it in values.items() if name != added}
+        held.update(name for name, it in others.items() if id(it) in within and can_change(it))
     return {name: values[name] for name in held}
 
 

@@ -19,6 +19,7 @@ from trex_paxos.service.definition.class_info import class_info_of
 from trex_paxos.service.definition.context import with_room
 from trex_paxos.service.definition.databases import load_pages
 from trex_paxos.service.definition.service import Service, why_unannotated
+from trex_paxos.service.snapshots.changes.record import MisreadError, example_for, way_on
 from trex_paxos.service.snapshots.pieces import database_pieces, large_piece, unwritable
 from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.containers import DICTS
@@ -174,15 +175,17 @@ class UnfitError(StateError):
     """The attribute ``name`` of a stored state cannot be decoded."""
 
     def __init__(self, service: Service, name: str, cause: Exception) -> None:
-        advice = "A new version of the class must keep its attributes, fields and types"
+        title = service.cls.__name__
+        advice = way_on(title, f'old.attributes["{name}"] = ...; return old')
+        if name not in service.attributes:
+            advice = way_on(title, f'old.rename("{name}", "new_name"); return old')
         if service.asks_for_objects and name not in service.attributes:
             advice = (
                 "The snapshot has the typed form. Keep the annotations until each voter has "
                 "written a snapshot with `state_form`"
             )
-        super().__init__(
-            f"{service.cls.__name__}.{name} cannot be loaded from the snapshot: {cause}. {advice}"
-        )
+        text = f"{cause}" if isinstance(cause, MisreadError) else f"{cause}. {advice}"
+        super().__init__(f"{title}.{name} cannot be loaded from the snapshot: {text}")
         self.name: Final = name
 
 
@@ -192,22 +195,29 @@ class TypedState:
     one that ``is_below_6``."""
 
     def __init__(self, service: Service, *, is_newer: bool, is_below_6: bool = False) -> None:
-        self._service, self._is_newer, self._is_below_6 = service, is_newer, is_below_6
+        self.service: Final = service
+        self.is_newer: Final = is_newer
+        self._is_below_6 = is_below_6
         self._parts: dict[str, list[Any]] = {}
+        self.dropped: Final[set[str]] = set()
+        """The stored attributes that this class ignores."""
 
     def add(self, name: str, data: memoryview, fields: frozenset[str]) -> None:
         """Decode the next piece. Raises :class:`UnfitError`."""
-        service = self._service
+        service = self.service
         try:
             if codec := service.attributes.get(name):
-                if not self._is_newer and (lost := fields.difference(codec.fields)):
+                if not self.is_newer and (lost := fields.difference(codec.fields)):
                     raise LookupError(f"its type has no field {min(lost)!r} any more")
                 decode = codec.decode_below_6 if self._is_below_6 else codec.decode_state
-                self._parts.setdefault(name, []).append(with_room(decode, data))
+                value = with_room(decode, data)
+                self._parts.setdefault(name, []).append(value)
             elif name in service.initial.databases:
                 self._parts[name] = [bytes(data)]
-            elif not self._is_newer and name not in service.not_state:
+            elif not self.is_newer and name not in service.not_state:
                 raise LookupError("the class has no such attribute")
+            else:
+                self.dropped.add(name)
         except MemoryError:
             raise
         except Exception as error:
@@ -216,7 +226,7 @@ class TypedState:
     def values(self) -> dict[str, Any]:
         """The value of each attribute, after the last piece. That of a database is its image."""
         parts, self._parts = self._parts, {}
-        return {name: _joined(each) for name, each in parts.items()}
+        return {name: joined(each) for name, each in parts.items()}
 
 
 def fill(service: Service, instance: object, values: Mapping[str, Any]) -> None:
@@ -231,11 +241,19 @@ def fill(service: Service, instance: object, values: Mapping[str, Any]) -> None:
             value.default_factory = made.default_factory  # it may be bound to the instance
         if name in service.initial.held and type(value) is type(made):
             class_info_of(type(made)).transplant(value, made)
-        else:
+            continue
+        try:
             set_stored(instance, name, value)
+        except AttributeError as error:  # a property without a setter
+            title = service.cls.__name__
+            raise StateError(
+                f"{title}.{name} is stored, but cannot be set: {error}. Annotate the attribute "
+                f"that holds its value. {way_on(title, example_for([name], [f'_{name}']))}"
+            ) from error
 
 
-def _joined(values: list[Any]) -> object:
+def joined(values: list[Any]) -> object:
+    """The value of an attribute, from those of its pieces."""
     whole = values[0]
     if len(values) == 1:
         return whole

@@ -8,7 +8,7 @@ would give other meanings to the same bytes must not load it.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +22,7 @@ _Table = list[list[StoredForm]]
 
 _NUMBERS: Final = ("int", "float")
 """Some other types take these, too."""
+_WITH_FIELDS: Final = ("object", "array", "as_", "typed dict")
 
 
 class StateLayout:
@@ -54,12 +55,13 @@ class StateLayout:
         """A hash that is equal for classes of this ``level`` that write states as equal bytes."""
         return hashlib.blake2b(b"%d %b" % (level, self.data), digest_size=8).digest()
 
-    def faults(self, title: str, written: bytes, *, is_newer: bool) -> list[str]:
+    def faults(self, title: str, written: bytes, *, is_newer: bool, only: str = "") -> list[str]:
         """How the class ``title`` would misread a state with the layout ``written``. The writer
-        ``is_newer`` if it may have added what this class does not know. Raises ``ValueError``."""
+        ``is_newer`` if it may have added what this class does not know. It may be asked for
+        ``only`` one attribute. Raises ``ValueError``."""
         if not written or written == self.data:
             return []
-        theirs = msgspec.convert(decode_untyped(written), _Table)
+        theirs = StoredLayout(written).table
         older, newer = (self._table, theirs) if is_newer else (theirs, self._table)
 
         # Both tables are walked side by side, from the service down. A pair has the number of a
@@ -81,10 +83,17 @@ class StateLayout:
                 if not is_newer:
                     faults += self._varying(new_number, old, new)
                 for step, inner in _common_parts(old, new):
-                    if inner not in paths:
+                    is_asked = not only or pair != (0, 0) or step == f".{only}"
+                    if is_asked and inner not in paths:
                         paths[inner] = path + step
                         pairs.append(inner)
         return list(dict.fromkeys(faults))
+
+    def classes(self) -> Iterator[tuple[str, dict[str, ValueKind]]]:
+        """The name of each class with fields, and their kinds. The service has the name ""."""
+        for name, numbers in _classes_in(self._table):
+            kinds = {key: self._kinds[number] for key, number in numbers.items()}
+            yield name, {key: kind for key, kind in kinds.items() if kind is not None}
 
     def _varying(self, number: int, old: StoredForm, new: StoredForm) -> Iterator[str]:
         """The faults of new fields whose defaults would make the replicas differ."""
@@ -97,8 +106,56 @@ class StateLayout:
                 for key in filter(inner.has_varying_default, added):
                     yield (
                         f"the new field {new.name}.{key} has a default that differs each time, so "
-                        "each replica would give it another value. Use None, or a constant"
+                        "each replica would give it another value"
                     )
+
+
+class StoredLayout:
+    """The layout ``written`` in a snapshot. Raises ``ValueError``."""
+
+    def __init__(self, written: bytes) -> None:
+        self.table: Final = msgspec.convert(decode_untyped(written), _Table)
+        self.classes: Final = dict(_classes_in(self.table))
+        """By the name of a class, the number of each field's kind. The service has the name ""."""
+        self._retyped: dict[tuple[int, ValueKind], bool] = {}
+
+    def name_of(self, number: int) -> str:
+        """The name of a kind, for a message."""
+        return " | ".join(form.name for form in self.table[number])
+
+    def is_retyped(self, number: int, kind: ValueKind) -> bool:
+        """Whether ``kind`` would misread values of the kind ``number``. The objects and members
+        among them do not count, since each has a class that answers for it."""
+        if (number, kind) not in self._retyped:
+            self._retyped[number, kind] = False  # a type may hold itself
+            self._retyped[number, kind] = self._is_retyped(self.table[number], kind)
+        return self._retyped[number, kind]
+
+    def _is_retyped(self, olds: list[StoredForm], kind: ValueKind) -> bool:
+        news = {form.sort: form for form in kind.forms()}
+        for old in olds:
+            if old.sort.startswith((*_WITH_FIELDS, "enum")):
+                continue
+            if (new := news.get(old.sort)) is None:
+                if any(_dropped_form("", old, olds, news)):
+                    return True
+            elif any(self.is_retyped(old.parts[step], new.parts[step]) for step in old.parts):
+                return True
+        return False
+
+
+def _classes_in(table: _Table) -> Iterator[tuple[str, dict[str, int]]]:
+    for forms in table:
+        for form in forms:
+            if form.sort.startswith(("service", *_WITH_FIELDS)):
+                yield form.name, {step[1:]: number for step, number in form.parts.items()}
+
+
+def is_read_alike(old: StoredForm, new: StoredForm, value: object) -> bool:
+    """Whether the stored ``value`` of an enum is still that member. Flags may be several."""
+    if value not in old.members.values():
+        return old.members.items() <= new.members.items()
+    return value in new.members.values() and not any(_changed_members(old, new, [value]))
 
 
 def _common_parts(old: StoredForm, new: StoredForm) -> Iterator[tuple[str, tuple[int, int]]]:
@@ -140,14 +197,18 @@ def _changes(path: str, old: StoredForm, new: StoredForm) -> Iterator[str]:
             "are stored by position: keep their order, and add new ones at the end"
         )
     elif lost and old.sort != "service":
-        yield f"{path} has no field {lost[0]!r} any more"
+        yield f"{path} has no field {lost[0]!r} any more, which {old.name} had"
 
 
-def _changed_members(old: StoredForm, new: StoredForm) -> Iterator[str]:
-    """The fault of the first stored value of an enum that would be read as another member."""
+def _changed_members(
+    old: StoredForm, new: StoredForm, values: Collection[object] = ()
+) -> Iterator[str]:
+    """The fault of the first stored value of an enum that would be read as another member. If
+    ``values`` are given, only these count."""
     old_names: dict[Any, list[str]] = {}  # with aliases, a value has several
     for name, value in old.members.items():
-        old_names.setdefault(value, []).append(name)
+        if not values or value in values:
+            old_names.setdefault(value, []).append(name)
     # Backwards, so that a member's first name wins over its aliases.
     new_name = {value: name for name, value in reversed(new.members.items())}
 

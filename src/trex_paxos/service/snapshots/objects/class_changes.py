@@ -3,57 +3,67 @@
 from __future__ import annotations
 
 import inspect
-from typing import Any
+from collections.abc import Collection, Sequence
+from typing import Any, Final, NamedTuple
 
 from trex_paxos.service.definition.class_info import ClassInfo
-from trex_paxos.service.snapshots.objects.table import Shape
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots.changes.attributes import (
+    is_named,
+    is_still_used,
+    renamed_to,
+    why_hidden,
+)
+from trex_paxos.service.snapshots.changes.record import MisreadError, example_for
 from trex_paxos.service.values.defaults import Default
 
+__all__ = ["ClassChange", "MisreadError", "StoredNames"]
 
-class MisreadError(Exception):
-    """This version of a class would give stored objects another meaning."""
+
+class StoredNames(NamedTuple):
+    """The ``attributes`` of some stored objects, and those that the writer's class ``declared``.
+    The hook has given them the ``migrated`` ones."""
+
+    attributes: tuple[str, ...]
+    declared: tuple[str, ...]
+    migrated: tuple[str, ...] = ()
+
+    def after_hook(self, attributes: Collection[str]) -> StoredNames:
+        """Of such an object that has these ``attributes`` now."""
+        removed = set(self.attributes).difference(attributes)
+        declared = tuple(name for name in self.declared if name not in removed)
+        migrated = tuple(name for name in attributes if name not in self.attributes)
+        return StoredNames(tuple(attributes), declared, migrated)
 
 
 class ClassChange:
-    """What to do with the rows of ``shape`` for today's class. The writer ``is_newer`` if it may
-    have added what this class does not know. Raises :class:`MisreadError`."""
+    """What to do with ``stored`` objects for today's class, which may be that of the ``service``.
+    The writer ``is_newer`` if it may have added what this class does not know. Raises
+    :class:`MisreadError`."""
 
-    def __init__(self, shape: Shape, info: ClassInfo, *, is_plain: bool, is_newer: bool) -> None:
-        self._title = title = info.cls.__name__
-        self.calls_setstate = "__setstate__" in info.hooks and not (shape.has_hooks or is_plain)
-        """Whether the class has got a ``__setstate__`` since, which takes the old attributes."""
-        self.dropped: list[str] = []
-        self.added: dict[str, Default] = {}
-        if info.is_opaque or info.base != shape.base:
-            raise MisreadError(f"{title} has another base class than when it was stored")
-        if self.calls_setstate:
-            return
-        lost = [name for name in shape.declared if name not in info.declared]
-        new = [name for name in info.declared if name not in shape.declared]
-        if lost and not is_newer:
-            raise MisreadError(
-                f"{title} has no attribute {lost[0]!r} any more. Keep it, or give the class a "
-                "__setstate__ that takes the old attributes"
-            )
-        if info.fields and shape.base == "tuple":
-            common = min(len(shape.declared), len(info.declared))
-            if shape.declared[:common] != info.declared[:common]:
-                raise MisreadError(
-                    f"the fields of {title} are stored by position. Keep their order"
-                )
-        self.dropped = lost
-        for name in new:
-            if name in shape.attributes:
+    def __init__(
+        self, service: Service, info: ClassInfo, stored: StoredNames, *, is_newer: bool
+    ) -> None:
+        self._service, self._stored = service, stored
+        self.info: Final = info
+        is_service = info.cls is service.cls
+        self._declared = service.initial.declared if is_service else info.declared
+        ignored = service.initial.ignored if is_service else ()
+        self.dropped: Final = [name for name in stored.attributes if name in ignored]
+        self.added: Final[dict[str, Default]] = {}
+        known = {*stored.declared, *stored.attributes}
+        self.new: Final = [name for name in self._declared if name not in known]
+        """The attributes that the class has got since."""
+        for name in stored.attributes:
+            if name in ignored:
                 continue
-            if info.fields.get(name):
-                self.added[name] = info.fields[name]
-            elif not _is_in_class(info, name):
-                advice = f"Give it a default in the body of the class, as in `{name} = None`"
-                if name in info.slots and not info.fields:
-                    advice = "Give the class a __setstate__ that sets it"
-                raise MisreadError(
-                    f"stored objects lack the new attribute {title}.{name}. {advice}"
-                )
+            # A newer class that also lacks something has not only added: it may have renamed.
+            if is_newer and not self.new and self._is_lost(name):
+                self.dropped.append(name)
+            else:
+                self._check_seen(name)
+        for name in () if is_service else self.new:
+            self._add(name)
         self._unchecked = set(self.added)
 
     def default(self, name: str, new: object) -> Any:  # noqa: ANN401
@@ -62,23 +72,69 @@ class ClassChange:
         assert make is not None
         if name in self._unchecked:
             self._unchecked.remove(name)
-            one, other = make(new), make(new)
-            if type(one).__eq__ is not object.__eq__ and one != other:
-                raise MisreadError(
-                    f"the new field {self._title}.{name} has a default that differs each time, so "
-                    "each replica would give it another value. Use None, or a constant"
-                )
+            if _differs_each_time(make, new):
+                raise self._varying(name)
         return make(new)
 
+    def _add(self, name: str) -> None:
+        info = self.info
+        if make := info.fields.get(name):
+            if _differs_each_time(make, None):
+                raise self._varying(name)
+            self.added[name] = make
+        elif not _is_in_class(info, name):
+            fault = f"stored objects lack the new attribute {info.cls.__name__}.{name}"
+            raise self._error(fault, [], [name])
 
-def check_without_hooks(shape: Shape, info: ClassInfo) -> None:
-    """Raise :class:`MisreadError` unless a class that has lost its copy hooks has the attributes of
-    the one that wrote ``shape``. Nothing would convert them."""
-    if changed := set(shape.declared).symmetric_difference(info.declared):
-        raise MisreadError(
-            f"{shape.name} has lost its __setstate__, and its attribute {min(changed)!r} has come "
-            "or gone. Make these changes one at a time"
+    def _is_lost(self, name: str) -> bool:
+        """Whether the class has had this attribute, and no longer has."""
+        stored, info = self._stored, self.info
+        if name in self._declared or name not in (*stored.declared, *stored.migrated):
+            return False
+        if name in stored.migrated:
+            return not is_still_used(info, name) and not is_named(self._service, name)
+        has_fields = bool(info.fields) and info.cls is not self._service.cls
+        return has_fields or not is_still_used(info, name)
+
+    def _check_seen(self, name: str) -> None:
+        info, stored = self.info, self._stored
+        is_position = info.base == "tuple" and name in info.fields
+        if not is_position and (why := why_hidden(info, name)):
+            raise self._error(why, [name], self.new or [f"_{name}"])
+        new = self.new
+        if name not in (*self._declared, *stored.declared, *stored.migrated):
+            others = renamed_to(self._service, info.cls, name, stored.attributes)
+            is_gone, new = bool(others), new or others
+        else:
+            is_gone = self._is_lost(name)
+        if is_gone:
+            raise self._error(
+                f"{info.cls.__name__} has no attribute {name!r} any more", [name], new
+            )
+
+    def _varying(self, name: str) -> MisreadError:
+        fault = (
+            f"the new field {self.info.cls.__name__}.{name} has a default that differs each time, "
+            "so each replica would give it another value"
         )
+        return self._error(fault, [], [name])
+
+    def _error(self, fault: str, lost: Sequence[str], new: Sequence[str]) -> MisreadError:
+        cls = self.info.cls
+        if cls is self._service.cls and hasattr(cls, "__setstate__"):
+            fault += " (__setstate__ is not called for the service itself)"
+        package = cls.__module__.partition(".")[0]
+        return MisreadError(fault, cls.__qualname__, example_for(lost, new), package)
+
+
+def _differs_each_time(make: Any, new: object) -> bool:  # noqa: ANN401
+    try:
+        one, other = make(new), make(new)
+    except Exception:
+        if new is None:  # it needs the object
+            return False
+        raise
+    return type(one).__eq__ is not object.__eq__ and bool(one != other)
 
 
 def _is_in_class(info: ClassInfo, name: str) -> bool:

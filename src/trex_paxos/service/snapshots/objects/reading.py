@@ -4,6 +4,8 @@ First each object that is kept from memory is made blank, so that others can ref
 come the steps that run no code of the user's, and at last those that do: hooks, and the hashing of
 keys. These go from the inside out, so that they find their parts complete. In a cycle, a step waits
 until the objects that it needs exist.
+
+An object that today's class cannot take is made by the service's hook, in such a last step.
 """
 
 from __future__ import annotations
@@ -13,23 +15,20 @@ import types
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from trex_paxos.service.definition.class_info import (
-    BASES,
-    OPTIONS,
-    ClassInfo,
-    add_items,
-    class_info_of,
-    set_option,
+from trex_paxos.service.definition.class_info import OPTIONS, ClassInfo, class_info_of
+from trex_paxos.service.definition.listed_names import UnlistedError
+from trex_paxos.service.snapshots.changes.record import MisreadError
+from trex_paxos.service.snapshots.objects.class_changes import ClassChange, StoredNames
+from trex_paxos.service.snapshots.objects.migrating import (
+    ObjectMigration,
+    Unmade,
+    become,
+    fill,
+    names_of,
 )
-from trex_paxos.service.definition.object_rules import Rules
-from trex_paxos.service.snapshots.objects.class_changes import (
-    ClassChange,
-    MisreadError,
-    check_without_hooks,
-)
-from trex_paxos.service.snapshots.objects.recipes import Recipes, called, complete
+from trex_paxos.service.snapshots.objects.recipes import Recipes, complete
 from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 STEP_ROWS: Final = 500
@@ -40,6 +39,7 @@ _Key: TypeAlias = tuple[int, int]
 
 _ROOT: Final = (OBJECT, 0)
 _UNMADE: Final = object()
+_BEGUN, _ENDED = 1, 2
 _FREED: Final[list[Any]] = []
 _HASHED: Final = ("OrderedDict", "defaultdict", "dict", "set", "frozenset")
 _CLOCKS: Final = (int, float, dt.datetime)
@@ -52,6 +52,16 @@ class _Step:
 
     def __init__(self, work: Callable[[], None], missing: int) -> None:
         self.work, self.missing = work, missing
+
+
+class _Reading(NamedTuple):
+    """How the rows of one shape are read. With a ``fault`` they go to the hook, and their class
+    may be gone. With neither that nor a ``change``, they go to a ``__setstate__`` that the class
+    has got since."""
+
+    info: ClassInfo | None
+    change: ClassChange | None = None
+    fault: MisreadError | None = None
 
 
 class _Numbers(Mapping[int, int]):
@@ -82,23 +92,26 @@ class ObjectReader:
 
     def __init__(
         self,
-        rules: Rules,
+        migration: ObjectMigration,
         table: ObjectTable,
         instance: object,
         given: Mapping[str, object],
         *,
         held: Mapping[str, object],
-        is_newer: bool,
     ) -> None:
-        self._rules, self._instance = rules, instance
-        self._shapes, self._rows, self._is_newer = table.shapes, table.rows, is_newer
+        self._migration, self._instance, self._kept = migration, instance, held
+        self._rules = migration.migrator.service.object_rules
+        self._recipes = Recipes(self._rules, given)
+        self._recipes.translate(table)
+        self._shapes, self._rows = table.shapes, table.rows
         self._made = {kind: [_UNMADE] * len(rows) for kind, rows in table.rows.items()}
         self.numbers: Final = _Numbers(self._made[OBJECT])
         """After the last step: of each object, by its id."""
         self.blanks: Final[list[object]] = []
         """The objects that were made empty, and not by a hook."""
-        self._classes: dict[Shape, tuple[ClassInfo, ClassChange]] = {}
-        self._recipes = Recipes(rules, given)
+        self._classes: dict[Shape, _Reading] = {}
+        self._to_migrate: dict[_Key, Shape] = {}
+        """The objects that the hook has yet to make."""
         self._waiting: dict[_Key, list[_Step]] = {}
         self._ready: deque[Callable[[], None]] = deque()
         self._active: dict[_Key, Callable[[], None]] = {}
@@ -141,7 +154,17 @@ class ObjectReader:
     def _part(self, part: list[Any]) -> object:
         if part[0] < 0:
             return self._made[part[0]][part[1]]
-        return self._recipes.built(self._shapes[part[0]], self._resolved(part[1:]))
+        return self._built(self._shapes[part[0]], self._resolved(part[1:]))
+
+    def _built(self, shape: Shape, parts: list[Any]) -> object:
+        try:
+            return self._recipes.built(shape, parts)
+        except (UnlistedError, MisreadError) as error:
+            if shape.recipe == "member":
+                return self._migration.replaced(shape.name, parts[0], error)
+            if shape.recipe in ("name", "function"):
+                return self._migration.replaced(parts[0], None, error)
+            raise
 
     def _keys_in(self, parts: Sequence[Any]) -> Iterator[_Key]:
         for part in parts:
@@ -185,36 +208,98 @@ class ObjectReader:
     def _inside_out(self) -> Iterator[_Key]:
         """Each object after those within it, as far as cycles allow."""
         met = {kind: bytearray(len(rows)) for kind, rows in self._rows.items()}
-        met[OBJECT][0] = True
+        met[OBJECT][0] = _BEGUN
         stack = [(_ROOT, self._keys_in(self._rows[OBJECT][0]))]
+        cycles: set[_Key] = {_ROOT}
         while stack:
             for kind, number in stack[-1][1]:
                 if not met[kind][number]:
-                    met[kind][number] = True
+                    met[kind][number] = _BEGUN
                     stack.append(((kind, number), self._keys_in(self._rows[kind][number])))
                     break
+                is_cycle = self._to_migrate and met[kind][number] == _BEGUN
+                if is_cycle and (kind, number) not in cycles:
+                    cycles.add((kind, number))
+                    self._make_early((kind, number))
             else:
-                yield stack.pop()[0]
+                kind, number = stack.pop()[0]
+                met[kind][number] = _ENDED
+                yield kind, number
+
+    # --- objects that the hook makes --------------------------------------------------------
+
+    def _make_early(self, start: _Key) -> None:
+        """A cycle leads back to ``start``, so the hook will see it before it is complete. It must
+        exist by then, and so must its parts: else a list would seem empty."""
+        for key in (start, *self._keys_in(self._rows[start[0]][start[1]])):
+            shape = self._to_migrate.get(key)
+            if shape is None or self._made[key[0]][key[1]] is not _UNMADE:
+                continue
+            if shape.base not in ("tuple", "frozenset"):
+                info = self._classes[shape].info
+                self._put(key, info.blank() if info and not info.is_opaque else Unmade())
+
+    def _migrate(self, key: _Key, parts: list[Any]) -> None:
+        shape = self._to_migrate.pop(key)
+        info, _, fault = self._classes[shape]
+        assert fault is not None
+        new = self._migration.of_row(shape, info.cls if info else None, parts, fault)
+        if (early := self._made[key[0]][key[1]]) is _UNMADE:
+            self._put(key, new)
+        else:
+            become(early, new, fault)
 
     # --- objects that are kept from memory --------------------------------------------------
 
-    def _class_of(self, shape: Shape) -> tuple[ClassInfo, ClassChange]:
+    def _class_of(self, shape: Shape) -> _Reading:
         if shape not in self._classes:
+            info = None
+            try:
+                info = self._info_of(shape)
+                self._classes[shape] = _Reading(info, self._change_of(shape, info))
+            except MisreadError as fault:
+                if not self._migration.migrator.has_hook:
+                    raise
+                self._classes[shape] = _Reading(info, fault=fault)
+        return self._classes[shape]
+
+    def _info_of(self, shape: Shape) -> ClassInfo:
+        try:
             cls = self._recipes.find(shape.name)
             if not isinstance(cls, type):
-                raise MisreadError(f"{shape.name} is no class any more")
-            info, is_plain = class_info_of(cls), cls in self._rules.plain
-            upgrade = ClassChange(shape, info, is_plain=is_plain, is_newer=self._is_newer)
-            self._classes[shape] = info, upgrade
-        return self._classes[shape]
+                raise UnlistedError(f"{shape.name.lstrip(':')} is no class any more")
+        except UnlistedError as error:
+            example = "old.cls = NewClass; return old"
+            raise self._migration.gone(shape.name, error, example) from error
+        return class_info_of(cls)
+
+    def _change_of(self, shape: Shape, info: ClassInfo) -> ClassChange | None:
+        title, fault = info.cls.__name__, ""
+        common = min(len(shape.declared), len(info.declared))
+        is_row = info.fields and shape.base == "tuple"
+        if info.is_opaque or info.base != shape.base:
+            fault = f"{title} has another base class than when it was stored"
+        elif "__setstate__" in info.hooks and not (
+            shape.has_hooks or info.cls in self._rules.plain
+        ):
+            return None
+        elif is_row and shape.declared[:common] != info.declared[:common]:
+            fault = f"the fields of {title} are stored by position, and have changed"
+        if fault:
+            raise self._migration.gone(shape.name, MisreadError(fault), "return old")
+        return self._migration.change_of(info, names_of(shape))
 
     def _make_blank(self, key: _Key, row: list[Any]) -> None:
         shape = self._shapes[row[0]]
         if shape.recipe == "cell":
             self._put(key, types.CellType())
-        elif shape.recipe == "memory" and shape.base not in ("tuple", "frozenset"):
-            self.blanks.append(self._class_of(shape)[0].blank())
-            self._put(key, self.blanks[-1])
+        elif shape.recipe == "memory":
+            info, _, fault = self._class_of(shape)
+            if fault or info is None:
+                self._to_migrate[key] = shape
+            elif shape.base not in ("tuple", "frozenset"):
+                self.blanks.append(info.blank())
+                self._put(key, self.blanks[-1])
 
     def _begin_and_free(self, key: _Key, row: list[Any]) -> None:
         self._begin(key, row)
@@ -229,7 +314,9 @@ class ObjectReader:
             cell = self._made[key[0]][key[1]]
             self._when_made(parts, lambda it: setattr(cell, "cell_contents", *it) if it else None)
         elif shape.recipe != "memory":
-            self._when_made(parts, lambda found: self._put(key, self._recipes.built(shape, found)))
+            self._when_made(parts, lambda found: self._put(key, self._built(shape, found)))
+        elif key in self._to_migrate:
+            self._active[key] = partial(self._when_made, parts, partial(self._migrate, key))
         else:
             self._begin_memory(key, shape, parts)
 
@@ -241,17 +328,17 @@ class ObjectReader:
             self._soon(key, work, is_active=_hashes_objects(shape.base, items))
             return
         new = self._made[key[0]][key[1]]
-        info, upgrade = self._class_of(shape)
+        change = self._classes[shape].change
         if shape.base:
-            work = partial(self._when_made, items, partial(_fill, shape.base, new))
+            work = partial(self._when_made, items, partial(fill, shape.base, new))
             self._soon(key, work, is_active=_hashes_objects(shape.base, items))
-        if upgrade.calls_setstate:
-            work = partial(self._when_made, attributes, partial(_give_state, shape, new))
+        if change is None:
+            work = partial(self._when_made, attributes, partial(self._give_state, shape, new))
             self._soon(key, work, is_active=True)
-        elif count or upgrade.added:
+        elif count or change.new:
             if self._missing(attributes):  # its hash may be needed before then
-                info.store(new, self._existing(shape.attributes, attributes))
-            self._when_made(attributes, partial(self._store, shape, new))
+                change.info.store(new, self._existing(change, shape.attributes, attributes))
+            self._when_made(attributes, partial(self._store, shape, change, new))
 
     def _soon(self, key: _Key, work: Callable[[], None], *, is_active: bool) -> None:
         if not is_active:
@@ -261,25 +348,44 @@ class ObjectReader:
         else:
             self._active[key] = partial(_one_after_another, earlier, work)
 
-    def _existing(self, names: Sequence[str], parts: Sequence[Any]) -> dict[str, Any]:
+    def _existing(
+        self, change: ClassChange, names: Sequence[str], parts: Sequence[Any]
+    ) -> dict[str, Any]:
         """With None for what is missing, so that the attributes get their order."""
         found = [None if self._missing([part]) else part for part in parts]
-        return dict(zip(names, self._resolved(found), strict=True))
+        existing = dict(zip(names, self._resolved(found), strict=True))
+        return {name: each for name, each in existing.items() if name not in change.dropped}
 
-    def _store(self, shape: Shape, new: object, values: list[Any]) -> None:
-        info, upgrade = self._classes[shape]
-        attributes = dict(zip(shape.attributes, values, strict=False))
-        for name in upgrade.dropped:
-            attributes.pop(name, None)
-        info.store(new, attributes)
-        for name in upgrade.added:
-            info.store(new, {name: upgrade.default(name, new)})
+    def _store(self, shape: Shape, change: ClassChange, new: object, values: list[Any]) -> None:
+        self._migration.store(change, new, dict(zip(shape.attributes, values, strict=False)))
+
+    def _give_state(self, shape: Shape, new: Any, values: list[Any]) -> None:  # noqa: ANN401
+        state = dict(zip(shape.attributes, values, strict=True))
+        self._by_own_hooks(shape, new, state, partial(type(new).__setstate__, new, dict(state)))
+
+    def _by_own_hooks(
+        self, shape: Shape, new: object, state: object, work: Callable[[], None]
+    ) -> None:
+        """``work`` gives ``new`` its ``state``, by the copy protocol."""
+        try:
+            work()
+        except (AttributeError, KeyError, TypeError, ValueError):
+            if type(state) is tuple and all(type(each) in (dict, type(None)) for each in state):
+                state = {name: it for each in state for name, it in (each or {}).items()}
+            if type(state) is not dict or shape.declared == class_info_of(type(new)).declared:
+                raise
+            self._migration.settle(shape, new, state)
+        else:
+            self._migration.settle(shape, new)
 
     def _make_tuple(self, key: _Key, shape: Shape, parts: list[Any]) -> None:
-        info, upgrade = self._class_of(shape)
-        count = len(shape.attributes)
-        items = parts[count : len(parts) - len(upgrade.dropped) if info.fields else None]
-        items += [upgrade.default(name, None) for name in upgrade.added]
+        info, change, _ = self._classes[shape]
+        assert info is not None
+        items = parts[len(shape.attributes) :]
+        if change and info.fields and (change.dropped or change.added):
+            del items[len(info.fields) :]
+            items += [change.default(name, None) for name in change.added]
+            self._migration.count(change)
         base: Any = tuple if shape.base == "tuple" else frozenset
         new = base.__new__(info.cls, items)
         info.store(new, dict(zip(shape.attributes, parts, strict=False)))
@@ -293,14 +399,6 @@ class ObjectReader:
         instance, row = self._instance, self._rows[OBJECT][0]
         shape, info = self._shapes[row[0]], class_info_of(type(instance))
         stored = dict(zip(shape.attributes, row[1:], strict=False))
-        if info.base != shape.base:
-            raise MisreadError("the class has another base class than when it was stored")
-        for name in set(shape.declared).difference(self._rules.declared, self._rules.ignored):
-            if hasattr(type(instance), name):
-                continue
-            if not self._is_newer:
-                raise MisreadError(f"the class has no attribute {name!r} any more. Keep it")
-            stored.pop(name, None)
         for name in set(shape.declared).difference(stored, self._rules.ignored):
             if name in info.attributes(instance):  # a command had deleted it
                 info.erase(instance, name)
@@ -312,14 +410,43 @@ class ObjectReader:
             else:
                 info.store(instance, {name: values[0]})
 
+        try:
+            if info.base != shape.base:
+                fault = f"{info.cls.__name__} has another base class than when it was stored"
+                raise MisreadError(fault, info.cls.__qualname__, "old.items = ...; return old")
+            change = self._migration.change_of(info, StoredNames(shape.attributes, shape.declared))
+        except MisreadError as fault:
+            if not self._migration.migrator.has_hook:
+                raise
+            work = partial(self._migrate_service, shape, fault, store)
+            self._active[_ROOT] = partial(self._when_made, row[1:], work)
+            return partial(info.store, instance, clocks)
+        self._migration.count(change)
         for name, part in stored.items():
-            if name not in self._rules.ignored:
+            if name not in change.dropped:
                 self._when_made([part], partial(store, name))
         if shape.base:
             items = row[1 + len(shape.attributes) :]
-            work = partial(self._when_made, items, partial(_fill, shape.base, instance))
+            work = partial(self._when_made, items, partial(fill, shape.base, instance))
             self._soon(_ROOT, work, is_active=_hashes_objects(shape.base, items))
         return partial(info.store, instance, clocks)
+
+    def _migrate_service(
+        self,
+        shape: Shape,
+        fault: MisreadError,
+        store: Callable[[str, list[Any]], None],
+        parts: list[Any],
+    ) -> None:
+        attributes, items = self._migration.of_service(shape, parts, fault)
+        for name, value in attributes.items():
+            held = self._kept.get(name, _UNMADE)
+            if held is not value and type(held) is type(value):
+                class_info_of(type(held)).transplant(value, held)
+            else:
+                store(name, [value])
+        if base := class_info_of(type(self._instance)).base:
+            fill(base, self._instance, items)
 
     # --- objects that are made by a call ----------------------------------------------------
 
@@ -327,12 +454,14 @@ class ObjectReader:
         end = 2 + parts[1]
 
         def make(found: list[Any]) -> None:
-            new = self._put(key, called(found[0], found[2:]))
-            info = class_info_of(type(new))
-            is_its_class = info.cls.__name__ == shape.name
-            if is_its_class and not info.is_copied_by_hooks:
-                check_without_hooks(shape, info)
-            self._when_made(parts[end:], partial(complete, new))
+            new = self._put(key, self._recipes.called(found[0], found[2:]))
+            self._when_made(parts[end:], partial(finish, new))
+
+        def finish(new: object, rest: list[Any]) -> None:
+            if type(new).__name__ == shape.name or self._migration.migrator.calls:
+                self._by_own_hooks(shape, new, rest[0], partial(complete, new, rest))
+            else:
+                complete(new, rest)
 
         self._when_made(parts[:end], make)
 
@@ -356,17 +485,6 @@ def _hashes_objects(base: str, items: list[Any]) -> bool:
     return list in map(type, keys)
 
 
-def _fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
-    BASES[base].clear(container)
-    if base in OPTIONS:
-        set_option(base, container, items.pop(0))
-    add_items(base, container, items)
-
-
 def _one_after_another(first: Callable[[], None], second: Callable[[], None]) -> None:
     first()
     second()
-
-
-def _give_state(shape: Shape, new: Any, values: list[Any]) -> None:  # noqa: ANN401
-    new.__setstate__(dict(zip(shape.attributes, values, strict=True)))

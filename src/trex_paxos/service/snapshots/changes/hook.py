@@ -1,0 +1,120 @@
+"""Asking a service's ``@migration`` function, and checking what it does."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Mapping
+from contextvars import Context
+from typing import Any, Final
+
+from trex_paxos.service.calls.watching.observation import CallObservation
+from trex_paxos.service.definition.migration import StoredObject
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots.changes.record import RECORD, Change, DeclinedError, MisreadError
+
+FIELDS_SET: Final = "__pydantic_fields_set__"
+"""Where a model of pydantic notes which of its fields were set. A new one has its own."""
+_WATCHED_MAX: Final = 1000
+"""The calls for each class that are watched for clocks and chance. A watch is slow."""
+_ABSENT: Final = object()
+_SAME_INPUT: Final = "Each replica runs it by itself, so let it use nothing but its argument"
+
+
+class Migrator:
+    """The hook of ``service`` during one restore, and the changes of that restore."""
+
+    def __init__(self, service: Service) -> None:
+        self.service: Final = service
+        self.has_hook: Final = service.migration is not None
+        self.changes: Final[Counter[Change]] = Counter()
+        self.calls: Final[Counter[str]] = Counter()
+        """By the name of the stored class."""
+
+    def asked(self, old: StoredObject, fault: MisreadError) -> Any:  # noqa: ANN401
+        """What the hook returns for ``old``, which has ``fault``. Raises :class:`MisreadError`."""
+        if not self.has_hook:
+            raise fault
+        before = dict(old.attributes)
+        new = self._called(old, fault)
+        if new is None:
+            text = fault.but("returns None for it").fault
+            raise DeclinedError(text, fault.name, fault.example, fault.package)
+        if new is not old:
+            if old.kind == "object":
+                _check_nothing_forgotten(old, new, fault)
+            self.changes[Change("migrated", old.name, old.member or "")] += 1
+        for name in before.keys() - old.attributes.keys() if new is old else ():
+            self.changes[Change("removed", old.name, name)] += 1
+        for name, value in old.attributes.items() if new is old else ():
+            if before.get(name, _ABSENT) is not value:
+                self.changes[Change("migrated", old.name, name)] += 1
+        if new is old and old.cls and old.cls.__name__ != old.name.rpartition(".")[2]:
+            self.changes[Change("migrated", old.name, "")] += 1
+        return new
+
+    def check_repeated(self, first: object, second: object) -> None:
+        """Raise :class:`MisreadError` unless two runs of a migration have given the same."""
+        if first != second:
+            raise MisreadError(
+                f"the @migration function gives another result each time, for "
+                f"{' or '.join(self.calls)}. {_SAME_INPUT}"
+            )
+
+    def report(self) -> None:
+        """Add the changes to the record, if one is kept."""
+        if (record := RECORD.get()) is not None:
+            record.update(self.changes)
+
+    def _called(self, old: StoredObject, fault: MisreadError) -> object:
+        hook, observation = self.service.migration, None
+        assert hook is not None
+        self.calls[old.name] += 1
+        if self.calls[old.name] <= _WATCHED_MAX and sys.getprofile() is None:
+            observation = CallObservation(self.service.cls.__module__.partition(".")[0])
+            observation.begin()
+        try:
+            new = Context().run(hook, old)  # without `current`: replicas migrate at other slots
+        except MemoryError:
+            raise
+        except Exception as error:
+            raise fault.but(f"raises {error!r} for it") from error
+        finally:
+            if observation is not None:
+                observation.end()
+        if observation is not None and observation.uses:
+            use = min(observation.uses)
+            raise MisreadError(
+                f"the @migration function calls {use.source.name} at {use.place}, for {old.name}. "
+                f"{_SAME_INPUT}"
+            )
+        return new
+
+
+def _check_nothing_forgotten(old: StoredObject, new: object, fault: MisreadError) -> None:
+    for name, value in old.attributes.items():
+        found = new.get(name, _ABSENT) if type(new) is dict else getattr(new, name, _ABSENT)
+        if name != FIELDS_SET and not _is_same(found, value):
+            raise MisreadError(
+                f"the @migration function returns an object without the stored {old.name}.{name}. "
+                f'Pass it on. If you convert or drop it, take it by `old.attributes.pop("{name}")`',
+                package=fault.package,
+            )
+    if old.items and not _has_as_many(new, old.items):
+        raise MisreadError(
+            f"the @migration function returns an object without the items of {old.name}. Pass "
+            "them on. If you convert or drop them, set `old.items = None`",
+            package=fault.package,
+        )
+
+
+def _is_same(found: object, stored: object) -> bool:
+    """A constructor may have copied it. The typed form may have stored objects in it."""
+    try:
+        return found is stored or bool(found == stored)
+    except Exception:  # noqa: BLE001 - whatever the user's __eq__ raises
+        return False
+
+
+def _has_as_many(new: Any, items: Mapping[Any, Any] | list[Any]) -> bool:  # noqa: ANN401
+    return hasattr(type(new), "__len__") and len(new) == len(items)

@@ -1,0 +1,70 @@
+"""What a restore has changed in a stored state, and the error for what it cannot take."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final, Literal, NamedTuple
+
+
+class Change(NamedTuple):
+    """What has happened to an attribute of a class; to the whole object if that is "". It was
+    "added" by a default, "migrated" or "removed" by the hook, or "dropped" without it."""
+
+    action: Literal["added", "migrated", "removed", "dropped"]
+    cls: str
+    attribute: str
+
+
+RECORD: Final[ContextVar[Counter[Change] | None]] = ContextVar("record", default=None)
+
+
+@contextmanager
+def recording() -> Iterator[Counter[Change]]:
+    """Count the objects that the restores in this block change."""
+    changes: Counter[Change] = Counter()
+    token = RECORD.set(changes)
+    try:
+        yield changes
+    finally:
+        RECORD.reset(token)
+
+
+class MisreadError(Exception):
+    """This code would give stored objects another meaning. If a hook can convert them, ``name`` is
+    that of their class, and ``example`` a line for the hook. The class is of ``package``."""
+
+    def __init__(self, fault: str, name: str = "", example: str = "", package: str = "") -> None:
+        super().__init__(f"{fault}. {way_on(name, example)}" if example else fault)
+        self.fault: Final = fault
+        self.name: Final = name
+        self.example: Final = example
+        self.package: Final = package
+
+    def but(self, outcome: str) -> MisreadError:
+        """The same fault, with what the hook has made of it."""
+        fault = f"{self.fault}, and the @migration function {outcome}"
+        return MisreadError(fault, self.name, self.example, self.package)
+
+
+class DeclinedError(MisreadError):
+    """The hook has returned None."""
+
+
+def way_on(name: str, example: str) -> str:
+    """The advice that ends a refusal."""
+    return (
+        "Convert the stored data in a function of the service that is marked @migration, as in "
+        f'`if old.name == "{name}": {example}`'
+    )
+
+
+def example_for(lost: Sequence[str], new: Sequence[str]) -> str:
+    """A line of a hook, for a class that has ``lost`` some attributes and has ``new`` ones."""
+    if lost and new:
+        return f'old.rename("{lost[0]}", "{new[0]}"); return old'
+    if lost:
+        return f'del old.attributes["{lost[0]}"]; return old'
+    return f'old.attributes["{new[0]}"] = ...; return old'

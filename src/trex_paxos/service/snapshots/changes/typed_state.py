@@ -1,0 +1,174 @@
+"""Decoding a state of the typed form that other code may have written."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache
+from typing import Any
+
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service.definition.context import with_room
+from trex_paxos.service.definition.service import Service
+from trex_paxos.service.snapshots.changes.hook import Migrator
+from trex_paxos.service.snapshots.changes.record import (
+    RECORD,
+    Change,
+    MisreadError,
+    example_for,
+    way_on,
+)
+from trex_paxos.service.snapshots.changes.typed_values import TypedMigration, check_others
+from trex_paxos.service.snapshots.pieces import NamedPiece
+from trex_paxos.service.snapshots.typed import TypedState, UnfitError, joined
+from trex_paxos.service.values.kinds import ValueKind, Walk
+from trex_paxos.service.values.layout import StoredLayout
+from trex_paxos.service.values.objects import CHECK_OTHERS, ObjectKind
+from trex_paxos.service.values.packing import encode_unsorted
+
+
+def check_layout(service: Service, layout: bytes, *, is_newer: bool) -> None:
+    """Raise ``StateError`` if this class would misread a state that was written with ``layout``."""
+    title = service.cls.__name__
+    if faults := _faults_of(service, layout, is_newer=is_newer):
+        raise StateError(
+            f"this version of {title} would change the meaning of stored data: "
+            f"{'; '.join(faults)}. {way_on(*_example_for(service, layout))}"
+        )
+
+
+def retyped_in(service: Service, layout: bytes) -> set[tuple[str, str]]:
+    """The fields that have another type than in ``layout``, each with the name of its class."""
+    if not layout or layout == service.layout.data:
+        return set()
+    stored = StoredLayout(layout)
+    return {
+        (name or service.cls.__name__, key)
+        for name, kinds in service.layout.classes()
+        for key, number in stored.classes.get(name, {}).items()
+        if key in kinds and stored.is_retyped(number, kinds[key])
+    }
+
+
+def typed_values(
+    state: TypedState, pieces: list[NamedPiece], layout: bytes
+) -> Generator[None, None, dict[str, Any]]:
+    """The value of each attribute in ``pieces``, which were written with ``layout``. Raises
+    ``StateError`` or :class:`MisreadError`."""
+    service, is_newer = state.service, state.is_newer
+    migrator, names = Migrator(service), dict.fromkeys(name for name, _, _ in pieces)
+    title = service.cls.__qualname__
+    can_migrate = migrator.has_hook and bool(layout)
+    if not can_migrate:
+        check_layout(service, layout, is_newer=is_newer)
+    unfit = {name for name in names if _faults_of(service, layout, is_newer=is_newer, only=name)}
+    checking = _OthersCheck(migrator, is_newer=is_newer)
+    for name, data, fields in pieces:
+        try:
+            if name not in unfit:
+                with checking.applied():
+                    state.add(name, data, fields)
+        except UnfitError:
+            if not can_migrate or (service.asks_for_objects and name not in service.attributes):
+                raise
+            unfit.add(name)
+        yield
+    values = {name: value for name, value in state.values().items() if name not in unfit}
+    lacking = [name for name in service.attributes if name not in names]
+    if lacking and (unknown := sorted(state.dropped.difference(service.not_state))):
+        # A newer class that also lacks something has not only added: it may have renamed.
+        if not can_migrate:
+            fault = f"{title} has no attribute {unknown[0]!r}, and the snapshot no {lacking[0]!r}"
+            raise MisreadError(fault, title, example_for(unknown, lacking))
+        unfit.update(unknown)
+    migrator.changes.update(Change("dropped", title, name) for name in state.dropped - unfit)
+    if RECORD.get() is not None and layout:
+        _count_added(migrator, StoredLayout(layout), values)
+    if unfit:
+        values = yield from _migrated(migrator, values, pieces, unfit, StoredLayout(layout))
+    added = (name for name in service.attributes if name not in values)
+    migrator.changes.update(Change("added", title, name) for name in added)
+    migrator.report()
+    return values
+
+
+class _OthersCheck:
+    """Refuses what an object has beside its fields, if its class would not see that."""
+
+    def __init__(self, migrator: Migrator, *, is_newer: bool) -> None:
+        self._checked = cache(lambda cls, names: is_newer or check_others(migrator, cls, names))
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Check what is decoded in this block."""
+        token = CHECK_OTHERS.set(lambda cls, names: self._checked(cls, tuple(names)))
+        try:
+            yield
+        finally:
+            CHECK_OTHERS.reset(token)
+
+
+def _migrated(
+    migrator: Migrator,
+    ready: dict[str, Any],
+    pieces: list[NamedPiece],
+    unfit: Collection[str],
+    layout: StoredLayout,
+) -> Generator[None, None, dict[str, Any]]:
+    """All values, after two runs of the hook. It may change any, so each run has its own."""
+    service, results = migrator.service, []
+    for each_run in (migrator, Migrator(service)):
+        migration = TypedMigration(each_run, layout)
+        again, parts = TypedState(service, is_newer=True), dict[str, list[Any]]()
+        for name, data, fields in pieces:
+            if name in unfit:
+                value = with_room(migration.attribute, name, bytes(data))
+                parts.setdefault(name, []).append(value)
+            elif name in ready and results:
+                again.add(name, data, fields)
+            yield
+        plain = {name: joined(each) for name, each in parts.items()}
+        values = with_room(migration.of_service, again.values() if results else ready, plain)
+        results.append({name: _encoded(service, name, it) for name, it in values.items()})
+    migrator.check_repeated(*results)
+    return values
+
+
+def _encoded(service: Service, name: str, value: object) -> object:
+    if (codec := service.attributes.get(name)) is None:
+        return value  # the image of a database
+    return encode_unsorted(codec.kind.pack([value], Walk(is_state=False, keeps_more=True)))
+
+
+def _faults_of(service: Service, layout: bytes, *, is_newer: bool, only: str = "") -> list[str]:
+    try:
+        return service.layout.faults(service.cls.__name__, layout, is_newer=is_newer, only=only)
+    except (ValueError, LookupError, TypeError, RecursionError) as error:
+        raise StateError(f"the layout of the snapshot is damaged: {error!r}") from error
+
+
+def _example_for(service: Service, layout: bytes) -> tuple[str, str]:
+    """The name of a class that has changed since ``layout``, and a line of a hook for it."""
+    stored = StoredLayout(layout)
+    for name, kinds in service.layout.classes():
+        before = stored.classes.get(name, {})
+        if name and (lost := [key for key in before if key not in kinds]):
+            return name, example_for(lost, [key for key in kinds if key not in before])
+    for name, key in sorted(retyped_in(service, layout)):
+        return name, example_for([], [key])
+    return "Name", "return ..."
+
+
+def _count_added(migrator: Migrator, layout: StoredLayout, values: Mapping[str, Any]) -> None:
+    """Count the objects in ``values`` that have got a default for a new field."""
+    codecs = migrator.service.attributes
+    todo: list[tuple[ValueKind, Any]] = [
+        (codec.kind, [values[name]]) for name, codec in codecs.items() if codec and name in values
+    ]
+    for kind, found in todo:  # the list grows meanwhile
+        if not (column := [each for each in found if type(each) in kind.classes]):
+            continue
+        todo += kind.inner(column)
+        if isinstance(kind, ObjectKind) and kind.name in layout.classes:
+            for key in (it.key for it in kind.fields if it.key not in layout.classes[kind.name]):
+                migrator.changes[Change("added", kind.name, key)] += len(column)

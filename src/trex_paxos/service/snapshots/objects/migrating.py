@@ -1,0 +1,272 @@
+"""Giving the objects of a table to the service's hook, and making what it returns."""
+
+from __future__ import annotations
+
+import copy
+import enum
+import sys
+from collections.abc import Collection
+from typing import Any, Final
+
+from trex_paxos.service.definition.class_info import (
+    BASES,
+    OPTIONS,
+    ClassInfo,
+    add_items,
+    class_info_of,
+    set_option,
+)
+from trex_paxos.service.definition.migration import StoredObject, renamed_in
+from trex_paxos.service.snapshots.changes.attributes import in_usual_order
+from trex_paxos.service.snapshots.changes.hook import FIELDS_SET, Migrator
+from trex_paxos.service.snapshots.changes.record import (
+    Change,
+    DeclinedError,
+    MisreadError,
+    example_for,
+)
+from trex_paxos.service.snapshots.objects.class_changes import ClassChange, StoredNames
+from trex_paxos.service.snapshots.objects.table import Shape
+
+_EXTRA: Final = "__pydantic_extra__"
+
+
+class Unmade:
+    """Stands for an object in a cycle until the hook has said what its class is."""
+
+
+class ObjectMigration:
+    """The changes of classes in one table. The writer ``is_newer`` if it knew a higher level. The
+    annotations of the ``retyped`` attributes have changed; each is given with its class's name."""
+
+    def __init__(
+        self, migrator: Migrator, retyped: Collection[tuple[str, str]], *, is_newer: bool
+    ) -> None:
+        self.migrator: Final = migrator
+        self._service, self._retyped, self._is_newer = migrator.service, retyped, is_newer
+        self._changes: dict[tuple[type, StoredNames], ClassChange] = {}
+        self._replaced: dict[tuple[str, object], object] = {}
+        self.left: Final[list[tuple[object, MisreadError]]] = []
+        """What is gone from the code, and was declined by the hook. That does no harm if the hook
+        removes all that refers to it."""
+
+    def change_of(self, info: ClassInfo, stored: StoredNames) -> ClassChange:
+        """Raises :class:`MisreadError` if the class cannot take such objects as they are."""
+        title = info.cls.__name__
+        for name in stored.attributes if self._retyped else ():
+            if (title, name) in self._retyped:
+                example = f'old.attributes["{name}"] = ...; return old'
+                raise MisreadError(f"{title}.{name} has another type", title, example)
+        return self._change_of(info, stored)
+
+    def store(self, change: ClassChange, new: object, attributes: dict[str, Any]) -> None:
+        """Give ``new`` its stored ``attributes``, and the defaults of added fields."""
+        for name in change.dropped:
+            attributes.pop(name, None)
+        change.info.store(new, attributes)
+        for name in change.added:
+            change.info.store(new, {name: change.default(name, new)})
+        if change.new or change.dropped:
+            self.count(change)
+
+    def count(self, change: ClassChange) -> None:
+        """Record that ``change`` has been made to one more object."""
+        title = change.info.cls.__qualname__
+        self.migrator.changes.update(Change("added", title, name) for name in change.new)
+        self.migrator.changes.update(Change("dropped", title, name) for name in change.dropped)
+
+    def gone(self, name: str, cause: Exception, example: str) -> MisreadError:
+        """The fault of a stored name that ``cause`` says is not there."""
+        module, path = self._parts(name)
+        return MisreadError(cause.args[0], path, example, module.partition(".")[0])
+
+    def replaced(self, name: str, member: object, cause: Exception) -> object:
+        """What stands for a gone class or function now, or for a ``member`` of an enum."""
+        if (name, member) not in self._replaced:
+            module, path = self._parts(name)
+            if member is None:
+                old, example = StoredObject(path, module, kind="name"), "return NewName"
+            else:
+                old = StoredObject(path, module, member=str(member), kind="member")
+                example = f'return {{"{member}": {path}.OTHER}}[old.member]'
+            fault = self.gone(name, cause, example)
+            new = self._asked_for_gone(old, fault)
+            if new is old and old.cls is not None:
+                new = old.cls if member is None else getattr(old.cls, str(member), old)
+            if new is old:
+                raise fault.but(f"returns no {'member' if member else 'class or function'} for it")
+            self._replaced[name, member] = new
+        return self._replaced[name, member]
+
+    def of_row(
+        self, shape: Shape, cls: type | None, parts: list[Any], fault: MisreadError
+    ) -> object:
+        """The new object for a row of the recipe "memory", whose class is ``cls`` today."""
+        stored = names_of(shape)
+        count = len(stored.attributes)
+        module, path = self._parts(shape.name)
+        attributes = dict(zip(stored.attributes, parts, strict=False))
+        option, items = _items_of(shape.base, parts[count:])
+        if count > len(shape.attributes):  # a named tuple
+            items = None
+        old = StoredObject(path, module, attributes, items, cls=cls)
+        new = self.migrator.asked(old, fault) if cls else self._asked_for_gone(old, fault)
+        return self._built(old, stored, option, fault) if new is old else new
+
+    def settle(self, shape: Shape, new: object, state: dict[str, Any] | None = None) -> None:
+        """Check an object that its own copy hooks have restored, and let the service's hook correct
+        it. They have failed if there is a ``state``, which is what they were given."""
+        info = class_info_of(type(new))
+        package = info.cls.__module__.partition(".")[0]
+        if state is None and (info.is_opaque or package in sys.stdlib_module_names):
+            return
+        attributes = info.attributes(new) if state is None else dict(state)
+        stored = StoredNames(tuple(attributes), shape.declared)
+        try:
+            change = self.change_of(info, stored)
+            if state is None:
+                self.store(change, new, {})
+                return
+            title, example = info.cls.__qualname__, example_for([], ["name"])
+            fault = MisreadError(f"{title} refuses its stored state", title, example, package)
+        except MisreadError as error:
+            fault = error
+        old = StoredObject(info.cls.__qualname__, info.cls.__module__, attributes, cls=info.cls)
+        result = self.migrator.asked(old, fault)
+        if result is not old:
+            become(new, result, fault)
+            return
+        change = self._checked(info, stored, old, fault)
+        for name in info.attributes(new):
+            info.erase(new, name)
+        self.store(change, new, in_usual_order(info.cls, old.attributes))
+
+    def of_service(
+        self, shape: Shape, parts: list[Any], fault: MisreadError
+    ) -> tuple[dict[str, Any], list[Any]]:
+        """The attributes and the items that the hook gives the service's own instance."""
+        cls, stored = self._service.cls, StoredNames(shape.attributes, shape.declared)
+        attributes = dict(zip(shape.attributes, parts, strict=False))
+        option, items = _items_of(shape.base, parts[len(attributes) :])
+        old = StoredObject(cls.__qualname__, cls.__module__, attributes, items, cls=cls)
+        if self.migrator.asked(old, fault) is not old:
+            raise fault.but("does not return `old` for the service itself")
+        info = class_info_of(cls)
+        change = self._checked(info, stored, old, fault)
+        self.count(change)
+        kept = {name: it for name, it in old.attributes.items() if name not in change.dropped}
+        return kept, _parts_of(info, option, old, fault)
+
+    def _asked_for_gone(self, old: StoredObject, fault: MisreadError) -> object:
+        try:
+            return self.migrator.asked(old, fault)
+        except DeclinedError as error:
+            self.left.append((copy.copy(old), error))
+            return self.left[-1][0]
+
+    def _change_of(self, info: ClassInfo, stored: StoredNames) -> ClassChange:
+        if (key := (info.cls, stored)) not in self._changes:
+            self._changes[key] = ClassChange(self._service, info, stored, is_newer=self._is_newer)
+        return self._changes[key]
+
+    def _checked(
+        self, info: ClassInfo, stored: StoredNames, old: StoredObject, fault: MisreadError
+    ) -> ClassChange:
+        """For ``old`` as the hook has left it."""
+        try:
+            return self._change_of(info, stored.after_hook(old.attributes))
+        except MisreadError as error:
+            left = MisreadError(error.fault, old.name, error.example, fault.package)
+            raise left.but("leaves it so") from None
+
+    def _built(
+        self, old: StoredObject, stored: StoredNames, option: object, fault: MisreadError
+    ) -> object:
+        if not isinstance(old.cls, type):
+            raise fault.but("does not set old.cls")
+        info = class_info_of(old.cls)
+        if info.is_opaque or issubclass(old.cls, enum.Enum):
+            raise fault.but(f"must make the {old.cls.__name__} itself, and return that")
+        change = self._checked(info, stored, old, fault)
+        attributes = in_usual_order(old.cls, old.attributes)
+        if FIELDS_SET in attributes:
+            unset = set(stored.declared).difference(attributes[FIELDS_SET])
+            unset = {renamed_in(old).get(name, name) for name in unset}
+            present = {*info.fields}.intersection(attributes)
+            attributes[FIELDS_SET] = (present - unset).union(attributes.get(_EXTRA) or ())
+        items = _parts_of(info, option, old, fault)
+        if info.base in ("tuple", "frozenset"):
+            attributes |= {name: change.default(name, None) for name in change.added}
+            items += [attributes.pop(name) for name in info.fields]
+            new = BASES[info.base].__new__(old.cls, items)
+            info.store(new, attributes)
+            return new
+        new = info.blank()
+        self.store(change, new, attributes)
+        if info.base:
+            fill(info.base, new, items)
+        return new
+
+    def _parts(self, name: str) -> tuple[str, str]:
+        module, _, path = name.partition(":")
+        path = path.partition("(")[0]  # that of an inner function goes on with a checksum
+        return module or self._service.cls.__module__, path
+
+
+def names_of(shape: Shape) -> StoredNames:
+    """The fields of a named tuple count as attributes. In a row, they follow the others."""
+    fields = shape.declared if shape.base == "tuple" else ()
+    if set(fields).isdisjoint(shape.attributes):
+        return StoredNames(shape.attributes + fields, shape.declared)
+    return StoredNames(shape.attributes, shape.declared)
+
+
+def become(early: object, new: object, fault: MisreadError) -> None:
+    """Make ``early``, which other objects refer to already, what the hook has returned."""
+    try:
+        if type(early) is not type(new):
+            object.__setattr__(early, "__class__", type(new))
+    except TypeError:
+        raise MisreadError(
+            f"{fault.fault}. Its objects are part of a cycle, so the @migration function cannot "
+            f"make a {type(new).__name__} of them. Keep the old name as an alias of the new class",
+            package=fault.package,
+        ) from None
+    class_info_of(type(new)).transplant(new, early)
+
+
+def fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
+    """Give a container the items of its row. Raises :class:`MisreadError`."""
+    cls = BASES[base]
+    cls.clear(container)
+    if base in OPTIONS:
+        set_option(base, container, items.pop(0))
+    add_items(base, container, items)
+    if issubclass(cls, dict) and 2 * cls.__len__(container) < len(items):
+        raise MisreadError(
+            f"two stored keys of a dict are equal now, such as the {type(items[0]).__name__} "
+            "objects that a @migration function has merged. An entry would be lost, so keep them "
+            "apart, and merge them by a command"
+        )
+
+
+def _items_of(base: str, parts: list[Any]) -> tuple[object, Any]:
+    """The option of a container, and its items for a :class:`StoredObject`."""
+    if not base:
+        return None, None
+    option = parts.pop(0) if base in OPTIONS else None
+    if not issubclass(BASES[base], dict):
+        return option, parts
+    entries: dict[Any, Any] = {}
+    fill("dict", entries, parts)
+    return option, entries
+
+
+def _parts_of(info: ClassInfo, option: object, old: StoredObject, fault: MisreadError) -> list[Any]:
+    """The inverse of :func:`_items_of`, for the class of ``info``."""
+    items = old.items or ()
+    takes_entries = bool(info.base) and issubclass(BASES[info.base], dict)
+    if items and (not info.base or takes_entries != isinstance(items, dict)):
+        raise fault.but(f"leaves items that {info.cls.__name__} has no place for")
+    parts = [each for entry in dict(items).items() for each in entry] if takes_entries else [*items]
+    return [option, *parts] if info.base in OPTIONS else parts
