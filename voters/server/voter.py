@@ -41,6 +41,7 @@ from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
@@ -451,7 +452,7 @@ class Voter(OwnClients):
             work()
         except InvariantViolation as error:
             self._fail(f"a rule of the protocol was broken: {error}", error)
-        except (JournalFailedError, TooOld, HaltedError, ResultsDifferError) as error:
+        except (JournalFailedError, TooOld, HaltedError, ResultsDifferError, StateError) as error:
             self._fail(str(error), error)
         except Exception as error:  # noqa: BLE001 - it is unsafe to continue in an unknown state
             LOG.exception("voter.turn.raised")

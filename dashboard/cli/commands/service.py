@@ -1,10 +1,11 @@
-"""Commands for a service's state: print it as JSON, and make a seed from such JSON."""
+"""Commands for a service's state: print it as JSON, make a seed from that, or try new code."""
 
 from __future__ import annotations
 
 import gc
 import io
 import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -14,19 +15,24 @@ from trex_paxos.dashboard.cli.common import (
     BROKEN,
     NO_QUORUM,
     REFUSED,
+    USAGE,
     Call,
     end,
     on_cluster,
     output,
+    reader_may_leave,
     reports_errors,
     say,
 )
 
 if TYPE_CHECKING:
     from trex_paxos.core.seed import Seed
+    from trex_paxos.dashboard.admin.rehearsal import Rehearsed
+    from trex_paxos.service.calls.origin import StoredCommand
 
 service_app = typer.Typer(
-    help="Print the state of a service as JSON, or make a new cluster's seed from such JSON.",
+    help="Print the state of a service as JSON, make a seed from such JSON, or rehearse a "
+    "deployment.",
     no_args_is_help=True,
 )
 
@@ -87,8 +93,8 @@ def dump(
         end(BROKEN, f"the snapshot is damaged: {error}")
 
 
-def _taken(call: Call) -> list[Seed]:
-    """A new backup of each group."""
+def _taken(call: Call, what: str = "a dump") -> list[Seed]:
+    """A new backup of each group. ``what`` it is for stands in an error."""
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
@@ -106,7 +112,7 @@ def _taken(call: Call) -> list[Seed]:
             for file, group in zip(files, groups, strict=True):
                 if (grant := grant_held_by(group.driver)).role != "admin":
                     raise Unauthorized(
-                        f"{file.name}: {grant.name!r} has the role {grant.role}, and a dump needs "
+                        f"{file.name}: {grant.name!r} has the role {grant.role}, and {what} needs "
                         "the role admin. Name an admin's folder with --credentials"
                     )
                 credentials = Credentials(file.credentials, file.cluster.cluster_id_bytes)
@@ -194,3 +200,122 @@ def load(
         end(BROKEN, f"{out} cannot be written: {error.strerror}")
     say(f"Wrote {out}. Make a new cluster from it: trex init DIR --seed {seed}")
     say("It lacks all writes after the dump. If clients still wrote, stop them and dump again")
+
+
+@service_app.command()
+@on_cluster(deadline=30.0, groups=True, cluster_wins=True)
+def rehearse(
+    call: Call,
+    service: Annotated[str, typer.Argument(metavar="MODULE:CLASS", help="The new class.")],
+    backups: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--from",
+            envvar="TREX_SERVICE_REHEARSE_FROM",
+            metavar="FILE",
+            dir_okay=False,
+            help="Read this backup or salvaged file instead of a running cluster. Give one for "
+            "each group. `-`: standard input.",
+        ),
+    ] = None,
+    outs: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--out",
+            envvar="TREX_SERVICE_REHEARSE_OUT",
+            metavar="FILE",
+            dir_okay=False,
+            help="Save the state as the new code would write it, to rehearse the way back. Give a "
+            "new file for each group.",
+        ),
+    ] = None,
+    is_after_stop: Annotated[
+        bool,
+        typer.Option(
+            "--after-stop",
+            envvar="TREX_SERVICE_REHEARSE_AFTER_STOP",
+            help="You will stop all voters before you start any with the new code.",
+        ),
+    ] = False,
+) -> None:
+    """Say whether this class, with this Python and these libraries, would start on the state.
+
+    It restores the state in this process, runs the migration hook, and tries the next snapshot. It
+    lists what would be added, changed or lost, and changes nothing. A cluster needs the role admin.
+
+    Exit code 1: a voter would not start, or could not run beside those with the old code.
+    """
+    import msgspec
+
+    from trex_paxos.dashboard.cli.rehearsal_view import show_rehearsal
+    from trex_paxos.dashboard.cli.tables import show_json
+
+    with redirect_stdout(sys.stderr):  # the user's code may print
+        found = _rehearsed(call, service, backups or [], outs or [])
+    with reader_may_leave():
+        if call.as_json:
+            show_json(msgspec.to_builtins(found))
+        else:
+            show_rehearsal(service, found, is_after_stop=is_after_stop)
+    if not found.starts or (found.calls and not is_after_stop):
+        raise typer.Exit(REFUSED)
+
+
+def _rehearsed(call: Call, service: str, backups: list[Path], outs: list[Path]) -> Rehearsed:
+    from trex_paxos.dashboard.admin.backup import read_seeds
+    from trex_paxos.dashboard.admin.rehearsal import Rehearsal, Rehearsed, names_commands
+    from trex_paxos.runtime import files
+    from trex_paxos.runtime.durable import write_whole
+    from trex_paxos.service import ServiceError
+    from trex_paxos.service.definition.service import load_service
+
+    if outs and len(outs) != len(backups or call.read_groups()):
+        end(USAGE, "give one --out for each group, in the same order")
+    for out in outs:
+        if out.exists() or files.is_standard_output(out):
+            end(USAGE, f"--out needs a new file, and {out} is none. Choose another name")
+    try:
+        rehearsal = Rehearsal(load_service(service))
+        seeds = [read_seeds([it]).newest for it in backups] or _taken(call, "a rehearsal")
+        is_named = bool(backups) or all(map(names_commands, seeds))
+        commands = {} if is_named else _commands_of(call)
+        written = [rehearsal.add(seed, commands.get(seed.name)) for seed in seeds]
+    except ServiceError as error:
+        return Rehearsed(faults=[str(error)])
+    found = rehearsal.result()
+    for out, data in zip(outs, written, strict=False) if found.starts else ():
+        try:
+            files.write_file(out, [data], write_whole)
+        except OSError as error:
+            end(BROKEN, f"{out} cannot be written: {error.strerror}")
+    if backups:
+        found.unchecked.append(
+            "A backup cannot show what has happened since, such as a raise of the service level. "
+            "Rehearse against the cluster before you deploy"
+        )
+    return found
+
+
+def _commands_of(call: Call) -> dict[str, dict[str, StoredCommand]]:
+    """What each group says about its commands, by the group's name."""
+    import asyncio
+
+    from trex_paxos.core.machine import SERVICE_PREFIX
+    from trex_paxos.core.metadata.calls import MethodSummary, ServiceDescribe, encode_request
+    from trex_paxos.service.calls.origin import StoredCommand
+    from trex_paxos.voters.shards.groups import open_groups
+
+    found = {}
+
+    async def ask() -> None:
+        async with open_groups(call.read_groups(), SERVICE_PREFIX, call.deadline_s) as groups:
+            for group in groups:
+                reply = await group.driver.query(encode_request(ServiceDescribe()))
+                found[group.name] = {
+                    method.name: StoredCommand(method.level, method.parameters)
+                    for method in group.value_in(reply, list[MethodSummary])
+                    if method.is_command
+                }
+
+    asyncio.run(ask())
+    return found

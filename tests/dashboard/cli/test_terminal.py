@@ -114,6 +114,8 @@ snapshot save X.backup
 snapshot verify X.backup
 service dump X --from X.backup
 service load X.json --service X:X --out X.seed
+service rehearse X:X --from X.backup
+service rehearse tests.service.groups:Diaries --from X.backup
 init X.new --voters 1 --seed X.json
 cert issue X --role reader
 cert issue w --role writer --prefix X

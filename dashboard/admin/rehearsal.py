@@ -1,0 +1,193 @@
+"""The rehearsal of a deployment: what a voter with this code would make of a backup.
+
+It does what a start does, by the same functions: it restores the snapshot, replays the calls after
+it, and writes the next snapshot, with its trial. It writes no file, and joins no cluster.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.machine import StateUnwritable, TooOld
+from trex_paxos.core.metadata.calls import BUCKETS, StateHead, split_state
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.seed import Seed, SeedTail, commands_in, encode_seed, machine_of, merge
+from trex_paxos.service.calls.origin import (
+    StoredCommand,
+    decode_origin,
+    misread_calls,
+    origin_of,
+    version_changes,
+)
+from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.shards.machine import ShardedMachine, machine_for
+from trex_paxos.service.snapshots.changes.record import Change, recording
+from trex_paxos.voters.config import ResultsDifferError
+from trex_paxos.voters.recovery.restore import MachineNeeded, Replayed, check_machine, replayed
+from trex_paxos.voters.storage.results import ResultFiles
+
+WayBack: TypeAlias = Literal["yes", "until_raise", "unknown", "no"]
+"""Whether the old code can load the snapshots of the new one."""
+
+_WAYS_BACK: Final[tuple[WayBack, ...]] = ("yes", "until_raise", "unknown", "no")
+"""From the best to the worst."""
+_EFFECTS: Final = {"added": "added", "migrated": "changed", "removed": "lost", "dropped": "lost"}
+
+
+class Rehearsed(msgspec.Struct):
+    """What a rehearsal has found. Its fields are the keys of the JSON.
+
+    The code ``starts`` if there are no ``faults``. ``calls`` says how it would misread calls that
+    the old code accepts, so that the two must not run side by side. ``unchecked`` says what the
+    backups cannot show.
+    """
+
+    starts: bool = False
+    faults: list[str] = []
+    calls: list[str] = []
+    versions: list[dict[str, str | None]] = []
+    changes: list[dict[str, object]] = []
+    way_back: WayBack = "unknown"
+    warnings: list[str] = []
+    unchecked: list[str] = []
+
+
+def names_commands(seed: Seed) -> bool:
+    """Whether a backup has the commands of the code that wrote it."""
+    try:
+        head, _, _ = split_state(seed.snapshot.machine)
+    except StateError:
+        return False
+    return head is not None and bool(head.origin)
+
+
+class Rehearsal:
+    """The rehearsal of the class ``cls``, against one backup of each group."""
+
+    def __init__(self, cls: type) -> None:
+        self._service: Final = service_of(cls)
+        self._found: Final = Rehearsed()
+        self._changes: Final[Counter[tuple[str, str, str, bool]]] = Counter()
+        """The number of objects, by class, attribute, effect, and whether the hook did it."""
+        self._ways_back: Final[set[WayBack]] = set()
+        self._buckets: Final[set[int]] = set()
+
+    def add(self, seed: Seed, commands: Mapping[str, StoredCommand] | None = None) -> bytes:
+        """Rehearse against one backup. ``commands`` are those of its cluster, for a backup that
+        does not name them. Returns the backup that the new code would write; b"" if it would not
+        start. Raises ``ServiceError``."""
+        machine = machine_for(self._service.cls)
+        try:
+            written = self._started(machine, seed, commands or {})
+        except ResultsDifferError as error:
+            fault = (
+                f"The calls after its snapshot would get other results: {error.differences}. Start "
+                "that voter with the old code, and stop it with SIGTERM, which writes a snapshot"
+            )
+        except StateUnwritable as error:
+            fault = f"The state loads, but no snapshot of it could be written: {error}"
+        except (StateError, TooOld, MachineNeeded) as error:
+            fault = str(error)
+        else:
+            _extend(self._found.warnings, *machine.notices.texts)
+            return written
+        _extend(self._found.faults, f"{seed.name}: {fault}")
+        return b""
+
+    def result(self) -> Rehearsed:
+        """What was found in all backups."""
+        found = self._found
+        found.starts = not found.faults
+        if not found.starts:
+            return found
+        found.way_back = max(self._ways_back, key=_WAYS_BACK.index)
+        found.changes = [
+            {"class": cls, "attribute": name, "change": effect, "objects": count, "by_hook": hook}
+            for (cls, name, effect, hook), count in sorted(self._changes.items())
+        ]
+        if self._service.keys and (missing := BUCKETS - len(self._buckets)):
+            text = f"{missing} of the {BUCKETS} buckets are in none of these groups. Name all"
+            _extend(found.unchecked, text)
+        return found
+
+    def _started(
+        self, machine: ServiceMachine, seed: Seed, commands: Mapping[str, StoredCommand]
+    ) -> bytes:
+        merged = merge([seed])
+        check_machine(machine, merged.machine, machine_of(seed.snapshot, merged.values))
+        head, _, stored = split_state(seed.snapshot.machine)
+        self._compare_origin(head, commands)
+        recorded = ResultFiles(Path(), seed.tail.incarnation, copy=seed.tail.results)
+        with recording() as changes:
+            done = replayed(seed.snapshot, merged.values, machine, recorded)
+        done.check.require_same()
+        if done.check.doubt:
+            _extend(self._found.warnings, done.check.doubt)
+        written, state = _next_backup(seed, done, machine)
+
+        for change, count in changes.items():
+            by_hook = change.action in ("migrated", "removed")
+            self._changes[change.cls, change.attribute, _EFFECTS[change.action], by_hook] += count
+        is_same = not commands_in(merged.values) and split_state(state)[2] == stored
+        self._ways_back.add(self._way_back(head, changes, is_same=is_same))
+        if isinstance(machine, ShardedMachine):
+            self._note_buckets(seed, machine)
+        return written
+
+    def _compare_origin(self, head: StateHead | None, known: Mapping[str, StoredCommand]) -> None:
+        found, old = self._found, decode_origin(head.origin if head else b"")
+        for change in version_changes(old.versions, origin_of(self._service).versions):
+            if change._asdict() not in found.versions:
+                found.versions.append(change._asdict())
+        level = head.level if head else 1
+        _extend(found.calls, *misread_calls(self._service, old.commands or known, level))
+        if not old.versions:
+            lacks = "the types and defaults of the arguments" if known else "the commands"
+            _extend(
+                found.unchecked,
+                f"The snapshot does not name the old versions, or {lacks}. Snapshots do from "
+                "feature level 8 on: run `trex upgrade raise`, and rehearse against the cluster",
+            )
+
+    def _way_back(
+        self, old: StateHead | None, changes: Counter[Change], *, is_same: bool
+    ) -> WayBack:
+        """The old code is not at hand. It surely loads the bytes that it has written itself."""
+        if old is None:
+            return "unknown"
+        is_newer = self._service.level_known > old.level_known
+        if is_same and not changes and old.layout == self._service.layout.data:
+            return "until_raise" if is_newer else "yes"
+        if not changes:
+            return "unknown"
+        has_only_added = all(change.action == "added" for change in changes)
+        return "until_raise" if is_newer and has_only_added else "no"
+
+    def _note_buckets(self, seed: Seed, machine: ShardedMachine) -> None:
+        held = machine.instance
+        self._buckets.update(held.instances)
+        if held.arriving or any(place.status == "frozen" for place in held.table.places):
+            _extend(
+                self._found.unchecked,
+                f"{seed.name}: a bucket is moving. Finish or cancel that first: see `trex shards`",
+            )
+
+
+def _next_backup(seed: Seed, done: Replayed, machine: ServiceMachine) -> tuple[bytes, bytes]:
+    """A backup with the next snapshot, and the state in it. Raises ``StateUnwritable``."""
+    captured = done.replica.capture()
+    state = b"".join(captured.machine)
+    snapshot = msgspec.structs.replace(captured, machine=[state]).encode()
+    tail = SeedTail(seed.tail.cluster_id, seed.tail.cluster, machine=machine.name)
+    return b"".join(encode_seed(snapshot, tail)), state
+
+
+def _extend(texts: list[str], *more: str) -> None:
+    """Add those that are new. Several groups usually give the same ones."""
+    texts.extend(text for text in dict.fromkeys(more) if text not in texts)

@@ -1,0 +1,59 @@
+"""The result of `trex service rehearse`, for a person."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.common import show
+from trex_paxos.dashboard.fmt import visible
+
+if TYPE_CHECKING:
+    from trex_paxos.dashboard.admin.rehearsal import Rehearsed
+
+_TRY_IT: Final = "To try it, add --out FILE, and rehearse the old code with --from FILE."
+_WAYS_BACK: Final = {
+    "yes": "The old code could go back: this state is stored as before.",
+    "until_raise": "The old code could go back until you raise the service level.",
+    "unknown": f"The old code may be unable to go back: the state is stored otherwise. {_TRY_IT}",
+    "no": f"To go back, the old code needs a hook for the opposite change. {_TRY_IT}",
+}
+_CLEAN_STOP: Final = (
+    "Stop each voter with SIGTERM. If it does not exit with 0, start and stop its old code once "
+    "more: the calls in its journal may not fit the new code."
+)
+_SIDE_BY_SIDE: Final = (
+    "It must not run beside the old code, whose calls it would refuse or misread. Undo these "
+    "edits. Or stop the callers and then all voters, before you start any with this code: for "
+    "that, rehearse with --after-stop."
+)
+
+
+def show_rehearsal(service: str, found: Rehearsed, *, is_after_stop: bool) -> None:
+    """Print ``found``, which is of the class ``service``."""
+    if not found.starts:
+        _line(f"{service} would not start.")
+    elif found.calls and not is_after_stop:
+        _line(f"{service} would start only after a stop of the whole cluster. {_SIDE_BY_SIDE}")
+    else:
+        _line(f"{service} would start.")
+    for text in (*found.faults, *found.calls):
+        _line(f"- {text}")
+    for each in found.versions:
+        _line(f"Version of {each['package']}: {each['old'] or 'none'} -> {each['new'] or 'none'}")
+    if found.starts:
+        if found.changes:
+            show(found.changes, False)
+        else:
+            _line("No attribute would be added, changed or lost.")
+        _line(_WAYS_BACK[found.way_back])
+        _line(_CLEAN_STOP)
+    for text in found.warnings:
+        _line(f"Warning: {text}")
+    for text in found.unchecked:
+        _line(f"Not checked: {text}.")
+
+
+def _line(text: str) -> None:
+    typer.echo(visible(text))
