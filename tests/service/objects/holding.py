@@ -24,16 +24,16 @@ def holder(first=lambda: None, **settings):
 _SHOP = holder()
 
 
-def holding(value, cls=_SHOP):
-    local = Local(cls, level=7)
+def holding(value, cls=_SHOP, level=7):
+    local = Local(cls, level=level)
     local.machine.instance.held = value
     return local
 
 
-def back_again(value, cls=_SHOP):
+def back_again(value, cls=_SHOP, level=7):
     """``value`` after a snapshot and a restore. The restored replica writes the same bytes."""
-    live = holding(value, cls)
-    data, back = live.snapshot(), Local(cls, level=7)
+    live = holding(value, cls, level)
+    data, back = live.snapshot(), Local(cls, level=level)
     back.machine.restore(data)
     assert back.snapshot() == data
     return back.machine.instance.held

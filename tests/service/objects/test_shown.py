@@ -121,6 +121,6 @@ def test_the_result_of_a_load_is_tried(monkeypatch):
     live("visit")
     text = dumped(live)
     assert started(text, Visits).machine.instance.visits == live.machine.instance.visits
-    monkeypatch.setattr("trex_paxos.service.snapshots.typed._joined", lambda _: [])
+    monkeypatch.setattr("trex_paxos.service.snapshots.typed.joined", lambda _: [])
     (fault,) = faults(text, Visits)
     assert fault.startswith("Visits.visits has 1 items, and would have 0")

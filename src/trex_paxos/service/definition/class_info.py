@@ -37,6 +37,7 @@ CACHED_HASH: Final = "_attrs_cached_hash"
 
 _NOT_KEPT: Final = frozenset(("__dict__", "__weakref__", "__orig_class__", CACHED_HASH))
 _HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__")
+_NEW_HOOKS: Final = ("__getnewargs_ex__", "__getnewargs__")
 _STANDARD_HOOKS: Final = ("builtins", "collections", "types", "dataclasses", "attr", "msgspec")
 _EMPTY_BASES: Final = ("object", "Generic", "SimpleNamespace", "Struct", "_StructMixin")
 _ADDED_AT_ONCE: Final = 20_000
@@ -57,6 +58,9 @@ class ClassInfo:
         """Whether native code holds some of its data."""
         self.hooks: Final = [name for name in _HOOKS if _is_own_hook(getattr(cls, name, None))]
         """The methods by which the class says how it is copied."""
+        self._has_new_arguments = isinstance(cls.__new__, types.FunctionType) and any(
+            _is_own_hook(getattr(cls, name, None)) for name in _NEW_HOOKS
+        )
         members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
         self.caches: Final = {
             name for name, it in members.items() if isinstance(it, cached_property)
@@ -75,9 +79,14 @@ class ClassInfo:
         self._caches_hash = CACHED_HASH in _names_in(cls.__hash__)
 
     @property
-    def is_copied_by_hooks(self) -> bool:
-        """Whether only ``__reduce_ex__`` shows what its objects are."""
+    def has_copy_hooks(self) -> bool:
+        """Whether only ``__reduce_ex__`` shows what its objects hold."""
         return self.is_opaque or bool(self.hooks) or self.cls in copyreg.dispatch_table
+
+    @property
+    def is_copied_by_hooks(self) -> bool:
+        """Whether it has such hooks, or its ``__new__`` needs arguments, as to intern objects."""
+        return self.has_copy_hooks or self._has_new_arguments
 
     @cached_property
     def is_frozen(self) -> bool:

@@ -8,18 +8,17 @@ class lists. The writer applies the same list as the reader. An unlisted module 
 from __future__ import annotations
 
 import builtins
-import dis
-import gc
 import importlib
 import inspect
 import sys
 import threading
 import types
 import weakref
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from functools import partial
 from typing import Any, Final
-from zlib import crc32
+
+from trex_paxos.service.definition.inner_functions import InnerFunctions, source_of
 
 _ERRORS: Final = [
     name
@@ -54,19 +53,15 @@ _USUAL: Final = {
     "weakref": "ref",
     "zoneinfo": "ZoneInfo",
 }
-"""The names in each module. None of them reaches a file, a process or an arbitrary attribute."""
+"""The names in each module that a state may hold. ``objects.rights`` says which it may call."""
 USUAL: Final = frozenset(
     f"{module}:{name}" for module, names in _USUAL.items() for name in names.split()
 )
 _ALIASES: Final[dict[object, str]] = {threading.Lock: "threading:Lock", weakref.ref: "weakref:ref"}
 """These call themselves by other names."""
-_ONLY: Final = " only"
-"""Ends the name of an inner function that has no other of its qualified name beside it."""
-_CONSTANT_STEPS: Final = ("LOAD_CONST", "LOAD_SMALL_INT", "RETURN_CONST")
-_TABLE_MAX: Final = 1000
-"""A larger dict in a module is data, and is not searched for functions."""
-_WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "default_factory")
-"""The attributes in which decorators and fields keep a function."""
+_AFTER_NEW_PYTHON: Final = (
+    ". If only Python has changed, start once on the old Python and run `trex snapshot`"
+)
 
 
 class UnlistedError(LookupError):
@@ -86,7 +81,8 @@ class Names:
         self._packages = {own, *packages, *(bases - sys.stdlib_module_names - {"trex_paxos"})}
         self._known = {self._name_in(it.__module__, it.__qualname__): it for it in (*known, cls)}
         self._names: dict[object, str] = {}
-        self._codes: dict[str, dict[str, types.CodeType]] = {}
+        self._functions: dict[str, InnerFunctions] = {}
+        self._sources: dict[str, bytes] = {}
 
     def is_listed(self, module: str) -> bool:
         """Whether ``module`` is in a package of the service or its bases, or in a listed one."""
@@ -97,6 +93,18 @@ class Names:
         if thing not in self._names:
             self._names[thing] = self._new_name(thing)
         return self._names[thing]
+
+    def defines(self, function: object) -> bool:
+        """Whether a listed package defines this function, or the one that this method calls."""
+        if isinstance(function, types.MethodType):
+            return self.defines(function.__func__)
+        if not is_routine(function):
+            return False
+        owner = getattr(function, "__self__", None)
+        if isinstance(function, types.BuiltinMethodType) and not _module_of(function):
+            function = inspect.getattr_static(owner, function.__name__, None)
+        module = getattr(function, "__globals__", {}).get("__name__", "")
+        return self.is_listed(_module_of(function)) or self.is_listed(module)
 
     def modules_named(self) -> set[str]:
         """The modules of the classes that a state has held, and of their bases."""
@@ -134,28 +142,35 @@ class Names:
             return vars(imported).get(rest)
         return _within(home, path)
 
-    def name_of_code(self, function: types.FunctionType) -> str:
-        """The name of a lambda or inner function. Raises :class:`UnlistedError`."""
+    def read_sources(self, modules: Collection[str]) -> None:
+        """Call this at the start. Later, a deployment may have replaced the files."""
+        loaded = {name: sys.modules[name] for name in modules if sys.modules.get(name)}
+        self._sources.update({name: source_of(module) for name, module in loaded.items()})
+
+    def names_of_code(self, function: types.FunctionType) -> tuple[str, str]:
+        """The name of a lambda or inner function, and the checksum of its source. Raises
+        :class:`UnlistedError`."""
         module = function.__globals__.get("__name__", "")
         if not self.is_listed(module):
             raise self._unlisted(module, function.__qualname__)
-        for path, code in self._codes_in(module).items():
-            if code is function.__code__:
-                return self._name_in(module, path)
-        raise UnlistedError(
-            f"the function {function.__qualname__} cannot be found in {module}. Define it at the "
-            "top level of that module"
-        )
+        if (names := self._functions_in(module).names_of(function.__code__)) is None:
+            raise UnlistedError(
+                f"the function {function.__qualname__} cannot be found in {module}. Define it at "
+                "the top level of that module"
+            )
+        return self._name_in(module, names[0]), names[1]
 
-    def find_code(self, name: str) -> tuple[types.CodeType, dict[str, Any]]:
-        """The code and the globals for :meth:`name_of_code`. Raises :class:`UnlistedError`."""
+    def find_code(self, name: str, checksum: str) -> tuple[types.CodeType, dict[str, Any]]:
+        """The code and the globals for :meth:`names_of_code`. Raises :class:`UnlistedError`."""
         module, path = self._parts(name)
         if not self.is_listed(module):
             raise self._unlisted(module, path)
-        if (code := _successor(path, self._codes_in(module))) is None:
+        if (code := self._functions_in(module).find(path, checksum)) is None:
+            advice = "" if checksum else _AFTER_NEW_PYTHON
             raise UnlistedError(
                 f"{module} has no function {path.partition(' #')[0]} any more that is like the "
-                "stored one. Keep that unchanged until a command has replaced it in the state"
+                "stored one. Keep that unchanged until a command has replaced it in the "
+                f"state{advice}"
             )
         return code, vars(sys.modules[module])
 
@@ -170,10 +185,8 @@ class Names:
         if thing in _ALIASES:
             return _ALIASES[thing]
         module, path = _module_of(thing), thing.__qualname__
-        # The module that defines a usual type differs between versions of Python.
-        public = module.partition(".")[0].lstrip("_")
-        if f"{public}:{path.partition('.')[0]}" in USUAL:
-            module = public
+        if (usual := usual_name(thing)).partition(".")[0] in USUAL:
+            module = usual.partition(":")[0]
         name = self._name_in(module, path)
         if "<locals>" in path and self._known.get(name) is not thing:
             raise UnlistedError(f"{path} is defined in a function. Move it to the top of {module}")
@@ -201,10 +214,22 @@ class Names:
         except ImportError as error:
             raise UnlistedError(f"{module} cannot be imported: {error}") from error
 
-    def _codes_in(self, module: str) -> dict[str, types.CodeType]:
-        if module not in self._codes:
-            self._codes[module] = _by_name(_inner_codes(self._imported(module)))
-        return self._codes[module]
+    def _functions_in(self, name: str) -> InnerFunctions:
+        if name not in self._functions:
+            module = self._imported(name)
+            source = self._sources.get(name) or source_of(module)
+            self._functions[name] = InnerFunctions(module, source)
+        return self._functions[name]
+
+
+def is_pythons(cls: type | None) -> bool:
+    """Whether ``cls`` comes with Python."""
+    return cls is not None and str(cls.__module__).partition(".")[0] in sys.stdlib_module_names
+
+
+def usual_name(thing: Any) -> str:  # noqa: ANN401
+    """Its name if it is a usual type, whose module differs between versions of Python."""
+    return f"{_module_of(thing).partition('.')[0].lstrip('_')}:{thing.__qualname__}"
 
 
 def is_routine(thing: object) -> bool:
@@ -234,78 +259,3 @@ def _within(module: types.ModuleType, path: str) -> object:
         found = vars(found).get(step) or vars(found).get(private)
         found = found.__func__ if isinstance(found, classmethod | staticmethod) else found
     return found
-
-
-def _inner_codes(module: types.ModuleType) -> Iterator[types.CodeType]:
-    """The code of each function that ``module`` defines, at any depth."""
-    todo: list[Any] = list(vars(module).values())
-    met: set[int] = set()
-    for each in todo:  # the list grows meanwhile
-        if id(each) in met:
-            continue
-        met.add(id(each))
-        if isinstance(each, types.CodeType):
-            yield each
-            todo += [inner for inner in each.co_consts if isinstance(inner, types.CodeType)]
-        elif isinstance(each, types.FunctionType):
-            todo += [each.__code__] if each.__globals__ is vars(module) else []
-            todo += [*(each.__defaults__ or ()), *gc.get_referents(*(each.__closure__ or ()))]
-        elif isinstance(each, type):
-            todo += vars(each).values() if each.__module__ == module.__name__ else ()
-        elif type(each) is dict and len(each) <= _TABLE_MAX:  # such as the fields of a dataclass
-            todo += each.values()
-        else:
-            todo += _functions_in(each)
-
-
-def _functions_in(holder: object) -> list[object]:
-    names = [name for name in _WRAPPED if inspect.getattr_static(holder, name, None) is not None]
-    return [each for name in names if callable(each := getattr(holder, name, None))]
-
-
-def _by_name(codes: Iterator[types.CodeType]) -> dict[str, types.CodeType]:
-    """A name for each code: its qualified name, and a checksum of what it does. The lambdas of one
-    function have the same qualified name, and their order would let an edit swap them."""
-    alike: dict[str, list[types.CodeType]] = {}
-    for code in sorted(codes, key=_position):
-        alike.setdefault(f"{code.co_qualname}({', '.join(code.co_freevars)})", []).append(code)
-    named: dict[str, types.CodeType] = {}
-    for path, group in alike.items():
-        for code in group:
-            name = f"{path} #{_checksum(code):08x}"
-            while name in named:
-                name += "+"
-            named[name + _ONLY * (len(group) == 1)] = code
-    return named
-
-
-def _successor(path: str, codes: dict[str, types.CodeType]) -> types.CodeType | None:
-    """The code that does the same as the one that was named ``path``. Or, if that was the only one
-    of its qualified name, the one that has taken its place: an edit counts, as for a method."""
-    exact = path.removesuffix(_ONLY)
-    if same := codes.get(exact) or codes.get(exact + _ONLY):
-        return same
-    start = exact.rpartition("#")[0]
-    edited = [code for name, code in codes.items() if name.startswith(start)]
-    return edited[0] if path.endswith(_ONLY) and len(edited) == 1 else None
-
-
-def _position(code: types.CodeType) -> tuple[int, int]:
-    columns = (column or 0 for _, _, column, _ in code.co_positions())
-    return code.co_firstlineno, max(columns, default=0)
-
-
-def _checksum(code: types.CodeType) -> int:
-    """Of its names, constants and operators, which each version of Python has alike."""
-    found: list[object] = [code.co_varnames, code.co_names]
-    for step in dis.get_instructions(code):
-        is_constant = step.opname in _CONSTANT_STEPS and type(step.argval) in (int, float, str)
-        if isinstance(step.argval, types.CodeType):
-            found.append(_checksum(step.argval))
-        elif is_constant or step.opname in ("COMPARE_OP", "IS_OP", "CONTAINS_OP"):
-            found.append(step.argval)
-        elif step.opname == "BINARY_OP" and step.argrepr != "[]":
-            found.append(step.argrepr)
-        elif step.opname.startswith("UNARY_"):
-            found.append(step.opname)
-    return crc32(repr(found).encode())

@@ -19,7 +19,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import chain
-from types import GenericAlias
+from pathlib import PurePath
+from types import GenericAlias, MemberDescriptorType
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -369,6 +370,22 @@ def _at(at: int, work: Callable[[Column], object], column: Column) -> None:
         raise
 
 
+def _own_classes(path_class: type) -> list[type]:
+    return [it for it in path_class.__mro__[:-1] if not it.__module__.startswith("pathlib")]
+
+
+def _attributes_of(path: PurePath) -> dict[str, object]:
+    """Those that a subclass has added, without caches."""
+    cls = type(path)
+    members = (each for base in _own_classes(cls) for each in vars(base).items())
+    slots = [name for name, member in members if isinstance(member, MemberDescriptorType)]
+    return {
+        name: getattr(path, name)
+        for name in (*slots, *getattr(path, "__dict__", ()))
+        if hasattr(path, name) and not isinstance(getattr(cls, name, None), cached_property)
+    }
+
+
 class TextKind(ValueKind):
     """Values that their class makes from a text: paths, URLs and addresses."""
 
@@ -382,7 +399,12 @@ class TextKind(ValueKind):
     def pack(self, column: Column, walk: Walk) -> Column:
         """Their texts."""
         self.check(column, walk)
-        return list(map(self._text_of, column))
+        texts, cls = list(map(self._text_of, column)), self.classes[0]
+        if walk.is_state and issubclass(cls, PurePath) and _own_classes(cls):
+            for at, (path, text) in enumerate(zip(column, texts, strict=True)):
+                if _attributes_of(path) != _attributes_of(cls(text)):
+                    raise Unfaithful(at, "has attributes that its text does not give back")
+        return texts
 
     def unpack(self, column: Column) -> Column:
         """The values of texts."""

@@ -32,7 +32,7 @@ def is_constant(value: object, names: Names) -> bool:
     if not names.is_listed(cls.__module__) or cls.__hash__ is None or callable(value):
         return False
     info = class_info_of(cls)
-    return not (issubclass(cls, enum.Enum) or info.is_frozen or info.is_copied_by_hooks)
+    return not (issubclass(cls, enum.Enum) or info.is_frozen or info.has_copy_hooks)
 
 
 class Constants:
@@ -40,6 +40,7 @@ class Constants:
 
     def __init__(self, rules: Rules, modules: Collection[str]) -> None:
         self._rules = rules._replace(declared=(), ignored=())
+        rules.names.read_sources(modules)
         found: dict[tuple[bool, str], object] = {}
         for module in modules:
             for path, value in _variables(module):

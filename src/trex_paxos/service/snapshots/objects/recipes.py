@@ -5,20 +5,26 @@ from __future__ import annotations
 import datetime as dt
 import enum
 import inspect
-import operator
 import types
 from collections.abc import Mapping
 from typing import Any, Final
 
-from trex_paxos.service.definition.class_info import class_info_of
-from trex_paxos.service.definition.listed_names import UnlistedError, is_routine
+from trex_paxos.service.definition.listed_names import UnlistedError, is_pythons
 from trex_paxos.service.definition.object_rules import Rules
+from trex_paxos.service.snapshots.objects import rights, standard
 from trex_paxos.service.snapshots.objects.class_changes import MisreadError
 from trex_paxos.service.snapshots.objects.constants import is_constant
 from trex_paxos.service.snapshots.objects.rows import TEXTS
 from trex_paxos.service.snapshots.objects.table import ObjectTable, Shape
 
 _SPECIAL_METHODS: Final = ("__contains__", "__getitem__", "__len__", "__next__")
+_NATIVE: Final = (
+    types.MethodDescriptorType,
+    types.ClassMethodDescriptorType,
+    types.WrapperDescriptorType,
+)
+_BY_TEXT: Final = ("text", "time", "name", "given", "function")
+"""The recipes whose first part is a text."""
 
 
 class Recipes:
@@ -36,13 +42,26 @@ class Recipes:
 
     def translate(self, table: ObjectTable) -> None:
         """Fit the rows of Python's own classes to this Python. Do this before reading any."""
+        for number, shape in enumerate(list(table.shapes)):
+            if shape.recipe == "memory" and isinstance(cls := self._if_found(shape.name), type):
+                rights.check_attributes(cls, shape.attributes)
+                standard.translate(table, number, cls)
+
+    def _if_found(self, name: str) -> object:
+        try:
+            return self.find(name) if name else None
+        except UnlistedError:  # the reader says that, unless a migration takes the rows
+            return None
 
     def called(self, make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
         """The object of a row of the recipe "call"."""
-        return called(make, arguments)
+        rights.check_call(make, arguments, self._rules.names)
+        return make(*arguments)
 
     def built(self, shape: Shape, parts: list[Any]) -> object:
         """The object of a row that is made at once, and not by a hook."""
+        if shape.recipe in _BY_TEXT:
+            rights.check_types((parts[0], str))
         match shape.recipe:
             case "text":
                 return TEXTS[self.find(shape.name)][1](*parts)
@@ -60,7 +79,7 @@ class Recipes:
             case "method":
                 return _method(*parts)
             case "function":
-                return self._function(*parts)
+                return self._function(shape.name, *parts)
             case _:
                 raise MisreadError(f"a row of the recipe {shape.recipe!r} stands within another")
 
@@ -76,13 +95,15 @@ class Recipes:
 
     def _function(
         self,
+        checksum: str,
         name: str,
         cells: tuple[types.CellType, ...] | None,
         defaults: tuple[object, ...] | None,
         named_defaults: dict[str, object],
         attributes: dict[str, object],
     ) -> types.FunctionType:
-        code, variables = self._rules.names.find_code(name)
+        code, variables = self._rules.names.find_code(name, checksum)
+        rights.check_types((named_defaults, dict), (attributes, dict))
         function = types.FunctionType(code, variables, None, defaults, cells)
         function.__kwdefaults__ = dict(named_defaults) or None
         vars(function).update(attributes)
@@ -92,6 +113,7 @@ class Recipes:
 def _member(cls: Any, name: Any) -> enum.Enum:  # noqa: ANN401
     if not isinstance(cls, enum.EnumType):
         raise MisreadError(f"{cls.__name__} is no enum any more")
+    rights.check_plain(name)
     members: Any = cls
     if type(name) is str and name not in members.__members__:
         raise MisreadError(f"{cls.__name__} has no member {name} any more. Keep it as an alias")
@@ -100,39 +122,50 @@ def _member(cls: Any, name: Any) -> enum.Enum:  # noqa: ANN401
 
 
 def _method(owner: object, function: Any) -> object:  # noqa: ANN401
-    if not isinstance(function, str):
+    """Only a native method is stored by its name. One that is written in Python, as those of a path
+    are, must be a function that the state may name."""
+    if type(function) is not str:
         return types.MethodType(function, owner)
     found = inspect.getattr_static(owner, function, None)
     is_special = function.startswith("__") and function not in _SPECIAL_METHODS
-    if is_special or not is_routine(found):
+    if is_special or not isinstance(found, _NATIVE):
         raise UnlistedError(f"{type(owner).__name__}.{function} is no method that a state may hold")
     return getattr(owner, function)
-
-
-def called(make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
-    """Only what has a listed name is called. An object such as a ``partial`` is not."""
-    if not isinstance(make, type) and not is_routine(make):
-        raise UnlistedError(f"an object of the class {type(make).__name__} may not be called")
-    if make is operator.attrgetter and any("__" in each for each in arguments):
-        raise UnlistedError("an attrgetter may not read Python's special attributes")
-    return make(*arguments)
 
 
 def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
     """Give an object its items, entries and state, as the copy protocol says."""
     state, count, *rest = parts
-    if (state is not None or rest) and isinstance(
-        new, type | types.ModuleType | types.FunctionType
-    ):
-        raise UnlistedError("a state may not change a class, module or function")
-    for item in rest[:count]:
-        new.append(item)
-    for key, value in zip(rest[count::2], rest[count + 1 :: 2], strict=True):
-        new[key] = value
-    if state is None:
-        return
-    if hasattr(type(new), "__setstate__"):
-        new.__setstate__(state)
-        return
-    for attributes in state if type(state) is tuple else (state,):
-        class_info_of(type(new)).store(new, attributes or {})
+    if state is not None or rest:
+        rights.check_changeable(new)
+    if items := rest[:count]:
+        append = rights.method_of(new, "append")
+        for item in items:
+            append(new, item)
+    if entries := rest[count:]:
+        set_item = rights.method_of(new, "__setitem__")
+        for key, value in zip(entries[::2], entries[1::2], strict=True):
+            set_item(new, key, value)
+    if state is not None:
+        _set_state(new, state)
+
+
+def _set_state(new: Any, state: Any) -> None:  # noqa: ANN401
+    cls = type(new)
+    if (owner := standard.owner_of(cls, "__setstate__")) is None:
+        for attributes in state if type(state) is tuple else (state,):
+            _set_attributes(new, attributes)
+    elif is_pythons(owner):
+        state, attributes = standard.without_attributes(new, state)
+        rights.check_state(new, state)
+        cls.__setstate__(new, state)
+        _set_attributes(new, attributes)
+    else:
+        cls.__setstate__(new, state)
+
+
+def _set_attributes(new: object, attributes: Any) -> None:  # noqa: ANN401
+    if attributes is not None:
+        rights.check_dict(attributes)
+        rights.check_attributes(type(new), attributes)
+        standard.set_attributes(new, attributes)

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import copyreg
 import datetime as dt
 import enum
-import itertools
 import logging
-import sys
-import threading
 import types
 import weakref
 from collections.abc import Callable, Collection
@@ -20,8 +16,10 @@ from uuid import UUID
 
 from msgspec.structs import astuple, replace
 
+from trex_paxos.core.levels import OBJECTS_LEVEL
 from trex_paxos.service.definition.class_info import OPTIONS, ClassInfo, class_info_of, items_of
 from trex_paxos.service.definition.object_rules import Rules
+from trex_paxos.service.snapshots.objects import standard
 from trex_paxos.service.snapshots.objects.table import Place, Shape
 
 Described: TypeAlias = tuple[Shape, list[Any]]
@@ -37,7 +35,6 @@ TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] =
 }
 """The classes of the recipe "text", each with its way there and back."""
 
-_LOCKS: Final = {type(make()): make for make in (threading.Lock, threading.RLock)}
 _NAMED: Final = (type, types.MethodDescriptorType, types.WrapperDescriptorType)
 _CONSTANT_MODULES: Final = ("datetime", "fractions", "ipaddress", "pathlib", "re", "zoneinfo")
 """The objects of their classes never change."""
@@ -59,7 +56,8 @@ class Forms(dict[type, Form]):
     """The form for each class, made when it is first asked for. That and ``describe`` raise
     ``UnlistedError``, or whatever the user's hooks raise."""
 
-    def __init__(self, rules: Rules, *, keeps_caches: bool) -> None:
+    def __init__(self, rules: Rules, *, keeps_caches: bool, level: int) -> None:
+        self._keeps_all = level > OBJECTS_LEVEL
         self._rules, self._names, self._keeps_caches = rules, rules.names, keeps_caches
         self._shapes: dict[tuple[object, ...], Shape] = {}
         self._layouts: dict[type, dict[tuple[str, ...], _Layout]] = {}
@@ -131,8 +129,9 @@ class Forms(dict[type, Form]):
             return self._shape(Shape("method", "value")), [owner, routine.__name__]
         if "<" not in routine.__qualname__:
             return self._shape(Shape("name", "value")), [self._names.name_of(routine)]
-        return self._shape(Shape("function", "value")), [
-            self._names.name_of_code(routine),
+        name, checksum = self._names.names_of_code(routine)
+        return self._shape(Shape("function", "value", checksum)), [
+            name,
             routine.__closure__,
             routine.__defaults__,
             _ValueState(routine.__kwdefaults__ or ()),
@@ -141,11 +140,14 @@ class Forms(dict[type, Form]):
 
     def _ordinary(self, cls: type[Any]) -> Form:
         info = class_info_of(cls)
+        if standard.is_constructed(cls):
+            shape = Shape("call", "object", self._names.name_of(cls))
+            return self._form(shape, partial(self._call_parts, "object"))
         is_plain = cls in self._rules.plain and not info.is_opaque
         if info.is_copied_by_hooks and not is_plain:
             place: Place = "value" if _is_constant(info) else "object"
             shape = Shape("call", place, cls.__name__, info.base, declared=info.declared)
-            return self._form(shape, partial(_call_parts, place))
+            return self._form(shape, partial(self._call_parts, place))
         place = "value" if info.is_frozen else "object"
         has_hooks = bool(info.hooks)
         name = self._names.name_of(cls)
@@ -156,6 +158,18 @@ class Forms(dict[type, Form]):
             return self._form(bare, partial(_items, info))
         layouts = {} if info.slots or info.base else self._layouts.setdefault(cls, {})
         return Form(place, partial(self._from_memory, info, bare, layouts))
+
+    def _call_parts(self, place: Place, value: Any) -> list[Any]:  # noqa: ANN401
+        """A function, the number of its arguments, those, a state, the number of items, those, and
+        the keys and values of entries in turn."""
+        reduced = (*standard.reduced(value, keeps_all=self._keeps_all), None, None, None, None)
+        make, arguments, state, items, entries, setter = reduced[:6]
+        if setter is not None:
+            raise TypeError("its __reduce__ has a sixth part")
+        if place == "value" and type(state) is dict:
+            state = _ValueState(state)
+        items, entries = list(items or ()), chain.from_iterable(entries or ())
+        return [make, len(arguments), *arguments, state, len(items), *items, *entries]
 
     def _from_memory(
         self, info: ClassInfo, bare: Shape, layouts: dict[tuple[str, ...], _Layout], value: object
@@ -226,40 +240,3 @@ def _is_constant(info: ClassInfo) -> bool:
         return False
     is_standard = cls.__module__.partition(".")[0] in _CONSTANT_MODULES
     return is_standard or (info.is_opaque and not info.has_dict and not info.slots)
-
-
-def _call_parts(place: Place, value: Any) -> list[Any]:  # noqa: ANN401
-    """A function, the number of its arguments, those, a state, the number of items, those, and the
-    keys and values of entries in turn."""
-    reduced: tuple[Any, ...] = (*_reduced(value), None, None, None, None)
-    make, arguments, state, items, entries, setter = reduced[:6]
-    if setter is not None:
-        raise TypeError("its __reduce__ has a sixth part")
-    if place == "value" and type(state) is dict:
-        state = _ValueState(state)
-    items, entries = list(items or ()), chain.from_iterable(entries or ())
-    return [make, len(arguments), *arguments, state, len(items), *items, *entries]
-
-
-def _reduced(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
-    cls = type(value)
-    if cls in _LOCKS:
-        return _LOCKS[cls], ()
-    if cls is weakref.ref:
-        return cls, (value(),)
-    if cls is itertools.count:  # it has no hooks since Python 3.14
-        numbers = repr(value).removeprefix("count(").removesuffix(")").split(",")
-        return cls, tuple(map(_number, numbers))
-    if cls is getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None) and value.key:
-        return cls, (value.key,)
-    if cls.__module__.startswith("pathlib"):  # since Python 3.12 its hook shows how it was joined
-        return cls, (str(value),)
-    reducer = copyreg.dispatch_table.get(cls)
-    reduced: tuple[Any, ...] | str = reducer(value) if reducer else value.__reduce_ex__(4)
-    if isinstance(reduced, str):
-        raise TypeError("it can only be copied by its name")
-    return reduced
-
-
-def _number(text: str) -> int | float:
-    return int(text) if text.strip(" -").isdigit() else float(text)

@@ -35,7 +35,8 @@ Recipe: TypeAlias = Literal[
 - name: the name of a class or function
 - member: the name of an enum's member, or the value of flags that have none
 - given: the name of something that each replica has already
-- function: the name of a lambda or inner function, its cells, defaults and attributes
+- function: the name of a lambda or inner function, its cells, defaults and attributes. The name of
+  the shape is the checksum of its source
 - cell: the value of a variable that an inner function uses, if it has one
 - method: an object, and a function or the name of a native method
 """

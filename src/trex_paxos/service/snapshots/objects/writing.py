@@ -55,12 +55,13 @@ class _PartError(Exception):
 
 class ObjectWriter:
     """Writes one state. ``given`` are objects that each replica has already, by their names. A
-    cached_property is left out unless it ``keeps_caches``: a query fills it at one replica only."""
+    cached_property is left out unless it ``keeps_caches``: a query fills it at one replica only.
+    All voters of the feature ``level`` can read the bytes."""
 
     def __init__(
         self, rules: Rules, given: Mapping[str, object], *, keeps_caches: bool, level: int = 0
     ) -> None:
-        self.forms: Final = Forms(rules, keeps_caches=keeps_caches)
+        self.forms: Final = Forms(rules, keeps_caches=keeps_caches, level=level)
         self.numbers: Final[dict[int, int]] = {}
         """Of each object, by its id."""
         self.is_canonical = True
