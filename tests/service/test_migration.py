@@ -169,6 +169,13 @@ def test_shared_objects_and_cycles_stay_as_they_are(version, name):
     same_as_new(version, NODE, new, [RING, RING.replace("It", name)], (SHOP, SHOP), hook)
 
 
+def test_equal_values_do_not_become_one_object_when_their_class_is_no_longer_frozen(version):
+    old = DATA.replace("dataclass", "dataclass(frozen=True)")
+    shop = upgraded(version, old, DATA, "self.held = [(It('a'),), (It('a'),), (It('a'), 1)]")
+    assert [row[0] for row in shop.held] == [type(shop.held[0][0])("a")] * 3
+    assert len({id(row[0]) for row in shop.held}) == 3
+
+
 def test_a_container_of_the_user_s_keeps_its_items(version):
     old = "class It(defaultdict):\n    def __init__(self):\n        super().__init__(list)\n"
     old += "        self.user = 1\n"
@@ -272,12 +279,16 @@ def test_a_bucket_is_migrated_when_it_moves_and_when_its_group_restarts(version,
     source.apply(encode_command(LevelRaise(7)))
     source("run", KEY, ANN)
     data = source.snapshot()
+    epoch = source.place.epoch
+    source.step("freeze", epoch, to="b")
+    parts = source.parts(epoch)
     new = with_hook(f'old.rename("held", "kept")\n{RENAME}', old.replace("held", "kept"))
     cls = version(OWNED, new).machine.service.cls
     restarted, target = LocalGroup(cls), LocalGroup(cls, "b")
     restarted.machine.restore(data)
     target.apply(encode_command(LevelRaise(7)))
-    source.move_to(target)
+    for part in parts:
+        target.step("install", epoch, part)
     for group in (restarted, target):
         assert [each.owner for each in group.held.instances[BUCKET].kept] == ["ann", "bob"]
 
@@ -329,6 +340,20 @@ def test_an_attribute_that_the_service_would_not_see_stops_the_start(version, fo
     new = old.replace("held", "_held") + GETTER.replace("user", "held")
     with pytest.raises(StateError, match=r'held.*old\.rename\("held", '):
         upgraded(version, DATA, DATA, ANN, (old, new))
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        "    def __setstate__(self, stored):\n        self.kept = self.items = stored['items']\n",
+        "    def forgotten(self):\n        return self.items\n",
+        with_hook("return old.items", ""),
+    ],
+)
+def test_a_name_that_only_remains_in_the_code_does_not_keep_a_renamed_attribute(version, more):
+    shops = SHOP.replace("held", "items"), SHOP.replace("held", "kept") + more
+    with pytest.raises(StateError, match="Shop has no attribute 'items' any more"):
+        upgraded(version, "", "", "self.items = 1", shops)
 
 
 def test_an_attribute_beside_the_fields_that_a_property_hides_stops_the_start(version):

@@ -32,14 +32,17 @@ class ClassCode:
         self._cls = cls
         self.used: Final[set[str]] = set()
         self.assigned: Final[set[str]] = set()
-        for base in cls.__mro__:
-            for function in _functions_in(vars(base).values()):
-                for action, name in _steps_on_self(function.__code__):
-                    self.used.add(name)
-                    if action == "set":
-                        self.assigned.add(name)
-        for function in _functions_in([getattr(cls, "__setstate__", None)]):
-            self.used.update(_texts_in(function.__code__))  # it takes care of these
+        members = (each for base in cls.__mro__ for each in vars(base).items())
+        methods = (
+            member
+            for name, member in members
+            if name != "__setstate__" and not isinstance(member, staticmethod | classmethod)
+        )
+        for function in _functions_in(methods):
+            for action, name in _steps_on_self(function.__code__):
+                self.used.add(name)
+                if action == "set":
+                    self.assigned.add(name)
 
     @cached_property
     def order(self) -> list[str]:
@@ -81,16 +84,24 @@ def why_hidden(info: ClassInfo, name: str) -> str:
     if not info.has_dict:
         return f"{title} has no slot for the stored attribute {name!r}"
     member = inspect.getattr_static(info.cls, name, None)
-    if inspect.isdatadescriptor(member) and not _uses_entry(info.cls, name):
+    if inspect.isdatadescriptor(member) and not _uses_entry(info, name):
         return f"the {type(member).__name__} {title}.{name} hides the stored attribute {name!r}"
     return ""
 
 
-def is_still_used(info: ClassInfo, name: str) -> bool:
-    """Whether a class reads an attribute that its ``__init__`` has set, and no longer sets."""
+def taken_by_setstate(cls: type) -> tuple[str, ...]:
+    """The names in the ``__setstate__`` of ``cls``. If it ran, it has dealt with these."""
+    code = getattr(getattr(cls, "__setstate__", None), "__code__", None)
+    return (*_texts_in(code), *code.co_names) if code else ()
+
+
+def is_still_used(info: ClassInfo, name: str, *, has_new: bool = False) -> bool:
+    """Whether a class uses an attribute that its ``__init__`` no longer sets. If it ``has_new``
+    ones, it must set it somewhere: a line that only reads it may be left from a rename."""
     member = inspect.getattr_static(info.cls, name, _ABSENT)
     if member is _ABSENT or name in info.slots:
-        return name in code_of(info.cls).used
+        code = code_of(info.cls)
+        return name in (code.assigned if has_new else code.used)
     is_replaced = isinstance(member, FunctionType | classmethod | staticmethod | cached_property)
     return not is_replaced
 
@@ -116,18 +127,18 @@ def is_named(service: Service, name: str) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _uses_entry(cls: type, name: str) -> bool:
+def _uses_entry(info: ClassInfo, name: str) -> bool:
     """Whether a descriptor keeps its value in the ``__dict__``, under its own name. Its code cannot
     be read for that, so it is tried on an object that belongs to no state."""
-    member = inspect.getattr_static(cls, name)
+    member = inspect.getattr_static(info.cls, name)
     if not hasattr(type(member), "__get__"):
         return True
     getter = member.fget if isinstance(member, property) else type(member).__get__
     code = getattr(getter, "__code__", None)
     if code and name in _texts_in(code) and _DYNAMIC.intersection(code.co_names):
         return True
-    probe = class_info_of(cls).blank()
-    vars(probe).update(dict.fromkeys(code_of(cls).assigned - {name}, 1))
+    probe = info.blank()
+    vars(probe).update(dict.fromkeys(code_of(info.cls).assigned - {name}, 1))
     without = _outcome(probe, name)
     vars(probe)[name] = 7919
     if _outcome(probe, name) != without:

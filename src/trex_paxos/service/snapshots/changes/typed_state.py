@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterator, Mapping
-from contextlib import contextmanager
-from functools import cache
+from collections.abc import Callable, Collection, Generator, Mapping
+from functools import cache, partial
 from typing import Any
 
 from trex_paxos.core.metadata.state import StateError
@@ -62,12 +61,11 @@ def typed_values(
     if not can_migrate:
         check_layout(service, layout, is_newer=is_newer)
     unfit = {name for name in names if _faults_of(service, layout, is_newer=is_newer, only=name)}
-    checking = _OthersCheck(migrator, is_newer=is_newer)
+    check = cache(partial(check_others, migrator))
     for name, data, fields in pieces:
         try:
             if name not in unfit:
-                with checking.applied():
-                    state.add(name, data, fields)
+                _add_checked(state, (name, data, fields), check)
         except UnfitError:
             if not can_migrate or (service.asks_for_objects and name not in service.attributes):
                 raise
@@ -92,20 +90,13 @@ def typed_values(
     return values
 
 
-class _OthersCheck:
-    """Refuses what an object has beside its fields, if its class would not see that."""
-
-    def __init__(self, migrator: Migrator, *, is_newer: bool) -> None:
-        self._checked = cache(lambda cls, names: is_newer or check_others(migrator, cls, names))
-
-    @contextmanager
-    def applied(self) -> Iterator[None]:
-        """Check what is decoded in this block."""
-        token = CHECK_OTHERS.set(lambda cls, names: self._checked(cls, tuple(names)))
-        try:
-            yield
-        finally:
-            CHECK_OTHERS.reset(token)
+def _add_checked(state: TypedState, piece: NamedPiece, check: Callable[..., None]) -> None:
+    """Decode ``piece``, and ``check`` what its objects have beside their fields."""
+    token = CHECK_OTHERS.set(None if state.is_newer else lambda cls, names: check(cls, (*names,)))
+    try:
+        state.add(*piece)
+    finally:
+        CHECK_OTHERS.reset(token)
 
 
 def _migrated(
@@ -116,7 +107,8 @@ def _migrated(
     layout: StoredLayout,
 ) -> Generator[None, None, dict[str, Any]]:
     """All values, after two runs of the hook. It may change any, so each run has its own."""
-    service, results = migrator.service, []
+    service = migrator.service
+    results: list[dict[str, object]] = []
     for each_run in (migrator, Migrator(service)):
         migration = TypedMigration(each_run, layout)
         again, parts = TypedState(service, is_newer=True), dict[str, list[Any]]()

@@ -128,8 +128,8 @@ class TypedMigration:
         if form.sort.startswith("object "):  # its first entry is a tag, which selects the class
             form = forms[f"object {decode_untyped(entries.pop(first))}"]
         elif first.startswith("as_") and first in forms:  # a later class of a union is wrapped
-            form, items = forms[first], iter(_items_in(entries[first]))
-            entries = {decode_untyped(key): data for key, data in zip(items, items, strict=True)}
+            form, inner = forms[first], iter(_items_in(entries[first]))
+            entries = {decode_untyped(key): data for key, data in zip(inner, inner, strict=True)}
         return self._plain_object(form, entries.items())
 
     def _plain_object(self, form: StoredForm, entries: Iterable[tuple[str, bytes]]) -> _Stored:
@@ -162,14 +162,14 @@ class TypedMigration:
         new = [name for name in service.attributes if name not in old.attributes]
         fault = _lost(old, known, new) or fault
         if fault is None:
-            return old.attributes
+            return dict(old.attributes)
         if self._migrator.asked(old, fault) is not old:
             raise fault.but("does not return `old` for the service itself")
         if left := _lost(old, known, new):
             raise left.but("leaves it so")
         changed = [name for name in kinds if name in old.attributes]
         self._make_new(old, kinds, self._fields_after_hook(old, kinds, changed))
-        return old.attributes
+        return dict(old.attributes)
 
     def _fields(
         self, old: _Stored, kinds: Mapping[str, ValueKind], names: Iterable[str]

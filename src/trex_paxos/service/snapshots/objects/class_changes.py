@@ -22,18 +22,19 @@ __all__ = ["ClassChange", "MisreadError", "StoredNames"]
 
 class StoredNames(NamedTuple):
     """The ``attributes`` of some stored objects, and those that the writer's class ``declared``.
-    The hook has given them the ``migrated`` ones."""
+    The hook has given them the ``migrated`` ones, and their ``__setstate__`` has ``taken`` some."""
 
     attributes: tuple[str, ...]
     declared: tuple[str, ...]
     migrated: tuple[str, ...] = ()
+    taken: tuple[str, ...] = ()
 
     def after_hook(self, attributes: Collection[str]) -> StoredNames:
         """Of such an object that has these ``attributes`` now."""
         removed = set(self.attributes).difference(attributes)
         declared = tuple(name for name in self.declared if name not in removed)
         migrated = tuple(name for name in attributes if name not in self.attributes)
-        return StoredNames(tuple(attributes), declared, migrated)
+        return StoredNames(tuple(attributes), declared, migrated, self.taken)
 
 
 class ClassChange:
@@ -55,7 +56,7 @@ class ClassChange:
         self.new: Final = [name for name in self._declared if name not in known]
         """The attributes that the class has got since."""
         for name in stored.attributes:
-            if name in ignored:
+            if name in ignored or (name in stored.taken and name not in self._declared):
                 continue
             # A newer class that also lacks something has not only added: it may have renamed.
             if is_newer and not self.new and self._is_lost(name):
@@ -94,7 +95,7 @@ class ClassChange:
         if name in stored.migrated:
             return not is_still_used(info, name) and not is_named(self._service, name)
         has_fields = bool(info.fields) and info.cls is not self._service.cls
-        return has_fields or not is_still_used(info, name)
+        return has_fields or not is_still_used(info, name, has_new=bool(self.new))
 
     def _check_seen(self, name: str) -> None:
         info, stored = self.info, self._stored
@@ -134,7 +135,8 @@ def _differs_each_time(make: Any, new: object) -> bool:  # noqa: ANN401
         if new is None:  # it needs the object
             return False
         raise
-    return type(one).__eq__ is not object.__eq__ and bool(one != other)
+    compare: object = type(one).__eq__
+    return compare is not object.__eq__ and bool(one != other)
 
 
 def _is_in_class(info: ClassInfo, name: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import enum
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from trex_paxos.service.definition.class_info import (
@@ -17,7 +17,7 @@ from trex_paxos.service.definition.class_info import (
     set_option,
 )
 from trex_paxos.service.definition.migration import StoredObject, renamed_in
-from trex_paxos.service.snapshots.changes.attributes import in_usual_order
+from trex_paxos.service.snapshots.changes.attributes import in_usual_order, taken_by_setstate
 from trex_paxos.service.snapshots.changes.hook import FIELDS_SET, Migrator
 from trex_paxos.service.snapshots.changes.record import (
     Change,
@@ -26,7 +26,7 @@ from trex_paxos.service.snapshots.changes.record import (
     example_for,
 )
 from trex_paxos.service.snapshots.objects.class_changes import ClassChange, StoredNames
-from trex_paxos.service.snapshots.objects.table import Shape
+from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 _EXTRA: Final = "__pydantic_extra__"
 
@@ -71,8 +71,9 @@ class ObjectMigration:
 
     def count(self, change: ClassChange) -> None:
         """Record that ``change`` has been made to one more object."""
-        title = change.info.cls.__qualname__
-        self.migrator.changes.update(Change("added", title, name) for name in change.new)
+        cls, title = change.info.cls, change.info.cls.__qualname__
+        added = (name for name in change.new if not isinstance(getattr(cls, name, None), property))
+        self.migrator.changes.update(Change("added", title, name) for name in added)
         self.migrator.changes.update(Change("dropped", title, name) for name in change.dropped)
 
     def gone(self, name: str, cause: Exception, example: str) -> MisreadError:
@@ -120,8 +121,9 @@ class ObjectMigration:
         package = info.cls.__module__.partition(".")[0]
         if state is None and (info.is_opaque or package in sys.stdlib_module_names):
             return
+        taken = taken_by_setstate(info.cls) if state is None else ()
         attributes = info.attributes(new) if state is None else dict(state)
-        stored = StoredNames(tuple(attributes), shape.declared)
+        stored = StoredNames(tuple(attributes), shape.declared, taken=taken)
         try:
             change = self.change_of(info, stored)
             if state is None:
@@ -219,6 +221,33 @@ def names_of(shape: Shape) -> StoredNames:
     if set(fields).isdisjoint(shape.attributes):
         return StoredNames(shape.attributes + fields, shape.declared)
     return StoredNames(shape.attributes, shape.declared)
+
+
+def separate(table: ObjectTable, shapes: Collection[Shape]) -> None:
+    """Give each use of a value of these ``shapes`` its own row. Equal values are stored as one,
+    which would show now that their class is no longer frozen."""
+    values = table.rows[VALUE]
+    to_copy: set[int] = set()
+    for number, row in enumerate(values):  # a value comes after those within it
+        if table.shapes[row[0]] in shapes or any(it[1] in to_copy for it in _values_in(row)):
+            to_copy.add(number)
+    used: set[int] = set()
+    rows = [*table.rows[OBJECT], *values]
+    for row in rows:  # the list grows meanwhile
+        for part in _values_in(row):
+            if part[1] in used:
+                values.append(copy.deepcopy(values[part[1]]))
+                rows.append(values[-1])
+                part[1] = len(values) - 1
+                to_copy.add(part[1])
+            if part[1] in to_copy:
+                used.add(part[1])
+
+
+def _values_in(row: list[Any]) -> Iterator[list[Any]]:
+    for part in row:
+        if type(part) is list:
+            yield from [part] if part[0] == VALUE else _values_in(part)
 
 
 def become(early: object, new: object, fault: MisreadError) -> None:

@@ -27,6 +27,7 @@ from trex_paxos.service.snapshots.objects.migrating import (
     become,
     fill,
     names_of,
+    separate,
 )
 from trex_paxos.service.snapshots.objects.recipes import Recipes, complete
 from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
@@ -104,12 +105,14 @@ class ObjectReader:
         self._recipes = Recipes(self._rules, given)
         self._recipes.translate(table)
         self._shapes, self._rows = table.shapes, table.rows
+        self._classes: dict[Shape, _Reading] = {}
+        if thawed := set(filter(self._is_thawed, table.shapes)):
+            separate(table, thawed)
         self._made = {kind: [_UNMADE] * len(rows) for kind, rows in table.rows.items()}
         self.numbers: Final = _Numbers(self._made[OBJECT])
         """After the last step: of each object, by its id."""
         self.blanks: Final[list[object]] = []
         """The objects that were made empty, and not by a hook."""
-        self._classes: dict[Shape, _Reading] = {}
         self._to_migrate: dict[_Key, Shape] = {}
         """The objects that the hook has yet to make."""
         self._waiting: dict[_Key, list[_Step]] = {}
@@ -262,6 +265,13 @@ class ObjectReader:
                     raise
                 self._classes[shape] = _Reading(info, fault=fault)
         return self._classes[shape]
+
+    def _is_thawed(self, shape: Shape) -> bool:
+        """Whether these rows are of values that may become objects which can change."""
+        if (shape.recipe, shape.place) != ("memory", "value") or shape.name.startswith("builtins:"):
+            return False
+        info = self._class_of(shape).info
+        return info is None or not info.is_frozen
 
     def _info_of(self, shape: Shape) -> ClassInfo:
         try:
