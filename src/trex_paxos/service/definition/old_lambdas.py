@@ -151,9 +151,9 @@ class _Scope:
                     self._found.append(_OPERATORS[type(node).__name__])
                 case ast.Compare(left, operators, others):
                     self._add(left)
-                    for operator, other in zip(operators, others, strict=True):
-                        is_in = isinstance(operator, ast.In | ast.NotIn)
-                        self._add(None if is_in and _has_constants(other) else other, operator)
+                    for relation, other in zip(operators, others, strict=True):
+                        is_in = isinstance(relation, ast.In | ast.NotIn)
+                        self._add(None if is_in and _has_constants(other) else other, relation)
                 case ast.IfExp(test, body, orelse):
                     self._add_test(test)
                     self._add(body, orelse)
@@ -171,6 +171,8 @@ class _Scope:
                     self._add(node.generators[0].iter)
                 case ast.AST():
                     self._add(*ast.iter_child_nodes(node))
+                case _:  # a part that is left out
+                    pass
 
     def _add_name(self, name: str, *, is_used: bool) -> None:
         is_private = name.startswith("__") and not name.endswith("__")

@@ -162,7 +162,8 @@ class Forms(dict[type, Form]):
     def _call_parts(self, place: Place, value: Any) -> list[Any]:  # noqa: ANN401
         """A function, the number of its arguments, those, a state, the number of items, those, and
         the keys and values of entries in turn."""
-        reduced = (*standard.reduced(value, keeps_all=self._keeps_all), None, None, None, None)
+        given = standard.reduced(value, keeps_all=self._keeps_all)
+        reduced: tuple[Any, ...] = (*given, None, None, None, None)
         make, arguments, state, items, entries, setter = reduced[:6]
         if setter is not None:
             raise TypeError("its __reduce__ has a sixth part")

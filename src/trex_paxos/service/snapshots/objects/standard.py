@@ -57,7 +57,7 @@ def is_constructed(cls: type) -> bool:
 def reduced(value: Any, *, keeps_all: bool) -> tuple[Any, ...]:  # noqa: ANN401
     """As ``__reduce_ex__``, but alike in each Python, and with the attributes of a subclass. Those
     of a ``Random`` only if it ``keeps_all``, because 0.3.0 cannot read them."""
-    cls = type(value)
+    cls: Any = type(value)
     if cls in _LOCKS:
         return _LOCKS[cls], ()
     if cls is weakref.ref:
@@ -68,7 +68,8 @@ def reduced(value: Any, *, keeps_all: bool) -> tuple[Any, ...]:  # noqa: ANN401
         return _as_tuple(reducer(value))
     if not _has_pythons_reduce(cls):
         return _as_tuple(value.__reduce_ex__(4))
-    make, arguments, state, *rest = (*_by_python(value), None, None, None)[:5]
+    given: tuple[Any, ...] = (*_by_python(value), None, None, None)
+    make, arguments, state, *rest = given[:5]
     if make is cls and len(arguments) == 1 and (base := _base_to_build(cls)):
         make, arguments = copyreg._reconstructor, (cls, base, *arguments)  # type: ignore[attr-defined]  # noqa: SLF001
     return make, arguments, _with_attributes(value, state, keeps_all=keeps_all), *rest
@@ -106,7 +107,7 @@ def owner_of(cls: type, name: str) -> type | None:
 
 
 def _by_python(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
-    cls = type(value)
+    cls: Any = type(value)
     if isinstance(value, itertools.count):  # it has no hooks since Python 3.14
         numbers = itertools.count.__repr__(value).partition("(")[2].removesuffix(")").split(",")
         return cls, tuple(int(it) if it.strip(" -").isdigit() else float(it) for it in numbers)
@@ -160,8 +161,8 @@ def without_attributes(new: object, state: Any) -> tuple[Any, Any]:  # noqa: ANN
 
 
 def _added_attributes(value: object) -> dict[str, Any]:
-    info = class_info_of(type(value))
-    found, pythons = info.attributes(value), pythons_attributes(type(value))
+    info: Any = class_info_of(type(value))
+    found, pythons = info.attributes(value), pythons_attributes(info.cls)
     return {
         name: found[name] for name in info.kept(found, keeps_caches=True) if name not in pythons
     }
