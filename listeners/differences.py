@@ -7,7 +7,7 @@ import logging
 import time
 from typing import Final
 
-from trex_paxos.core.machine import StateOvertaken, StateUnwritable
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.alarms import (
     LISTENER_ADVICE,
@@ -73,9 +73,8 @@ class Differences:
             while True:
                 replica, capture, captured_s = await self._captured.get()
                 hashed, hashed_s = await thread.run(_hash_of, capture)
-                if hashed is not None:
-                    replica.hashes.add_state(capture.slot, *hashed)
-                    self._conclude()
+                replica.hashes.add_state(capture.slot, *hashed)
+                self._conclude()
                 del replica, capture
                 await asyncio.sleep(REST_RATIO * (captured_s + hashed_s))
                 self._is_resting = False
@@ -99,15 +98,12 @@ class Differences:
             log_event(_log, logging.WARNING, "listener.replica.uncompared", fields)
 
 
-def _hash_of(capture: Capture) -> tuple[tuple[int, StateBasis] | None, float]:
-    """The hash of a state with its basis, and the processor time that it took. None if a command
-    has overtaken it. Whether a state can be written may depend on this host's memory."""
-    began_s = time.thread_time()
+def _hash_of(capture: Capture) -> tuple[tuple[int, StateBasis], float]:
+    """The hash of a state with its basis, and the time of that work. Whether a state can be written
+    may depend on this host's memory."""
+    began_s, state = time.thread_time(), StateHash(capture.sessions, capture.machine)
     try:
-        state = StateHash(capture.sessions, capture.machine).read()
-        hashed = state.value, state.basis
-    except StateOvertaken:
-        hashed = None
+        hashed = state.read().value, state.basis
     except StateUnwritable as error:
         hashed = 0, StateBasis(why_not=f"Its state gives no snapshot: {error}")
-    return hashed, time.thread_time() - began_s
+    return hashed, time.thread_time() - began_s + state.others_s

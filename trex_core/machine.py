@@ -65,11 +65,6 @@ class StateUnwritable(ValueError, BaseTrexError):  # noqa: N818 - reports a fail
     """A service's state gives no snapshot that could be loaded. The message names the attribute."""
 
 
-class StateOvertaken(StateUnwritable):
-    """The state had to be read a second time for a snapshot, but a command has changed it since it
-    was captured. Capture it again: the next capture does not raise this."""
-
-
 class LocalChunk(bytes):
     """A chunk of a snapshot whose bytes may differ between equal replicas."""
 

@@ -1,18 +1,20 @@
 """Whether a command's use of a clock or chance matters, for ``trex dev`` and the test clusters.
 
-If the watch sees such a use, the command runs on two copies of the state as it was before. If they
-end differently, the caller gets an error. Only its reply is changed: the result in the log stays,
-so a voter without this check replays the same.
+If the watch sees such a use, the command runs on two copies of the state as it was before. They are
+made in another process. If they end differently, the caller gets an error. Only its reply is
+changed: the result in the log stays, so a voter without this check replays the same.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.calls import Raised, encode_call_result, without_texts
 from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.service import Service
 from trex_paxos.service.machine import ServiceMachine
 
 CALLS_MAX: Final = 100
@@ -26,7 +28,8 @@ class _Before(NamedTuple):
 
     command: bytes
     machine: ServiceMachine
-    snapshot: bytes
+    chunks: Iterator[bytes]
+    """They cost little unless they are read."""
 
 
 class CopyCheck:
@@ -38,7 +41,7 @@ class CopyCheck:
         self._slot = 0
         self._before: _Before | None = None
         self._calls: Counter[str] = Counter()
-        self._spare: ServiceMachine | None = None
+        self._capturer: ServiceMachine | None = None
 
     def before(
         self, machine: ServiceMachine, method: Method, slot: int, instance: object, command: bytes
@@ -48,13 +51,14 @@ class CopyCheck:
             return
         self._slot = slot
         with suppress(Exception):  # the check of the state reports it
-            spare = self._spare_for(machine)
-            spare.instance = instance
-            self._before = _Before(command, machine, b"".join(spare.snapshot()))
+            capturer = self._capturer = self._capturer or ServiceMachine(machine.service.cls)
+            _set_levels(capturer, machine.level, machine.service_level)
+            capturer.instance = instance
+            self._before = _Before(command, machine, capturer.snapshot())
             machine.watch.due_ns[method.name] = 0
 
     def after(self, method: Method, slot: int) -> None:
-        """Judge the command that has just run."""
+        """Check the command that has just run."""
         before, self._before = self._before, None
         if before is None:
             return
@@ -73,21 +77,29 @@ class CopyCheck:
             del self.replies[next(iter(self.replies))]
 
     def _differing_part(self, slot: int, before: _Before) -> str:
-        spare, results, starts, ends = self._spare_for(before.machine), [], [], []
-        for _ in range(2):
-            spare.restore(before.snapshot)
-            starts.append(b"".join(spare.snapshot()))
-            results.append(without_texts(spare.apply(slot, before.command)))
-            ends.append(b"".join(spare.snapshot()))
-        if results[0] != results[1]:
-            return "results"
-        # A class's own snapshot may write equal states as different bytes.
-        return "states" if starts[0] == starts[1] and ends[0] != ends[1] else ""
+        machine = before.machine
+        moment = slot, machine.slot_time_ms()
+        return machine.writer.run_apart(
+            _run_twice, b"".join(before.chunks), before.command, *moment
+        )
 
-    def _spare_for(self, machine: ServiceMachine) -> ServiceMachine:
-        """A replica without buckets, with the levels and the time of ``machine``."""
-        spare = self._spare = self._spare or ServiceMachine(machine.service.cls)
-        if spare.level < machine.level:
-            spare.apply(1, spare.level_command(machine.level))
-        spare.service_level, spare.slot_time_ms = machine.service_level, machine.slot_time_ms
-        return spare
+
+def _set_levels(machine: ServiceMachine, level: int, service_level: int) -> None:
+    if machine.level < level:
+        machine.apply(1, machine.level_command(level))
+    machine.service_level = service_level
+
+
+def _run_twice(service: Service, snapshot: bytes, command: bytes, slot: int, time_ms: int) -> str:
+    """What differs between two runs of ``command``: "results", "states", or nothing."""
+    copy, results, starts, ends = ServiceMachine(service.cls), [], [], []
+    copy.slot_time_ms = lambda: time_ms
+    for _ in range(2):
+        copy.restore(snapshot)
+        starts.append(b"".join(copy.snapshot()))
+        results.append(without_texts(copy.apply(slot, command)))
+        ends.append(b"".join(copy.snapshot()))
+    if results[0] != results[1]:
+        return "results"
+    # A class's own snapshot may write equal states as different bytes.
+    return "states" if starts[0] == starts[1] and ends[0] != ends[1] else ""

@@ -10,8 +10,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.dashboard.dev.copy_check import CopyCheck
 from trex_paxos.service.definition.methods import Method
+from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.shards.machine import machine_for
@@ -22,7 +24,8 @@ SMALL_BYTES: Final = 16_000
 SMALL_DATABASE_BYTES: Final = 256_000
 """The same for a class with a SQLite database, where an empty table takes 4,096 bytes."""
 CHECKS_MAX: Final = 200
-"""All checks together read at most this many times that size, so many calls do not take long."""
+"""All checks together read at most this many times that size, so many calls do not take long.
+Each counts as at least half that size, because it starts two processes."""
 
 
 class StateCheck:
@@ -44,7 +47,7 @@ class StateCheck:
         """A new replica that is checked."""
         machine = machine_for(self._service.cls)
         machine.before_command = partial(self._before_command, machine)
-        machine.after_command = self._after_command
+        machine.after_command = partial(self._after_command, machine.notices)
         machine.replies = self._copies.replies
         return machine
 
@@ -62,20 +65,26 @@ class StateCheck:
         if not self._has_reported and id(instance) not in self._unchecked:
             self._copies.before(machine, method, slot, instance, command)
 
-    def _after_command(self, method: Method, slot: int, instance: object) -> None:
+    def _after_command(self, notices: Notices, method: Method, slot: int, instance: object) -> None:
         self._copies.after(method, slot)
         if self._has_reported or id(instance) in self._unchecked:
             return
         if is_first := slot > self._slot:  # else another replica has checked it
             self._slot = slot
-            self._check(instance, f"{method.title}, in slot {slot},")
+            self._check(instance, f"{method.title}, in slot {slot},", notices)
         with suppress(Exception):  # whatever the user's objects raise
             size = state.estimated_bytes(self._service, instance)
-            self._bytes_left -= size if is_first else 0
+            self._bytes_left -= max(size, self._small_bytes // 2) if is_first else 0
             if size > min(self._small_bytes, self._bytes_left):
                 self._unchecked[id(instance)] = instance, slot
 
-    def _check(self, instance: object, who: str) -> None:
-        if not self._has_reported and (why := state.why_not_restorable(self._service, instance)):
+    def _check(self, instance: object, who: str, notices: Notices | None = None) -> None:
+        if self._has_reported:
+            return
+        try:
+            why = state.why_not_restorable(self._service, instance, notices)
+        except StateUnwritable as error:  # the trial was aborted
+            why = str(error)
+        if why:
             self._has_reported = True
             self._report(f"{who} has left a state that a snapshot cannot bring back.\n  {why}")

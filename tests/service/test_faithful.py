@@ -381,13 +381,9 @@ def test_a_dict_comes_back_as_what_init_made_it_and_a_query_adds_no_key():
     assert back.snapshot() == live.snapshot()
 
 
-def test_a_command_waits_in_a_thread_for_a_snapshot_that_is_unread():
+def test_a_snapshot_that_is_unread_keeps_the_state_of_its_slot():
     local = holding(list[int] | None, lambda: list(MANY))
-    call = local.machine.service.methods["put"].encode_call([None], {})
-    assert local.machine.awaited(call) is None
     before, chunks = local.snapshot(), local.machine.snapshot()
-    local.machine.awaited(call)()
-    assert local.machine.awaited(call) is None
     local.machine.instance.held.clear()
     assert b"".join(chunks) == before
 

@@ -88,14 +88,13 @@ def test_the_objects_of_a_dropped_bucket_are_freed_by_another_thread():
     assert threading.get_ident() not in freed_by
 
 
-def test_a_snapshot_leaves_a_large_collection_to_its_reader(monkeypatch):
+def test_a_snapshot_leaves_a_large_collection_to_another_process(monkeypatch):
     machine = group_with(papers={str(n): [] for n in range(5 * PIECE_ITEMS)})
     encode, sizes = typed.encode_unsorted, []
     monkeypatch.setattr(typed, "encode_unsorted", lambda it: sizes.append(len(it)) or encode(it))
     chunks = machine.snapshot()
+    assert sum(len(chunk) > 4 * PIECE_ITEMS for chunk in chunks) == 5
     assert PIECE_ITEMS not in sizes
-    list(chunks)
-    assert sizes.count(PIECE_ITEMS) == 5
 
 
 def serving(papers):
@@ -106,14 +105,15 @@ def serving(papers):
     return machine, machine.service.methods["touch"].encode_call(["ann"], {})
 
 
+@pytest.mark.slow
 def test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers():
     papers = {str(n): [b"x"] for n in range(3 * PIECE_ITEMS)}
-    expected = list(serving(dict(papers))[0].snapshot())
+    expected = list(filter(None, serving(dict(papers))[0].snapshot()))
     large = [at for at, chunk in enumerate(expected) if len(chunk) > PIECE_ITEMS * 5]
     assert len(large) >= 3
     for read_first in (0, *large, large[-1] + 1):
         machine, touch = serving(dict(papers))
-        begun, untouched = machine.snapshot(), machine.snapshot()
+        begun, untouched = filter(None, machine.snapshot()), filter(None, machine.snapshot())
         first = [next(begun) for _ in range(read_first)]
         machine.apply(2, touch)
         assert machine.instance_of(bucket_of("ann")).papers["0"] == [b"ann"]

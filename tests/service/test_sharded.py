@@ -263,7 +263,7 @@ def test_a_large_bucket_is_encoded_in_slices(monkeypatch):
     pieces, encode = [], typed.encode_unsorted
     monkeypatch.setattr(typed, "encode_unsorted", lambda it: pieces.append(1) or encode(it))
     assert value_in(source.ask(BucketRead(BUCKET, 1, 0)), calls.BucketPart) is None
-    assert len(pieces) == 1, "one of five"
+    assert not pieces, "another process encodes it"
     install(target, source.parts(1))
     assert list(target.held.instances[BUCKET].entries.items()) == list(entries.items())
 
@@ -368,9 +368,7 @@ def test_each_kind_of_state_moves_there_and_back(cls, count, monkeypatch):
 def test_a_large_database_is_encoded_in_slices(monkeypatch):
     source = frozen(DiariesInSql, ["x" * 500_000] * 5)
     monkeypatch.setattr(sharded, "SLICE_S", 0)
-    for _ in range(9):
-        assert value_in(source.ask(BucketRead(BUCKET, 1, 0)), calls.BucketPart) is None
-        assert not source.held.exports[BUCKET].data, "it pauses between the pages"
+    assert value_in(source.ask(BucketRead(BUCKET, 1, 0)), calls.BucketPart) is None
     assert source.part(1) == source.restored().part(1)
 
 

@@ -1,10 +1,9 @@
-"""A snapshot counts only after a real restore, and the verdict of the judge."""
+"""A snapshot counts only after a real restore, and the verdict of the verifier."""
 
 import datetime as dt
-import gc
 import logging
+import pickle
 import sqlite3
-import sys
 import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
@@ -15,10 +14,10 @@ import pytest
 
 from tests.service.local import Local
 from tests.service.objects.holding import holder, holding
-from trex_paxos.core.machine import StateOvertaken, StateUnwritable
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.service import ServiceError, command, query
-from trex_paxos.service.snapshots import state, typed
-from trex_paxos.service.snapshots.verify.portrait import Difference, Portrait, TrialSide
+from trex_paxos.service.snapshots import state
+from trex_paxos.service.snapshots.verify.record import Difference, TrialSide, compare, record_of
 from trex_paxos.service.values.kinds import Walk
 
 TOKYO = dt.timezone(dt.timedelta(hours=9))
@@ -31,10 +30,9 @@ class Box:
 
 
 def verdict(live, back):
-    portrait = Portrait()
-    list(portrait.take(TrialSide(Box(it=live), (), (), (), {})))
+    record = pickle.dumps(record_of(TrialSide(Box(it=live), (), (), (), {}), {}))
     try:
-        list(portrait.compare(TrialSide(Box(it=back), (), (), (), {})))
+        compare(pickle.loads(record), TrialSide(Box(it=back), (), (), (), {}))
     except Difference as difference:
         return str(difference)
     return ""
@@ -42,6 +40,12 @@ def verdict(live, back):
 
 def twice(value):
     return [value, value]
+
+
+def awaited_event():
+    event = threading.Event()
+    event._cond._waiters.append(threading.Lock())  # as `wait` does
+    return event
 
 
 def its_own_dict():
@@ -81,7 +85,7 @@ def its_own_dict():
         ),
     ],
 )
-def test_the_judge_names_the_place_of_each_difference(live, back, words):
+def test_the_verifier_names_the_place_of_each_difference(live, back, words):
     assert verdict(live, back).startswith(f"Box.it{words}")
     assert verdict(live, live) == ""
 
@@ -94,9 +98,10 @@ def test_the_judge_names_the_place_of_each_difference(live, back, words):
         ({0, 1 << 20, (1, 2)}, {(1, 2), 1 << 20, 0}),
         (defaultdict(lambda: 0), defaultdict(int)),
         (threading.Lock(), threading.Lock()),
+        (awaited_event(), threading.Event()),
     ],
 )
-def test_the_judge_lets_pass_what_no_method_could_see(live, back):
+def test_the_verifier_lets_pass_what_no_method_could_see(live, back):
     assert verdict(live, back) == ""
 
 
@@ -174,25 +179,9 @@ def test_a_form_that_fails_late_is_never_replaced_by_one_of_a_later_state():
     live = Local(Stock, level=7)
     number = live("issue")
     chunks = live.machine.snapshot()
-    live("issue")
-    with pytest.raises(StateOvertaken):
-        list(chunks)
-    before, chunks = live.snapshot(), live.machine.snapshot()
     live("clear")
-    assert b"".join(chunks) == before
-    live.machine.restore(before)
-    assert live.machine.instance.tickets[0].number == number
-
-
-def test_commands_do_not_wait_for_the_restore(monkeypatch):
-    live, fills = Local(Stock, level=7), []
-    fill = typed.fill
-    monkeypatch.setattr(typed, "fill", lambda *given: fills.append(fill(*given)))
-    chunks = live.machine.snapshot()
-    live("share")
-    assert not fills
-    list(chunks)
-    assert fills
+    live.machine.restore(b"".join(chunks))
+    assert [each.number for each in live.machine.instance.tickets] == [number]
 
 
 class Converting:
@@ -366,53 +355,7 @@ def test_what_a_class_s_own_snapshot_loses_is_named_unless_it_is_no_state():
         assert len(found) == len(live.machine.notices.texts) == warnings
 
 
-class Ring:
-    def __init__(self):
-        self.next = self
-
-
-class Mortal(Ring):
-    def __del__(self):
-        ENDED.append(vars(self).keys() == {"next"})
-
-
-ENDED = []
-
-
-class Looped(Stock):
-    not_state = ("callback",)
-
-    def __init__(self):
-        super().__init__()
-        vars(self)["callback"] = self.issue
-
-
-@pytest.mark.parametrize("form", ["typed", "objects"])
-def test_a_trial_leaves_nothing_large_for_a_garbage_collection(form):
-    """A voter makes a full one so rarely that hundreds of spares would pile up."""
-    if form == "objects":
-        live = holding([Ring() for _ in range(3000)])
-    else:
-        live = Local(Looped, level=7)
-        live.machine.instance.tickets.extend(Ticket() for _ in range(3000))
-    live.snapshot()
-    gc.disable()
-    try:
-        before = sys.getallocatedblocks()
-        live.snapshot()
-        assert sys.getallocatedblocks() - before < 1500 and not gc.isenabled()
-    finally:
-        gc.enable()
-
-
-def test_no_collection_searches_a_spare_and_one_with_a_finaliser_stays_whole():
-    live = holding(Mortal())
-    assert {gc.isenabled() for _ in live.machine.snapshot()} == {True, False} and gc.isenabled()
-    gc.collect(0)
-    assert ENDED == [True]
-
-
-def test_a_class_whose_spare_would_be_the_live_instance_is_refused():
+def test_a_class_whose_instances_are_one_is_refused():
     common = {}
 
     class Borg(holder()):

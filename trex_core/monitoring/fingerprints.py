@@ -105,6 +105,18 @@ class LazyChunks(bytes):
         return chunk
 
 
+class WorkChunk(bytes):
+    """An empty chunk of a snapshot, which says how long other processes have worked for it."""
+
+    worked_s: float
+
+    def __new__(cls, worked_s: float) -> Self:
+        """The time is in seconds."""
+        chunk = super().__new__(cls)
+        chunk.worked_s = worked_s
+        return chunk
+
+
 def keep(hashes: Hashes, slot: int, value: int) -> None:
     """Add a hash, and drop the oldest if there are more than HASHES_KEPT."""
     hashes[slot] = value
@@ -231,6 +243,8 @@ class StateHash:
         """What the chunks that have been read say about comparing."""
         self.size_bytes = 0
         """The size of the chunks that have been read."""
+        self.others_s = 0.0
+        """How long other processes have worked for them."""
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the machine's chunks, and hash them on the way. Any one thread may read them."""
@@ -243,6 +257,8 @@ class StateHash:
             chunk = written.common if isinstance(written, LocalChunk) else written
             if isinstance(chunk, BasisChunk):
                 self._note(chunk)
+            elif isinstance(chunk, WorkChunk):
+                self.others_s += chunk.worked_s
             elif self._is_replaced:
                 self._replaced_bytes += len(chunk)
             elif self._content is not None:

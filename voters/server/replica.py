@@ -82,8 +82,7 @@ class Replica(MachineReplica[Machine]):
             machine.preparation if isinstance(machine, MetadataMachine) else lambda *_: None
         )
         """As ``MetadataMachine.preparation``. A user's machine has none."""
-        self.awaited = machine.awaited if isinstance(machine, ServiceMachine) else None
-        """``ServiceMachine.awaited``; None for any other machine."""
+        self.is_service: Final = isinstance(machine, ServiceMachine)
         self.replies: Final = machine.replies if isinstance(machine, ServiceMachine) else {}
         """As ``ServiceMachine.replies``."""
         self.interface: Final = (

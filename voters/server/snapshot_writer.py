@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from trex_paxos.core.machine import StateOvertaken, StateUnwritable
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
@@ -32,6 +32,9 @@ CAPTURES_MAX: Final = 4
 """Maximum number of captured states waiting to be written. The oldest are skipped."""
 SMALL_S: Final = 0.005
 """A snapshot that needs less processor time than this, in seconds, causes no pause and no rest."""
+SMALL_TRIAL_S: Final = 0.25
+"""So many seconds of a trial in other processes cause no rest: a busy machine may need them for
+any state."""
 SLICE_S: Final = 0.001
 PAUSE_RATIO: Final = 10.0
 """After each SLICE_S of work the writer pauses for this multiple of it, unless a client or another
@@ -42,12 +45,10 @@ REST_RATIO: Final = 100.0
 captured meanwhile, only the newest is written. Otherwise a large state under full load would be
 written continuously."""
 LONG_REST_S: Final = 2.0
-"""With more of a rest left, in seconds, a service's state is not even captured: commands would wait
-for a snapshot that is likely to be skipped."""
+"""With more of a rest left, in seconds, a service's state is not even captured: its fork would hold
+memory for a snapshot that is likely to be skipped."""
 SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
-OVERTAKEN_MAX: Final = 3
-"""How often in a row a state is captured again because a command has overtaken its snapshot."""
 STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
 WHY_BYTES_MAX: Final = 2000
@@ -154,19 +155,15 @@ class SnapshotWriter:
         self._is_late = False
         """Whether a stopping voter has given up waiting for the thread."""
         self.reader: Final = OneReader()
-        self._may_pause = False
+        self._may_pause = self._is_service = False
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
-        self._again: Waiting | None = None
-        """The requests of an overtaken snapshot, until the state is captured again."""
-        self._overtaken = 0
-        """The number of consecutive snapshots that were overtaken."""
 
     def add(self, replica: Replica, due: Due) -> None:
         """Queue the current state, because the schedule asks for it. During a rest a newer state
         may replace it, unless it is FIRM. So all voters have the firm snapshots."""
         rest_s = self._rest_until_s - time.monotonic()
-        if replica.awaited and rest_s > LONG_REST_S and due is not Due.FIRM:
+        if replica.is_service and rest_s > LONG_REST_S and due is not Due.FIRM:
             self._report.count("snapshot.skipped")
             return
         if (capture := self._capture(replica, [])) is None:
@@ -194,6 +191,7 @@ class SnapshotWriter:
             self._captures.append((capture, waiting))
 
     def _capture(self, replica: Replica, waiting: Waiting) -> Capture | None:
+        self._is_service = replica.is_service
         try:
             return replica.capture()
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
@@ -208,15 +206,9 @@ class SnapshotWriter:
         for reply in waiting:
             reply(False, f"the snapshot could not be written: {why}")
 
-    def start(self, replica: Replica) -> asyncio.Task[None] | None:
+    def start(self) -> asyncio.Task[None] | None:
         """Start writing if a state is queued and no write is running. Returns the new task or
         None."""
-        if self._again is not None:
-            # The queued states were captured in the same way as the overtaken one.
-            waiting = self._again + [reply for _, replies in self._captures for reply in replies]
-            self._captures.clear()
-            self._again = self._deferred = None
-            self.add_now(replica, waiting)
         if self._deferred is not None and time.monotonic() >= self._rest_until_s:
             if self._deferred.slot > self._report.snapshot_slot:  # else a newer one was installed
                 self._captures.append((self._deferred, []))
@@ -236,9 +228,7 @@ class SnapshotWriter:
         self._deferred, self._may_pause = None, False
         if await self._ends(until_s):
             self.add_now(replica, [lambda *_: None])  # a request is written without pauses
-            self.start(replica)
-        while await self._ends(until_s) and self._again is not None:
-            self.start(replica)
+            self.start()
         if not await self._ends(until_s):
             self._is_late = True
             log(
@@ -273,12 +263,9 @@ class SnapshotWriter:
                 hashed = StateHash(capture.sessions, capture.machine)
                 capture = replace(capture, machine=hashed.chunks())
                 oldest, error = await call_in_pool(self._save, capture)
-                if isinstance(error, StateOvertaken) and self._overtaken < OVERTAKEN_MAX:
-                    self._overtaken += 1
-                    self._again = waiting  # only a turn of the voter may capture the state
-                    self._on_done()
-                    return
-                self._overtaken = 0
+                if hashed.others_s > SMALL_TRIAL_S:
+                    rest_s = REST_RATIO * (hashed.others_s - SMALL_TRIAL_S)
+                    self._rest_until_s = max(self._rest_until_s, time.monotonic() + rest_s)
                 if error is not None:
                     self._failed(capture.slot, why_unwritable(error), waiting)
                     self._on_done()
@@ -307,7 +294,9 @@ class SnapshotWriter:
         it failed."""
         try:
             with self.reader:
-                self._snapshots.save(capture.slot, self._paced(capture.encode()))
+                pieces = self._paced(capture.encode())
+                # A service's trial takes long. A voter that is killed meanwhile leaves no draft.
+                self._snapshots.save(capture.slot, list(pieces) if self._is_service else pieces)
             return self._snapshots.keep(self._kept), None
         except BaseException as error:  # noqa: BLE001 - the disk, or whatever a user's code raises
             return 0, error

@@ -576,7 +576,7 @@ class Voter(OwnClients):
             due := requests.take_snapshot_requests(self.state.fixed)
         ):
             applying.writer.add_now(self.replica, due)
-        applying.writer.start(self.replica)
+        applying.writer.start()
 
     def _publish(self, now_s: float) -> None:
         """Tell the log, the listeners and the archive process what is new."""

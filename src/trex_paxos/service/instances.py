@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from itertools import compress
 from operator import call, gt
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
 from trex_paxos.service.definition.class_info import class_info_of
 from trex_paxos.service.definition.databases import file_of
 from trex_paxos.service.definition.marks import ServiceError
 from trex_paxos.service.definition.service import Service, making, refusal, why_unannotated
-from trex_paxos.service.snapshots.deferred import UnreadStates
 from trex_paxos.service.snapshots.objects.constants import constants_of
+from trex_paxos.service.snapshots.processes import TrialAborted
 from trex_paxos.service.snapshots.state import faults_of, why_not_restorable
 
 _T = TypeVar("_T")
+_restorable: Final[WeakSet[Service]] = WeakSet()
 
 
 def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  # noqa: ANN401
     """An instance with the state before the first command. Raises :class:`ServiceError` with all
-    the reasons why its state cannot be kept."""
+    the reasons that show without a trial why its state cannot be kept."""
     title = service.cls.__name__
     with making(service.cls):
         instance = run(service.cls)
@@ -33,11 +36,20 @@ def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  #
         faults = _faults_of_holders(service, instance)
         if not service.asks_for_objects and (untyped := _faults_of_types(service, instance)):
             raise refusal(service.cls, faults + untyped, is_of_state=True)
-    if not faults and (why := why_not_restorable(service, instance, may_fall_back=True)):
-        faults.append(f"after __init__, {why}")
     if faults:
         raise ServiceError.of_all(title, faults)
     return instance
+
+
+def check_restorable(service: Service, instance: object) -> None:
+    """Raise :class:`ServiceError` if a new instance fails its trial. One trial serves all replicas
+    in a process. If it is aborted, the class may be right, and each snapshot reports that."""
+    if service in _restorable:
+        return
+    with suppress(TrialAborted):
+        if why := why_not_restorable(service, instance, may_fall_back=True):
+            raise ServiceError.of_all(service.cls.__name__, [f"after __init__, {why}"])
+        _restorable.add(service)
 
 
 def _faults_of_holders(service: Service, instance: object) -> list[str]:
@@ -49,6 +61,10 @@ def _faults_of_holders(service: Service, instance: object) -> list[str]:
         "lambda does"
         for name in sorted(initial.held_within)
     ]
+    if _memory_of(instance) is _memory_of(initial.instance):
+        faults.append(
+            f"all instances of {title} share their attributes. Remove what makes it a singleton"
+        )
     if class_info_of(service.cls).is_opaque:
         faults.append(
             f"{title} has a native base class, whose data a snapshot would lose. Keep an object "
@@ -64,6 +80,10 @@ def _faults_of_holders(service: Service, instance: object) -> list[str]:
                 "`not_state` if it is no state"
             )
     return faults
+
+
+def _memory_of(instance: object) -> object:
+    return getattr(instance, "__dict__", instance)
 
 
 def _faults_of_types(service: Service, instance: object) -> list[str]:
@@ -93,7 +113,10 @@ def check_separate(service: Service, one: object, other: object) -> None:
 
 
 def as_query(
-    service: Service, instance: object, unread: UnreadStates, query: Callable[..., _T]
+    service: Service,
+    instance: object,
+    capturing: AbstractContextManager[object],
+    query: Callable[..., _T],
 ) -> Callable[..., _T]:
     """``query``, so that it leaves the defaultdicts of ``instance`` as they were. Reading a missing
     key adds it, and only one replica runs a query."""
@@ -101,7 +124,7 @@ def as_query(
         return query
 
     def undone(*args: object, **kwargs: object) -> _T:
-        with unread.exclusive():
+        with capturing:
             found = service.initial.defaultdicts_of(instance)
             sizes = list(map(len, found))
             try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from time import perf_counter_ns
@@ -15,7 +14,7 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
-from trex_paxos.core.levels import SERVICES_LEVEL
+from trex_paxos.core.levels import ORIGIN_LEVEL, SERVICES_LEVEL
 from trex_paxos.core.machine import TooOld, message_of, service_machine
 from trex_paxos.core.metadata.calls import (
     CallResult,
@@ -47,6 +46,7 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service.calls.counts import counts_for
 from trex_paxos.service.calls.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
 from trex_paxos.service.calls.long_requests import RequestReader
+from trex_paxos.service.calls.origin import naming_versions, origin_of
 from trex_paxos.service.calls.outcomes import is_listed, raised_of
 from trex_paxos.service.calls.schemas import ServiceSchemas
 from trex_paxos.service.calls.watching.watch import INIT, CommandWatch
@@ -56,10 +56,8 @@ from trex_paxos.service.definition.methods import VALUE_BYTES_MAX, Method
 from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.definition.versions import object_versions
-from trex_paxos.service.instances import as_query, new_instance
+from trex_paxos.service.instances import as_query, check_restorable, new_instance
 from trex_paxos.service.snapshots import state
-from trex_paxos.service.snapshots.deferred import UnreadStates
-from trex_paxos.service.snapshots.restoring import check_layout
 from trex_paxos.service.values.packing import encode_unsorted
 
 SHARDS: Final = "any keys"
@@ -104,9 +102,11 @@ class ServiceMachine(MetadataMachine):
         self.notices: Final = Notices()
         """Warnings about the class, for the log, ``trex status`` and ``trex doctor``."""
         self.watch: Final = CommandWatch(self.service, self.notices)
+        self.origin: Final = origin_of(self.service)
         self.instance: Any = new_instance(self.service, partial(self.watch.run, INIT))
         """The user's object. A restore replaces it."""
         self.writer: Final = state.StateWriter(self.service, self.notices)
+        check_restorable(self.service, self.instance)
         self.service_level = 1
         self.request_slot = 0
         """The newest slot with a request for the service that this object has applied."""
@@ -118,9 +118,8 @@ class ServiceMachine(MetadataMachine):
         self.after_command: Callable[[Method, int, object], None] | None = None
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
-        self._unread: Final = UnreadStates()
         self._databases = self.service.initial.databases
-        self._loaded: tuple[bytes, ServiceHead, bytes, Any] | None = None
+        self._loaded: tuple[bytes, StateHead, bytes, Any] | None = None
 
     def service_level_command(self, level: int) -> bytes:
         """The command that raises the service's level."""
@@ -189,8 +188,6 @@ class ServiceMachine(MetadataMachine):
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
         if isinstance(instance := self._instance_for(request), Moved):
             return encode_call_result(instance)
-        if self._unread:
-            self._unread.release(instance)
         self._time_ms = max(self._time_ms, self.slot_time_ms())
         context = Context()  # without the program's variables, such as the precision of decimals
         context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
@@ -220,20 +217,10 @@ class ServiceMachine(MetadataMachine):
             return self.reader.preparation(slot, command, self.level)
         return super().preparation(slot, command)
 
-    def awaited(self, command: bytes) -> Callable[[], None] | None:
-        """A function that encodes, in any thread, what snapshots still need of the instance that
-        ``command`` would change. None if there is nothing: else :meth:`apply` does it itself."""
-        if self._unread and is_service(command):
-            with suppress(CommandError, TypeError):  # apply deals with it
-                call = decode_request(command)
-                instance = isinstance(call, ServiceCall) and self._instance_for(call)
-                if self._unread.has(instance):
-                    return partial(self._unread.finish, instance)
-        return None
-
     def bound(self, query: Method, instance: object) -> Callable[..., Any]:
         """The plain method ``query`` of ``instance``, as a replica runs it."""
-        return as_query(self.service, instance, self._unread, MethodType(query.function, instance))
+        plain = MethodType(query.function, instance)
+        return as_query(self.service, instance, self.writer.capturing, plain)
 
     def query(self, query: bytes) -> bytes:
         """Answer a query of the service or of the metadata; total."""
@@ -246,7 +233,8 @@ class ServiceMachine(MetadataMachine):
 
     def snapshot(self) -> Iterator[bytes]:
         """Encode the current state. Reading the chunks may raise ``StateUnwritable``."""
-        head = StateHead(**asdict(self._head()), layout=self.service.layout.data)
+        origin = self.origin.encode() if self.level >= ORIGIN_LEVEL else b""
+        head = StateHead(**asdict(self._head()), layout=self.service.layout.data, origin=origin)
         return joined_state(head, super().snapshot(), self._captured())
 
     def snapshot_of_calls(self, kept: KeptCalls) -> Iterator[bytes]:
@@ -263,13 +251,15 @@ class ServiceMachine(MetadataMachine):
         """Replace the state. Raises ``StateError`` or ``TooOld``, and then leaves it unchanged."""
         ready, self._loaded = self._loaded, None
         _, head, metadata, loaded = ready if ready and ready[0] is data else self._load(data)
-        try:
-            is_kept = isinstance(loaded, KeptCalls)
-            instance = self._rerun(loaded) if is_kept else self._restored(loaded)
-        except MemoryError:
-            raise
-        except Exception as error:
-            raise StateError(f"{self.service.name} cannot load the snapshot: {error!r}") from error
+        with naming_versions(self.service, head.origin):
+            try:
+                is_kept = isinstance(loaded, KeptCalls)
+                instance = self._rerun(loaded) if is_kept else self._restored(loaded)
+            except (MemoryError, StateError):
+                raise
+            except Exception as error:
+                why = f"{self.service.name} cannot load the snapshot: {error!r}"
+                raise StateError(why) from error
         super().restore(metadata)
         self.instance, self.service_level, self._time_ms = instance, head.level, head.time_ms
 
@@ -293,18 +283,15 @@ class ServiceMachine(MetadataMachine):
         return Declined(self._not_sharded())
 
     def _captured(self) -> Iterator[bytes]:
-        return self._capture_of(self.instance)
+        return self.writer.captured([self.instance], self.level)[0]
 
-    def _state_from(self, data: bytes, *, is_newer: bool) -> Any:  # noqa: ANN401
-        return state.decoded(self.service, data, is_newer=is_newer)
+    def _state_from(self, data: bytes, *, is_newer: bool, layout: bytes) -> Any:  # noqa: ANN401
+        return state.decoded(self.service, data, is_newer=is_newer, layout=layout)
 
     def _restored(self, loaded: Any) -> object:  # noqa: ANN401 - from _state_from
         return state.restored(self.service, loaded)
 
     # --- helpers ----------------------------------------------------------------------------
-
-    def _capture_of(self, instance: object) -> Iterator[bytes]:
-        return self.writer.captured(instance, self.level, partial(self._unread.defer, instance))
 
     def _not_sharded(self) -> str:
         return f"the class {self.service.name} of these voters has no keys, so it is not sharded"
@@ -314,7 +301,7 @@ class ServiceMachine(MetadataMachine):
         levels = self.service_level, service.level_known
         return ServiceHead(service.name, *levels, self._time_ms, bool(service.keys))
 
-    def _load(self, data: bytes) -> tuple[bytes, ServiceHead, bytes, Any]:
+    def _load(self, data: bytes) -> tuple[bytes, StateHead, bytes, Any]:
         head, metadata, own = split_state(data)
         if head is None or head.name != self.service.name:
             found = "no service" if head is None else f"the service {head.name!r}"
@@ -328,16 +315,17 @@ class ServiceMachine(MetadataMachine):
         if head.layout == KEPT_LAYOUT:
             return data, head, metadata, decode_kept(own)
         is_newer = head.level_known > self.service.level_known
-        check_layout(self.service, head.layout, is_newer=is_newer)
-        return data, head, metadata, self._state_from(own, is_newer=is_newer)
+        with naming_versions(self.service, head.origin):
+            loaded = self._state_from(own, is_newer=is_newer, layout=head.layout)
+        return data, head, metadata, loaded
 
     def _rerun(self, kept: KeptCalls) -> object:
-        """The instance that ``kept`` makes. A spare machine runs the calls, which may fail."""
-        spare = type(self)(self.service.cls)
-        warning = kept.run(spare, self.service.cls)
-        for text in filter(None, (warning, *spare.notices.texts)):
+        """The instance that ``kept`` makes. A second machine runs the calls, which may fail."""
+        second = type(self)(self.service.cls)
+        warning = kept.run(second, self.service.cls)
+        for text in filter(None, (warning, *second.notices.texts)):
             self.notices.add(text, text)
-        return spare.instance
+        return second.instance
 
     def _check_level(self, level: int) -> None:
         if level > self.service.level_known:

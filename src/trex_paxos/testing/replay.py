@@ -92,7 +92,7 @@ class _Replayer:
         self._slot, self._time_ms = 1, time_ms
         self._outline: dict[str, Leaf] = {}
         self._snapshot = b""
-        self._spare: ServiceMachine | None = None
+        self._previous: ServiceMachine | None = None
 
     def start(self) -> ReplayStep:
         """Run ``__init__``, and raise TRex and the service to the highest levels that they know."""
@@ -111,8 +111,8 @@ class _Replayer:
         self._slot, self._time_ms = self._slot + 1, self._time_ms + 1001
         with self._surroundings.watching() as used:
             # A restart resets global variables, and a restore does not. To run the call on the
-            # spare too moves them on, so that a service that depends on one differs.
-            for machine in filter(None, (self._spare, self._machine)):
+            # previous machine too moves them on, so that a service that depends on one differs.
+            for machine in filter(None, (self._previous, self._machine)):
                 data = machine.apply(self._slot, request) if is_command else machine.query(request)
         result = decode_call_result(data)
         if isinstance(result, Raised) and result.name == "NameError":
@@ -169,14 +169,14 @@ class _Replayer:
             raise _Finding(f"no snapshot can be made:\n  {error}") from error
 
     def _restore(self) -> None:
-        self._spare, self._machine = self._machine, self._new_machine()
+        self._previous, self._machine = self._machine, self._new_machine()
         try:
             self._machine.restore(self._snapshot)
         except StateError as error:
             raise _Finding(f"its snapshot cannot be restored: {error}") from error
-        old, new = self._attributes(self._spare), self._attributes(self._machine)
+        old, new = self._attributes(self._previous), self._attributes(self._machine)
         self._outline, live, faults = outline_of(new), {}, []
-        # The trial has judged any other snapshot. This one may choose its own types and order.
+        # The trial has verified any other snapshot. This one may choose its own types and order.
         if self._service.has_own_snapshot:
             live = outline_of({k: v for k, v in old.items() if not _equal(v, new.get(k))})
         paths = [path for path in differing(live, self._outline) if path in live]

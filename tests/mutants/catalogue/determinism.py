@@ -37,7 +37,7 @@ MUTANTS = (
         "determinism-misses-globals",
         "global variables differ between the processes",
         REPLAY,
-        "(self._spare, self._machine))",
+        "(self._previous, self._machine))",
         "(self._machine,))",
         f"{LUCK}[global-global variable]",
     ),

@@ -252,8 +252,8 @@ _ROWS = (
         "command-overtakes-snapshot",
         "a snapshot is the state of its slot",
         "machine.py",
-        "self._unread.release(instance)",
-        "pass",
+        "return self.writer.captured([self.instance], self.level)[0]",
+        "yield from self.writer.captured([self.instance], self.level)[0]",
         _STATE + "a_snapshot_is_of_the_moment_of_the_call",
     ),
     (
@@ -268,8 +268,8 @@ _ROWS = (
         "layout-is-not-checked",
         "a class that would read a snapshot otherwise is refused",
         "machine.py",
-        "        check_layout(self.service, head.layout, is_newer=is_newer)\n",
-        "",
+        "is_newer=is_newer, layout=head.layout)",
+        'is_newer=is_newer, layout=b"")',
         "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
     ),
     (

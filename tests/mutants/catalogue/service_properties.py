@@ -18,7 +18,6 @@ _ROWS = (
         "value.fold and (cls is dt.time or value.tzinfo is None)",
         _SUPPORTED,
     ),
-    ("any-layout", "snapshots/restoring.py", "faults", _VERSIONS),
     (
         "any-order",
         "values/layout.py",

@@ -19,7 +19,7 @@ from trex_paxos.core.monitoring.fingerprints import OwnHashes, StateHash
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.service import command
 from trex_paxos.service.snapshots.comparing import own_snapshots
-from trex_paxos.service.snapshots.comparing.own_snapshots import own_chunks
+from trex_paxos.service.snapshots.comparing.own_snapshots import basis_of
 
 ticks = count()
 
@@ -37,6 +37,10 @@ def verdict(*states):
 
 
 # --- a class's own snapshot -----------------------------------------------------------------
+
+
+def own_chunks(cls, data):
+    return own_snapshots.own_chunks(cls, data, lambda: basis_of(cls, data))
 
 
 class Pickled:

@@ -122,5 +122,6 @@ def test_the_result_of_a_load_is_tried(monkeypatch):
     text = dumped(live)
     assert started(text, Visits).machine.instance.visits == live.machine.instance.visits
     monkeypatch.setattr("trex_paxos.service.snapshots.typed.joined", lambda _: [])
+    monkeypatch.setattr("trex_paxos.service.snapshots.state._templates", {})  # they are unpatched
     (fault,) = faults(text, Visits)
     assert fault.startswith("Visits.visits has 1 items, and would have 0")

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import threading
+import time
 from unittest.mock import Mock
 
 import pytest
 
 from trex_paxos.core.cluster import JournalConfig
-from trex_paxos.core.machine import StateOvertaken
+from trex_paxos.core.monitoring.fingerprints import WorkChunk
 from trex_paxos.core.replica import Capture
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import BLOCK_BYTES_MAX, NOT_FORMED
@@ -18,7 +19,6 @@ from trex_paxos.voters.server import snapshot_writer
 from trex_paxos.voters.server.sliced.state_hasher import StateHasher
 from trex_paxos.voters.server.snapshot_writer import (
     Due,
-    OneReader,
     SnapshotSchedule,
     SnapshotWriter,
 )
@@ -40,15 +40,15 @@ def capture(slot, pieces):
     return Capture(slot, bytes(32), NOT_FORMED, NO_SESSIONS, chunks, None)
 
 
-async def written(folder, pieces, last, awaited=None):
+async def written(folder, pieces, last, is_service=False):
     files = Snapshots(folder)
     writer = SnapshotWriter(files, 99, Mock(), Mock(snapshot_slot=0), 1, Mock(), Mock())
     for slot in range(EVERY, last + 1, EVERY):
         writer.add(
-            Mock(capture=Mock(return_value=capture(slot, pieces)), awaited=awaited),
+            Mock(capture=Mock(return_value=capture(slot, pieces)), is_service=is_service),
             SnapshotSchedule(JournalConfig(snapshot_slots=EVERY)).due(slot, 100),
         )
-        if task := writer.start(Mock()):
+        if task := writer.start():
             await task
     return files, writer
 
@@ -62,14 +62,14 @@ async def test_of_a_large_state_every_fourth_is_written_and_the_last_after_a_res
     files, writer = await written(tmp_path, 50, 100)
     assert files.slots == (10, 40, 80) and clock.sleep.called
     clock.monotonic.return_value = 60.0
-    await writer.start(Mock())
+    await writer.start()
     assert files.slots == (10, 40, 80, 100)
 
 
 async def test_a_service_is_not_captured_during_a_long_rest(tmp_path, clock):
-    files, writer = await written(tmp_path, 50, 100, awaited=Mock())
+    files, writer = await written(tmp_path, 50, 100, is_service=True)
     clock.monotonic.return_value = 60.0
-    assert files.slots == (10, 40, 80) and writer.start(Mock()) is None
+    assert files.slots == (10, 40, 80) and writer.start() is None
 
 
 async def test_a_snapshot_that_is_asked_for_waits_for_no_rest_and_no_pause(tmp_path, clock):
@@ -77,62 +77,25 @@ async def test_a_snapshot_that_is_asked_for_waits_for_no_rest_and_no_pause(tmp_p
     clock.sleep.reset_mock()
     reply = Mock()
     writer.add_now(Mock(applied=25, capture=lambda: capture(25, 50)), [reply])
-    await writer.start(Mock())
+    await writer.start()
     reply.assert_called_once_with(True, "25")
     clock.monotonic.return_value = 60.0
-    assert writer.start(Mock()) is None
+    assert writer.start() is None
     assert files.slots == (10, 25) and not clock.sleep.called
 
 
-def overtaken(times):
-    """A replica that moves on by a slot with each capture, of which the first are overtaken."""
-
-    def chunks(slot):
-        yield b"state"
-        if slot <= times:
-            raise StateOvertaken("a command came first")
-
-    def captured():
-        slot = replica.applied
-        replica.applied += 1
-        return Capture(slot, bytes(32), NOT_FORMED, NO_SESSIONS, chunks(slot), None)
-
-    replica = Mock(applied=1, capture=captured)
-    return replica
-
-
-@pytest.mark.parametrize(
-    ("times", "answer"),
-    [(2, (True, "3")), (99, (False, "the snapshot could not be written: a command came first"))],
-)
-async def test_an_overtaken_state_is_captured_again_for_all_who_wait(tmp_path, times, answer):
-    replica, report, replies = overtaken(times), Mock(snapshot_slot=0), [Mock(), Mock()]
+@pytest.mark.parametrize(("worked_s", "rests"), [(0.1, False), (10.0, True)])
+async def test_the_work_of_other_processes_counts_for_the_rest(tmp_path, worked_s, rests):
+    made = Capture(1, bytes(32), NOT_FORMED, NO_SESSIONS, [b"state", WorkChunk(worked_s)], None)
+    replica, report = Mock(applied=1, capture=lambda: made), Mock(snapshot_slot=0)
     writer = SnapshotWriter(Snapshots(tmp_path), 9, Mock(), report, 1, Mock(), Mock())
-    for reply in replies:
-        writer.add_now(replica, [reply])
-    while task := writer.start(replica):
-        await task
-    for reply in replies:
-        reply.assert_called_once_with(*answer)
-    assert report.count.called == (not answer[0])
-
-
-@pytest.mark.usefixtures("clock")
-async def test_the_overtaken_snapshot_of_a_stop_is_captured_again(tmp_path):
-    files = Snapshots(tmp_path)
-    writer = SnapshotWriter(files, 9, Mock(), Mock(snapshot_slot=0), 1, Mock(), Mock())
-    await writer.write_last(overtaken(1), 60.0)
-    assert files.slots == (2,)
-
-
-async def test_an_overtaken_hash_raises_no_alarm_and_causes_no_rest():
-    report, on_hashed = Mock(), Mock()
-    hasher = StateHasher(overtaken(1), report, on_hashed, OneReader())
-    for _ in range(2):
-        assert hasher.start()
-        await hasher._task
-    report.state_read.assert_called_once_with("")
-    assert [call.args[0] for call in on_hashed.call_args_list] == [2]
+    hasher = StateHasher(replica, report, Mock(), writer.reader)
+    writer.add(replica, Due.SKIPPABLE)
+    await writer.start()
+    hasher.start()
+    await hasher._task
+    soon_s = time.monotonic() + 90
+    assert (writer._rest_until_s > soon_s) == (hasher._rest_until_s > soon_s) == rests
 
 
 async def test_a_snapshot_waits_for_a_hash_that_is_being_computed(tmp_path):
@@ -161,8 +124,8 @@ async def test_a_snapshot_waits_for_a_hash_that_is_being_computed(tmp_path):
     assert hasher.start()
     hashing = hasher._task
     assert await asyncio.to_thread(has_begun.wait, 60)
-    writer.add_now(written := replica(written_chunks()), [Mock()])
-    await asyncio.gather(writer.start(written), hashing)
+    writer.add_now(replica(written_chunks()), [Mock()])
+    await asyncio.gather(writer.start(), hashing)
     assert order == ["hash", "snapshot"]
 
 

@@ -101,12 +101,9 @@ class Applier:
         """Each applied slot of ``run``, with the work that a thread should do for it, if any."""
         decoded = tuple(decode_values(run.values))
         slots, preparation = self._replica.apply(run, decoded), self._replica.preparation
-        awaited = self._replica.awaited
         for slot, value in enumerate(decoded, run.first):
             if prepare := preparation(slot, value.command):
                 yield partial(without_collections, prepare)
-            while awaited and (work := awaited(value.command)):  # a snapshot may begin meanwhile
-                yield work
             yield next(slots)
             if prepare:
                 del prepare  # it holds the state from before the slot

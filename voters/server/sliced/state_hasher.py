@@ -12,11 +12,16 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from trex_paxos.core.machine import StateOvertaken
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.snapshot_writer import PAUSE_RATIO, SLICE_S, OneReader, why_unwritable
+from trex_paxos.voters.server.snapshot_writer import (
+    PAUSE_RATIO,
+    SLICE_S,
+    SMALL_TRIAL_S,
+    OneReader,
+    why_unwritable,
+)
 from trex_paxos.voters.server.status import StatusReporter
 
 QUIET_S: Final = 2.0
@@ -91,18 +96,16 @@ class StateHasher:
     async def _hash(self, slot: int, hashed: StateHash, captured_s: float) -> None:
         worked_s, why = await call_in_pool(self._read, hashed)
         self._task = None
-        if why is None:
-            return  # without a rest: the next occasion gives a hash
         self._ended(captured_s + worked_s, why)
         if not why:
             self._report.state_size = hashed.size_bytes, slot
             self._on_hashed(slot, hashed)
 
-    def _read(self, hashed: StateHash) -> tuple[float, str | None]:
+    def _read(self, hashed: StateHash) -> tuple[float, str]:
         """Read the chunks in a thread, with pauses that leave the GIL to the voter's loop. Returns
-        the processor time, and why they could not be read; None if a command has overtaken them."""
+        the time of the work, and why they could not be read."""
         began_s = paused_s = time.thread_time()
-        why: str | None = ""
+        why = ""
         try:
             with self._reader:
                 for _ in hashed.chunks():
@@ -111,11 +114,10 @@ class StateHasher:
                     if time.thread_time() > paused_s + SLICE_S and not self._reader.is_wanted:
                         time.sleep(PAUSE_RATIO * SLICE_S)
                         paused_s = time.thread_time()
-        except StateOvertaken:
-            why = None
         except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
             why = why_unwritable(error)
-        return time.thread_time() - began_s, why
+        others_s = max(0.0, hashed.others_s - SMALL_TRIAL_S)
+        return time.thread_time() - began_s + others_s, why
 
     def _ended(self, worked_s: float, why: str) -> None:
         self._worked_s = worked_s

@@ -75,6 +75,7 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     shape: bytes
     keys: dict[str, str]
     stable_shape: bytes = b""
+    versions: dict[str, str] = {}
 
 
 class StepResult(msgspec.Struct, frozen=True, array_like=True):

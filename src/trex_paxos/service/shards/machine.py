@@ -47,8 +47,9 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service.calls.origin import versions_in_words
 from trex_paxos.service.definition.context import with_room
-from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.definition.service import Service, service_of
 from trex_paxos.service.instances import check_separate, new_instance
 from trex_paxos.service.machine import ClassTooOld, ServiceMachine
 from trex_paxos.service.shards.buckets import (
@@ -174,6 +175,32 @@ def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int,
     return table, states, arriving
 
 
+def _tried(
+    service: Service, parts: tuple[bytes, ...], part: BucketPart, level: int
+) -> Loaded | Declined:
+    """Check and decode a whole bucket, and restore it, in any thread."""
+    hashed = data_hash()
+    for data in parts:
+        hashed.update(data)
+    if hashed.digest() != part.digest:
+        return _WRONG_DIGEST
+    is_newer = part.source.level_known > service.level_known
+    try:
+        whole = b"".join(parts)
+        loaded = state.decoded(service, whole, is_newer=is_newer, bucket_level=level)
+        with_room(state.restored, service, loaded)
+    except MemoryError:
+        raise
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the user's code raises
+        return Declined(f"this class cannot load the bucket: {message_of(error)}")
+    return loaded
+
+
+def _why_declined(service: Service, part: BucketPart, level: int) -> str:
+    result = _tried(service, (part.data,), part, level)
+    return result.why if isinstance(result, Declined) else ""
+
+
 def machine_for(cls: type) -> ServiceMachine:
     """A new replica of the class ``cls``, sharded or not."""
     return ShardedMachine(cls) if service_of(cls).keys else ServiceMachine(cls)
@@ -211,8 +238,10 @@ class ShardedMachine(ServiceMachine):
         if part.shape not in self._shapes:  # a replica with another shape may stop at this part
             return "this group's class has changed meanwhile. Repeat the command"
         if len(part.data) >= part.size and not self._why_unfit(part):
-            result = self._tried((part.data,), part)
-            return result.why if isinstance(result, Declined) else ""
+            try:  # it may never be installed, and no other replica runs this
+                return self.writer.run_apart(_why_declined, part, self.level)
+            except StateUnwritable as error:
+                return str(error)
         return ""
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
@@ -328,7 +357,8 @@ class ShardedMachine(ServiceMachine):
             if loaded is _WRONG_DIGEST:
                 del held.arriving[bucket]
             elif is_last and part.shape not in self._shapes:  # the leader's class has loaded it
-                raise ClassTooOld(f"in slot {slot}, {loaded.why}")
+                versions = versions_in_words({}, self.origin.versions, "this program")
+                raise ClassTooOld(f"in slot {slot}, {loaded.why}. {versions}")
             return loaded
         if not is_last:
             return self._result(bucket, arriving.size)
@@ -342,29 +372,11 @@ class ShardedMachine(ServiceMachine):
         return self._result(bucket)
 
     def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
-        """As :meth:`_tried`, from the cache if it is there."""
+        """As :func:`_tried`, from the cache if it is there."""
         trial, data = self._trial, (parts, part.digest, part.source.level_known, self.level)
         if trial is None or trial.data != data:
-            trial = self._trial = _Trial(data, self._tried(parts, part))
+            trial = self._trial = _Trial(data, _tried(self.service, parts, part, self.level))
         return trial.result
-
-    def _tried(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
-        """Check and decode a whole bucket, and try it on a spare instance, in any thread."""
-        hashed, service = data_hash(), self.service
-        for data in parts:
-            hashed.update(data)
-        if hashed.digest() != part.digest:
-            return _WRONG_DIGEST
-        is_newer = part.source.level_known > service.level_known
-        try:
-            whole = b"".join(parts)
-            loaded = state.decoded(service, whole, is_newer=is_newer, bucket_level=self.level)
-            with_room(state.restored, service, loaded)
-        except MemoryError:
-            raise
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the user's code raises
-            return Declined(f"this class cannot load the bucket: {message_of(error)}")
-        return loaded
 
     # --- queries ----------------------------------------------------------------------------
 
@@ -396,7 +408,9 @@ class ShardedMachine(ServiceMachine):
                 levels = self.service_level, service.level_known
                 is_old = self.level < STABLE_SHAPE_LEVEL
                 shape = service.shape_below_7 if is_old else self.shape
-                report = GroupReport(held.table, service.name, *levels, shape, keys, self.shape)
+                report = GroupReport(
+                    held.table, service.name, *levels, shape, keys, self.shape, self.origin.versions
+                )
                 return Returned(encode_unsorted(report))
             case BucketSize(bucket):
                 return self._size(bucket)
@@ -437,7 +451,9 @@ class ShardedMachine(ServiceMachine):
         held = self.instance
         arriving = sorted(held.arriving.items())
         head = encode_unsorted((held.table, {at: each[:3] for at, each in arriving}))
-        sources = [(_STATE, at, self._capture_of(it)) for at, it in sorted(held.instances.items())]
+        buckets = sorted(held.instances)
+        states = self.writer.captured([held.instances[at] for at in buckets], self.level)
+        sources = [(_STATE, at, each) for at, each in zip(buckets, states, strict=True)]
         sources += [(_PART, at, iter(each.parts)) for at, each in arriving]
 
         def chunks() -> Iterator[bytes]:
@@ -448,11 +464,12 @@ class ShardedMachine(ServiceMachine):
 
         return chunks()
 
-    def _state_from(self, data: bytes, *, is_newer: bool) -> Holdings:
+    def _state_from(self, data: bytes, *, is_newer: bool, layout: bytes) -> Holdings:
         """The holdings in a snapshot, with decoded states in place of instances."""
         table, stored, arriving = split_holdings(data)
         states = {
-            at: state.decoded(self.service, it, is_newer=is_newer) for at, it in stored.items()
+            at: state.decoded(self.service, it, is_newer=is_newer, layout=layout)
+            for at, it in stored.items()
         }
         return Holdings(table, states, arriving)
 

@@ -1,19 +1,31 @@
-"""A service's state in a snapshot: what the machine and the tools ask of ``forms``."""
+"""A service's state in a snapshot: what the machine and the tools ask for."""
 
 from __future__ import annotations
 
+import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from functools import cache, partial
+from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
 
 from trex_paxos.core.levels import OBJECTS_LEVEL
 from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.monitoring.fingerprints import BasisChunk, WorkChunk
 from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import AS_OBJECTS, Service
 from trex_paxos.service.snapshots import sizes, typed
-from trex_paxos.service.snapshots.comparing.own_snapshots import own_chunks
+from trex_paxos.service.snapshots.comparing.own_snapshots import basis_of, own_chunks
 from trex_paxos.service.snapshots.pieces import image_of, named_pieces, unwritable
+from trex_paxos.service.snapshots.processes import (
+    Channel,
+    Child,
+    Template,
+    TrialAborted,
+    be_killed_first,
+    worker_of,
+)
 from trex_paxos.service.snapshots.restoring import (
     Loaded,
     StoredObjects,
@@ -22,87 +34,108 @@ from trex_paxos.service.snapshots.restoring import (
     restoring,
 )
 from trex_paxos.service.snapshots.sqlite_pages import scrubbing
-from trex_paxos.service.snapshots.trial import Defer, LiveState, Trial, at_once
-from trex_paxos.service.snapshots.verify.portrait import Difference, Portrait, TrialSide
+from trex_paxos.service.snapshots.trial import LiveState, Passed, Trial
 from trex_paxos.service.values.kinds import Walk
 
-_AS_OBJECTS, _CONVERTED, _OWN = "kept as objects", "converted", "own snapshot"
+_AS_OBJECTS, _CONVERTED, _OWN, _LOST = "kept as objects", "converted", "own snapshot", "lost"
 """The keys of warnings."""
+_LOSSES_MAX: Final = 6
+"""So many lost attributes get a warning, which leaves room for other warnings."""
+
+_T = TypeVar("_T")
+_templates: Final[WeakValueDictionary[Service, Template]] = WeakValueDictionary()
 
 
 class StateWriter:
     """Writes the states of one replica's instances, each after its trial. Its warnings go to
-    ``notices``."""
+    ``notices``, or those about copy hooks to ``losses``. Make it before the first command."""
 
-    def __init__(self, service: Service, notices: Notices) -> None:
+    def __init__(self, service: Service, notices: Notices, losses: Notices | None = None) -> None:
         self._service: Final = service
         self._notices: Final = notices
-        self._holds_all_along = False
-        self._has_judged_own = False
+        self._losses: Final = losses or notices
+        self._template: Final = _templates.get(service) or Template(service)
+        _templates[service] = self._template
+        self._has_own_difference = False
+        self._lost: set[str] = set()
         self.may_fall_back = True
         """Whether a state that fails in its typed form is kept as objects."""
+        self.capturing: Final = threading.RLock()
+        """No state is captured while another thread holds this."""
 
-    def captured(self, instance: object, level: int, defer: Defer) -> Iterator[bytes]:
-        """The chunks of the state at the feature level ``level``, for any thread to read. Reading
-        them raises ``StateUnwritable`` unless they bring back the same state. An empty chunk is a
-        chance for the reader to pause."""
+    def captured(
+        self, instances: Sequence[object], level: int, *, is_bucket: bool = False
+    ) -> list[Iterator[bytes]]:
+        """The chunks of each instance as it is now, at the feature level ``level``. Any thread may
+        read them, in this order. That raises ``StateUnwritable`` unless they bring back the same
+        state. An empty chunk is a chance for the reader to pause."""
+        if not instances:
+            return []
+        service = self._service
         try:
-            if self._service.has_own_snapshot:
-                return self._own(instance, defer)
-            return self._tried(LiveState(self._service, instance, level, is_bucket=False), defer)
+            if service.has_own_snapshot:
+                return self._own(instances)
+            lives = [LiveState(service, each, level, is_bucket=is_bucket) for each in instances]
+            child = self._forked(partial(self._capture, lives))
         except StateUnwritable as error:
-            return _failing(error)
+            return [_failing(error) for _ in instances]
+        return _in_turn(child, [self._received(child) for _ in instances])
 
     def of_bucket(self, instance: object, level: int) -> Iterator[bytes]:
         """As :meth:`captured`, for a frozen bucket."""
         if self._service.has_own_snapshot:
             yield _own_snapshot(self._service, instance)  # the group that receives it tries it
         else:
-            live = LiveState(self._service, instance, level, is_bucket=True)
-            yield from self._tried(live, at_once)
+            yield from self.captured([instance], level, is_bucket=True)[0]
 
-    def _tried(self, live: LiveState, defer: Defer) -> Iterator[bytes]:
-        trial = Trial(live, may_fall_back=self.may_fall_back)
-        return self._chunks(trial, trial.run(defer, holds_all_along=self._holds_all_along))
-
-    def _chunks(self, trial: Trial, steps: Iterator[None]) -> Iterator[bytes]:
+    def run_apart(self, function: Callable[..., _T], *args: object) -> _T:
+        """``function(service, *args)`` in a process that is as at a start, where a restore cannot
+        reach live objects. Raises ``TrialAborted``."""
+        worker = worker_of(self._template.process())
         try:
-            for _ in steps:
-                yield b""
+            return worker.call(function, *args)
         finally:
-            self._holds_all_along |= trial.has_failed_late
-        self._check_shared_variables()
-        assert trial.passed is not None
+            worker.close()
+
+    def _forked(self, work: Callable[[Trial, Channel], None]) -> Child:
+        """The fork waits for its reader. So queued snapshots do not work at the same time."""
+        template = self._template.process()
+
+        def when_asked(channel: Channel) -> None:
+            be_killed_first()
+            channel.receive()
+            work(Trial(template), channel)
+
+        with self.capturing:
+            return Child.forked(when_asked, [template.socket.fileno()])
+
+    def _capture(self, lives: list[LiveState], trial: Trial, channel: Channel) -> None:
+        """In the fork."""
+        for live in lives:
+            chunks, passed = trial.run(live, may_fall_back=self.may_fall_back)
+            channel.send((passed, _changed_variables(self._service), len(chunks)))
+            for chunk in chunks:
+                channel.send(chunk)
+
+    def _received(self, child: Child) -> Iterator[bytes]:
+        passed, variables, count = yield from child.receiving()
+        for title, warning in variables.items():
+            self._notices.add(title, warning)
         self._warn(
             _AS_OBJECTS,
-            trial.why_not_typed,
+            passed.why_not_typed,
             "The state is kept as objects, because its typed form fails: {}. Nothing is lost. "
             f"Correct that, or write `{AS_OBJECTS}` into the class.",
         )
         self._warn(
             _CONVERTED,
-            trial.passed.converted,
+            passed.findings.converted,
             f"{{}}. Snapshots keep it as it is only from feature level {OBJECTS_LEVEL} on. Run "
             "`trex upgrade raise`.",
         )
-        chunks = trial.passed.chunks
-        while chunks:
-            yield chunks.popleft()
-
-    def _check_shared_variables(self) -> None:
-        """While no snapshot is written, the journal keeps what such a variable holds. Only a
-        warning is given for a module's, which the program around may use too, and for a typed
-        class, whose annotations say what its state is."""
-        for variable in self._service.shared_variables.changed():
-            kind = "class" if isinstance(variable.owner, type) else "module"
-            fault = (
-                f"{variable.title} has changed, but it is a variable of a {kind}, which no "
-                "snapshot has. So a restart would set it back. Keep its value in an attribute that "
-                f'__init__ sets. If it is no state, write `not_state = ("{variable.title}",)`'
-            )
-            if kind == "class" and self._service.asks_for_objects:
-                raise StateUnwritable(fault)
-            self._notices.add(variable.title, f"{fault}.")
+        self._warn_of_losses(passed)
+        for _ in range(count):
+            yield (yield from child.receiving())
 
     def _warn(self, key: str, fault: str, sentences: str) -> None:
         if fault:
@@ -110,41 +143,93 @@ class StateWriter:
         elif not self._service.keys:  # else another bucket may have it
             self._notices.remove(key)
 
-    def _own(self, instance: object, defer: Defer) -> Iterator[bytes]:
-        data, portrait = _own_snapshot(self._service, instance), Portrait()
-        if self._has_judged_own:
-            return self._checked_own(data, None, iter(()))
-        return self._checked_own(data, portrait, defer(portrait.take(self._own_subject(instance))))
+    def _warn_of_losses(self, passed: Passed) -> None:
+        for attribute in passed.findings.lost:
+            title = f"{attribute.classes[0]}.{attribute.name}"
+            if not attribute.is_among(self._service.not_state) and len(self._lost) < _LOSSES_MAX:
+                self._lost.add(title)
+                self._losses.add(
+                    (_LOST, title),
+                    f"A restart would lose or change {title}, because the copy hooks of its class "
+                    "(__getstate__, __setstate__ or __reduce__) do not bring it back. Correct "
+                    "them, in a subclass if the class is a library's. If the loss is meant, as "
+                    f'for a cache, write `not_state = ("{title}",)` into the class of the service.',
+                )
 
-    def _own_subject(self, instance: object) -> TrialSide:
-        return TrialSide(instance, self._service.not_state, (), (), {})
-
-    def _checked_own(
-        self, data: bytes, portrait: Portrait | None, taking: Iterator[None]
-    ) -> Iterator[bytes]:
-        """The class says what its state is, so the judge can only warn."""
+    def _own(self, instances: Sequence[object]) -> list[Iterator[bytes]]:
+        """The class's ``snapshot`` runs in this process: it may use its threads and files."""
         service = self._service
+        snapshots = [_own_snapshot(service, each) for each in instances]
+
+        def verify(trial: Trial, channel: Channel) -> None:
+            for instance, data in zip(instances, snapshots, strict=True):
+                compared = None if self._has_own_difference else instance
+                channel.send(trial.run_own(service, compared, data))
+
+        child = self._forked(verify)
+        hasher = cache(lambda: worker_of(self._template.process()))
+
+        def chunks(data: bytes) -> Iterator[bytes]:
+            passed = yield from child.receiving()
+            self._warn_of_losses(passed)
+            if passed.own_difference:
+                self._has_own_difference = True
+                self._notices.add(
+                    _OWN,
+                    f"snapshot() and restore() do not bring back everything: "
+                    f"{passed.own_difference}. Keep it in both, or name its attribute in "
+                    "`not_state` if it is no state.",
+                )
+            yield from own_chunks(service.cls, data, lambda: hasher().call(_own_basis, data))
+
+        return _in_turn(child, list(map(chunks, snapshots)))
+
+
+def _in_turn(child: Child, sources: list[Iterator[bytes]]) -> list[Iterator[bytes]]:
+    """``sources``, of which the first lets ``child`` begin. It ends with the last, or when the
+    reader stops."""
+
+    def read(source: Iterator[bytes]) -> Iterator[bytes]:
+        before_s = child.waited_s
         try:
-            yield from (b"" for _ in taking)
-        except Exception:  # noqa: BLE001 - it may hold anything, such as objects of other threads
-            portrait = None
-        try:
-            spare = restored(service, data)
-        except Exception as error:
-            raise unwritable(service, "restore", "cannot load the snapshot", error) from error
-        try:
-            if portrait is not None:
-                yield from (b"" for _ in portrait.compare(self._own_subject(spare)))
-        except Difference as difference:
-            self._has_judged_own = True
-            self._notices.add(
-                _OWN,
-                f"snapshot() and restore() do not bring back everything: {difference}. Keep it in "
-                "both, or name its attribute in `not_state` if it is no state.",
-            )
-        except Exception:  # noqa: BLE001, S110 - as above
-            pass
-        yield from own_chunks(service.cls, data)
+            if source is sources[0]:
+                child.send(None)
+            yield from source
+        except StateUnwritable:
+            child.close()
+            yield WorkChunk(child.waited_s - before_s)
+            raise
+        except BaseException:
+            child.close()
+            raise
+        finally:
+            if source is sources[-1]:
+                child.close()
+        yield WorkChunk(child.waited_s - before_s)
+
+    return list(map(read, sources))
+
+
+def _own_basis(service: Service, data: bytes) -> BasisChunk:
+    return basis_of(service.cls, data)
+
+
+def _changed_variables(service: Service) -> dict[str, str]:
+    """A warning for each, by its title. While no snapshot is written, the journal keeps what such a
+    variable holds. Only a warning is given for a library's or a module's, which the program around
+    may use too, and for a typed class, whose annotations say what its state is."""
+    warnings = {}
+    for variable in service.shared_variables.changed():
+        kind = "class" if isinstance(variable.owner, type) else "module"
+        fault = (
+            f"{variable.title} has changed, but it is a variable of a {kind}, which no "
+            "snapshot has. So a restart would set it back. Keep its value in an attribute that "
+            f'__init__ sets. If it is no state, write `not_state = ("{variable.title}",)`'
+        )
+        if kind == "class" and variable.is_own and service.asks_for_objects:
+            raise StateUnwritable(fault)
+        warnings[variable.title] = f"{fault}."
+    return warnings
 
 
 def _own_snapshot(service: Service, instance: Any) -> bytes:  # noqa: ANN401
@@ -160,12 +245,19 @@ def _failing(error: StateUnwritable) -> Iterator[bytes]:
     raise error
 
 
-def why_not_restorable(service: Service, instance: object, *, may_fall_back: bool = False) -> str:
+def why_not_restorable(
+    service: Service,
+    instance: object,
+    losses: Notices | None = None,
+    *,
+    may_fall_back: bool = False,
+) -> str:
     """Why a snapshot in the form that its class has chosen would not bring ``instance`` back as it
-    is; "" if it would. If it ``may_fall_back``, the object form will do, too."""
-    writer = StateWriter(service, Notices())
+    is; "" if it would. If it ``may_fall_back``, the object form will do, too. ``losses`` gets the
+    warnings about copy hooks. Raises ``TrialAborted``."""
+    writer = StateWriter(service, Notices(), losses)
     writer.may_fall_back = may_fall_back
-    return _why_not(lambda: writer.captured(instance, OBJECTS_LEVEL, at_once))
+    return _why_not(lambda: writer.captured([instance], OBJECTS_LEVEL)[0])
 
 
 def faults_of(service: Service, instance: object, names: list[str]) -> list[str]:
@@ -181,6 +273,8 @@ def faults_of(service: Service, instance: object, names: list[str]) -> list[str]
 def _why_not(steps: Callable[[], Iterator[object]]) -> str:
     try:
         deque(steps(), 0)
+    except TrialAborted:
+        raise
     except StateUnwritable as error:
         return str(error)
     return ""
@@ -207,13 +301,20 @@ def parts_of(service: Service, instance: object) -> Iterator[tuple[str, bytes]]:
 
 
 def decoded(
-    service: Service, data: bytes, *, is_newer: bool, bucket_level: int | None = None
+    service: Service,
+    data: bytes,
+    *,
+    is_newer: bool,
+    bucket_level: int | None = None,
+    layout: bytes = b"",
 ) -> Loaded:
     """Decode a state, in any thread. Raises ``StateError``. The writer ``is_newer`` if it knew a
     higher level. For a bucket in the log, ``bucket_level`` is the feature level of this group."""
     if service.has_own_snapshot:
         return data
-    steps = decoding(service, named_pieces(data), is_newer=is_newer, bucket_level=bucket_level)
+    steps = decoding(
+        service, named_pieces(data), is_newer=is_newer, bucket_level=bucket_level, layout=layout
+    )
     loaded = finished(steps)
     if isinstance(loaded, StoredObjects) and not service.may_belong_to_a_thread:
         loaded.is_read_once = True

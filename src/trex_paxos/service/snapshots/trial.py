@@ -1,28 +1,27 @@
 """The trial of a snapshot. It counts once its bytes have been restored into a new instance, as a
-start does it, and the judge has found that instance the same as the live one.
+start does it, and the verifier has found that instance the same as the live one.
+
+The state is captured in a fork of the replica, and restored in a worker of its template. So no hook
+of the user's can reach the replica's own objects, and commands wait only for the fork.
 
 A state gets the first form that passes: the typed one, unless its class asks for objects; then
 objects. Which that is depends only on the state, so equal replicas write equal bytes.
-
-Commands wait only while the live state is read, for the form and for the judge's portrait. If the
-form then fails, the state must be read again. That is possible only if no command has run since. So
-after one such failure, a replica lets commands wait for the whole trial.
 """
 
 from __future__ import annotations
 
 import sys
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextvars import Context
 from functools import cached_property
-from itertools import chain
-from typing import Any, Final, Protocol
+from typing import Final, NamedTuple, TypeVar
 
 from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.monitoring.fingerprints import BasisChunk
+from trex_paxos.service.definition.context import MOMENT, CommandMoment, with_room
 from trex_paxos.service.definition.service import AS_OBJECTS, Service
 from trex_paxos.service.snapshots import typed
 from trex_paxos.service.snapshots.objects.constants import constants_of
@@ -37,38 +36,38 @@ from trex_paxos.service.snapshots.pieces import (
     piece,
     unwritable,
 )
-from trex_paxos.service.snapshots.restoring import (
-    Loaded,
-    Steps,
-    StoredObjects,
-    before_all_time,
-    decoding,
-    restoring,
+from trex_paxos.service.snapshots.processes import Child, TrialAborted, Worker, worker_of
+from trex_paxos.service.snapshots.restoring import StoredObjects, decoding, finished, restoring
+from trex_paxos.service.snapshots.verify.attributes import Held, held_in
+from trex_paxos.service.snapshots.verify.record import (
+    Difference,
+    Findings,
+    Record,
+    TrialSide,
+    compare,
+    record_of,
 )
-from trex_paxos.service.snapshots.spares import collections_put_off, taking_apart
-from trex_paxos.service.snapshots.verify.portrait import Difference, Portrait, TrialSide
+from trex_paxos.service.snapshots.verify.views import Views
 from trex_paxos.service.values.kinds import Walk
 
 _RAISE_LEVEL: Final = (
     f"A state can be kept as objects from feature level {OBJECTS_LEVEL} on. Run `trex upgrade "
     "raise`"
 )
-_AS_ONE: Final = "share their attributes. Remove what makes it a singleton"
 _ALONE: Final = 2
 """The references to the value of an attribute that nothing else holds, while they are counted."""
 
-
-class Defer(Protocol):
-    """Makes commands wait until the iterator that it returns has been read. They do not wait for
-    one that ``is_optional`` and has not been begun: it then raises ``StateOvertaken``."""
-
-    def __call__(self, steps: Iterator[None], /, *, is_optional: bool = False) -> Iterator[None]:
-        """As the class says."""
+_T = TypeVar("_T")
 
 
-def at_once(steps: Iterator[None], /, *, is_optional: bool = False) -> Iterator[None]:  # noqa: ARG001
-    """The :class:`Defer` for an instance that no command changes."""
-    return steps
+class Passed(NamedTuple):
+    """What there is to say of a state that has passed its trial."""
+
+    findings: Findings = Findings("", [])
+    why_not_typed: str = ""
+    """Why the typed form of a class that does not ask for objects has failed, if it has."""
+    own_difference: str = ""
+    """What a class's own ``snapshot`` and ``restore`` do not bring back."""
 
 
 class LiveState:
@@ -94,270 +93,215 @@ class LiveState:
                 )
 
     @cached_property
-    def constants(self) -> dict[str, object]:
-        """Those that are unchanged. It is first asked while the live state is read."""
-        return constants_of(self.service).unchanged()
+    def given(self) -> dict[str, object]:
+        """What the state may refer to by name."""
+        return self.service.initial.given_in(self.instance) | constants_of(self.service).unchanged()
 
-    def given_in(self, instance: object) -> dict[str, object]:
-        """What the state may refer to by name, for the live instance or a restored one."""
-        return self.service.initial.given_in(instance) | self.constants
-
-    def subject(
-        self, instance: object, names: Iterable[str], ranks: Mapping[int, int]
-    ) -> TrialSide:
-        """``instance`` for the judge, with the objects that it has under these given ``names``."""
-        given = self.given_in(instance)
-        ignored, plain = self.service.initial.ignored, self.service.object_rules.plain
-        return TrialSide(instance, ignored, [given.get(name) for name in names], plain, ranks)
+    @cached_property
+    def held(self) -> Held:
+        """Ask for this before a copy hook runs."""
+        return held_in(self.instance, Views(self.service.object_rules.plain, {}))
 
 
-class FormAttempt(ABC):
-    """One form on trial. :meth:`read` and then :meth:`judge` raise ``StateUnwritable``."""
+def _side(
+    service: Service, instance: object, given: Iterable[object], ranks: Mapping[int, int]
+) -> TrialSide:
+    ignored, plain = service.initial.ignored, service.object_rules.plain
+    return TrialSide(instance, ignored, list(given), plain, ranks)
+
+
+# --- in a worker of the template ------------------------------------------------------------
+
+_restored: Final[list[object]] = []
+"""The instances of all buckets stay, as they do after a start."""
+
+
+def _verify(
+    service: Service, chunks: list[bytes], given: Sequence[str], record: Record, level: int
+) -> Findings:
+    """Restore ``chunks``, and compare. Raises ``StateUnwritable``."""
+    constants = constants_of(service).unchanged()
+    try:
+        pieces = (each for chunk in chunks for each in named_pieces(chunk))
+        loaded = finished(decoding(service, pieces, is_newer=False))
+        chunks.clear()
+        if isinstance(loaded, StoredObjects):
+            loaded.is_read_once = True
+        _restored.append(instance := finished(restoring(service, loaded)))
+        ranks = loaded.numbers if isinstance(loaded, StoredObjects) else {}
+        found = service.initial.given_in(instance) | constants
+        side = _side(service, instance, map(found.get, given), ranks)
+        context = Context()  # a cache with the log's clock must not find that anything has expired
+        context.run(MOMENT.set, CommandMoment(0, 1, 0))
+        is_strict = level >= OBJECTS_LEVEL
+        return with_room(context.run, lambda: compare(record, side, is_strict=is_strict))
+    except Difference as difference:
+        raise StateUnwritable(str(difference)) from None
+    except typed.UnfitError as error:
+        codec, cause = service.attributes[error.name], error.__cause__ or error
+        fault = f"is not of the type {codec and codec.name}"
+        raise unwritable(service, error.name, fault, cause) from error
+    except StateError as error:
+        raise StateUnwritable(str(error)) from error
+    except Exception as error:  # whatever the user's code raises
+        raise unwritable(service, "", "cannot be restored", error) from error
+
+
+def _own_side(service: Service, instance: object) -> TrialSide:
+    return TrialSide(instance, service.not_state, (), (), {})
+
+
+def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
+    """The class says what its state is, so a difference is only a warning."""
+    try:
+        _restored.append(instance := finished(restoring(service, data)))
+    except Exception as error:
+        raise unwritable(service, "restore", "cannot load the snapshot", error) from error
+    try:
+        return Passed(compare(record, _own_side(service, instance))) if record else Passed()
+    except Difference as difference:
+        return Passed(own_difference=str(difference))
+    except Exception:  # noqa: BLE001 - it may hold anything, such as objects of other threads
+        return Passed()
+
+
+# --- in the fork of the replica -------------------------------------------------------------
+
+
+class _Form(ABC):
+    """One form of one state."""
 
     def __init__(self, live: LiveState) -> None:
         self._live = live
-        self._portrait = Portrait()
-        self._given: list[str] = []
-        self.chunks: Final[deque[bytes]] = deque()
-        self.converted = ""
-        """The first place that the typed form keeps only from feature level 7 on."""
-
-    def read(self) -> Iterator[None]:
-        """Read the live instance, which must not change until the end."""
-        live = self._live
-        ranks = yield from self._write()
-        self._given = list(live.given_in(live.instance))
-        try:
-            yield from self._portrait.take(live.subject(live.instance, self._given, ranks))
-        except Exception as error:  # whatever the user's hooks raise
-            raise unwritable(live.service, "", "cannot be read", error) from error
-
-    def judge(self) -> Iterator[None]:
-        """Restore what was read, and compare. The live instance may change meanwhile."""
-        yield from self._portrait.settle()
-        for chunk in self._finish():
-            if chunk or type(chunk) is not bytes:  # some empty ones say how replicas compare it
-                self.chunks.append(chunk)
-            yield
-        made: list[object] = []
-        with collections_put_off():
-            try:
-                yield from self._compare(made)
-            except StateUnwritable:
-                yield from self._free(made)
-                raise
-            yield from self._free(made)
-
-    def _free(self, made: list[object]) -> Iterator[None]:
-        yield from taking_apart(made)
-        yield from self._portrait.settle()
-
-    def _compare(self, made: list[object]) -> Iterator[None]:
-        """Adds to ``made`` the objects that certainly belong to the spare alone."""
-        live, service = self._live, self._live.service
-        ranks: Mapping[int, int] = {}
-        try:
-            loaded = yield from self._decode()
-            if isinstance(loaded, StoredObjects):
-                loaded.is_read_once = True
-            spare = yield from restoring(service, loaded)
-            if _memory_of(spare) is _memory_of(live.instance):
-                raise Difference(f"all instances of {service.cls.__name__} {_AS_ONE}")
-            if isinstance(loaded, StoredObjects):
-                ranks = loaded.numbers
-                made += loaded.blanks
-            made.append(spare)
-            steps = self._portrait.compare(
-                live.subject(spare, self._given, ranks),
-                is_strict=live.level >= OBJECTS_LEVEL,
-            )
-            del loaded, spare, ranks  # the judge frees them in steps
-            yield from before_all_time(steps)
-        except Difference as difference:
-            raise StateUnwritable(str(difference)) from None
-        except typed.UnfitError as error:
-            codec, cause = service.attributes[error.name], error.__cause__ or error
-            fault = f"is not of the type {codec and codec.name}"
-            raise unwritable(service, error.name, fault, cause) from error
-        except StateError as error:
-            raise StateUnwritable(str(error)) from error
-        except Exception as error:  # whatever the user's code raises
-            raise unwritable(service, "", "cannot be restored", error) from error
-        self.converted = self._portrait.converted
-
-    def _decode(self) -> Steps[Loaded]:
-        service = self._live.service
-        pieces = chain.from_iterable(map(named_pieces, self.chunks))
-        shared = service.initial.shared_databases
-        return decoding(service, (each for each in pieces if each[0] not in shared), is_newer=False)
+        self.ranks: Mapping[int, int] = {}
+        """For the verifier, once the chunks have been read."""
+        self.held: Held = {}
 
     @abstractmethod
-    def _write(self) -> Steps[Mapping[int, int]]:
-        """Take what the form needs of the live instance. Returns the ranks for the judge."""
-
-    @abstractmethod
-    def _finish(self) -> Iterator[bytes]:
-        """The chunks for what was taken."""
+    def chunks(self) -> Iterator[bytes]:
+        """Write the live instance. Raises ``StateUnwritable``."""
 
 
-class _TypedAttempt(FormAttempt):
-    def __init__(self, live: LiveState) -> None:
-        super().__init__(live)
-        self._parts: deque[typed.TypedPart] = deque()
-        self._needs_level_7 = False
-
-    def _write(self) -> Steps[Mapping[int, int]]:
+class _TypedForm(_Form):
+    def chunks(self) -> Iterator[bytes]:
         live = self._live
         walk = Walk(is_state=True, keeps_more=live.level >= OBJECTS_LEVEL)
-        for part in typed.parts_of(live.service, live.instance, live.images, walk):
-            self._parts.append(part)
-            yield
-        self._needs_level_7 = walk.has_kept_more
-        return {}
-
-    def _finish(self) -> Iterator[bytes]:
-        live = self._live
+        parts = list(typed.parts_of(live.service, live.instance, live.images, walk))
         is_below_6 = live.is_bucket and live.level < SERVICES_LEVEL
         if live.is_bucket and not is_below_6:
             yield piece(LAYOUT, live.service.layout.data)
-        if live.is_bucket and self._needs_level_7:
+        if live.is_bucket and walk.has_kept_more:
             yield piece(NEEDS_LEVEL_7, b"")
-        yield from typed.pieces_of(live.service, _drained(self._parts), is_below_6=is_below_6)
+        yield from typed.pieces_of(live.service, parts, is_below_6=is_below_6)
 
 
-class _ObjectAttempt(FormAttempt):
+class _ObjectForm(_Form):
     def __init__(self, live: LiveState, *, keeps_caches: bool) -> None:
         super().__init__(live)
+        self.held = live.held
         self._keeps_caches = keeps_caches
-        self._pieces: deque[bytes] = deque()
-        self._why_not_compared = ""
-        self.has_met_caches = False
+        self.writer: Final = ObjectWriter(
+            live.service.object_rules, live.given, keeps_caches=keeps_caches, level=live.level
+        )
 
-    def _write(self) -> Steps[Mapping[int, int]]:
-        live = self._live
-        given = live.given_in(live.instance)
-        writer = ObjectWriter(live.service.object_rules, given, keeps_caches=self._keeps_caches)
+    def chunks(self) -> Iterator[bytes]:
+        live, service = self._live, self._live.service
         try:
-            for data in writer.pieces(live.instance):
-                self._pieces.append(data)
-                yield
+            pieces = [piece(OBJECTS, data) for data in self.writer.pieces(live.instance)]
         except UnwritableError as error:
             raise StateUnwritable(str(error)) from error
         except Exception as error:  # a set's member may be nested too deep
-            raise unwritable(live.service, "", "cannot be written", error) from error
-        self.has_met_caches = writer.forms.has_met_caches
-        if self._keeps_caches:
-            self._why_not_compared = (
-                "A cached_property in the state has a value that cannot be computed again, and a "
-                "query may fill one at only one replica. Make it an attribute that a command sets."
-            )
-        elif not writer.is_canonical:
-            self._why_not_compared = (
-                "A set in the state has members that look alike, so each replica writes them in "
-                "another order. Use a list, or give each an id."
-            )
-        self._writer = writer  # it keeps the objects alive whose ids it has
-        return writer.numbers
-
-    def _finish(self) -> Iterator[bytes]:
-        live, service = self._live, self._live.service
-        del self._writer
-        yield BasisChunk(service.object_versions, why_not=self._why_not_compared)
+            raise unwritable(service, "", "cannot be written", error) from error
+        self.ranks = self.writer.numbers
+        yield BasisChunk(service.object_versions, why_not=self._why_not_compared())
         if live.is_bucket:
             yield piece(LAYOUT, service.layout.data)
-        for data in _drained(self._pieces):
-            yield piece(OBJECTS, data)
+        yield from pieces
         for name, image in live.images.items():
             yield from database_pieces(service, name, image)
 
+    def _why_not_compared(self) -> str:
+        if self._keeps_caches:
+            return (
+                "A cached_property in the state has a value that cannot be computed again, and a "
+                "query may fill one at only one replica. Make it an attribute that a command sets."
+            )
+        if not self.writer.is_canonical:
+            return (
+                "A set in the state has members that look alike, so each replica writes them in "
+                "another order. Use a list, or give each an id."
+            )
+        return ""
 
-def _memory_of(instance: object) -> object:
-    return getattr(instance, "__dict__", instance)
 
-
-def _drained(items: deque[Any]) -> Iterator[Any]:
-    while items:
-        yield items.popleft()
-
-
-def _attempts_for(live: LiveState, *, may_fall_back: bool) -> Iterator[FormAttempt]:
+def _forms_for(live: LiveState, *, may_fall_back: bool) -> Iterator[_Form]:
     is_asked, is_possible = live.service.asks_for_objects, live.level >= OBJECTS_LEVEL
     if not (is_asked and is_possible):
-        yield _TypedAttempt(live)
+        yield _TypedForm(live)
     if is_possible and (is_asked or may_fall_back):
-        yield (first := _ObjectAttempt(live, keeps_caches=False))
-        if first.has_met_caches:
-            yield _ObjectAttempt(live, keeps_caches=True)
+        yield (first := _ObjectForm(live, keeps_caches=False))
+        if first.writer.forms.has_met_caches:
+            yield _ObjectForm(live, keeps_caches=True)
 
 
 class Trial:
-    """All the attempts for one state. Unless it ``may_fall_back``, a typed class gets only its
-    typed form."""
+    """The trial of all states in one snapshot, by workers of the process ``template``."""
 
-    def __init__(self, live: LiveState, *, may_fall_back: bool = True) -> None:
-        self._live = live
-        self._attempts = _attempts_for(live, may_fall_back=may_fall_back)
-        self._current: FormAttempt | None = None
-        self._faults: list[str] = []
-        self.passed: FormAttempt | None = None
-        self.why_not_typed = ""
-        """Why the typed form of a class that does not ask for objects has failed, if it has."""
-        self.has_failed_late = False
-        """Whether a form has failed after it was read."""
+    def __init__(self, template: Child) -> None:
+        self._template = template
+        self._worker: Worker | None = None
 
-    def run(self, defer: Defer, *, holds_all_along: bool = False) -> Iterator[None]:
-        """The steps until a form has :attr:`passed`. If none does: ``StateUnwritable``."""
-        if holds_all_along:
-            return defer(self._until_one_passes())
-        reading = defer(self._read_next())
-        return self._after(reading, defer(self._until_one_passes(), is_optional=True))
-
-    def _after(self, reading: Iterator[None], others: Iterator[None]) -> Iterator[None]:
-        yield from reading
-        yield from self._judge()
-        if self.passed is None:
-            yield from others
-
-    def _until_one_passes(self) -> Iterator[None]:
-        while self.passed is None:
-            yield from self._read_next()
-            yield from self._judge()
-
-    def _read_next(self) -> Iterator[None]:
-        for attempt in self._attempts:
-            self._current = attempt
+    def run(self, live: LiveState, *, may_fall_back: bool) -> tuple[list[bytes], Passed]:
+        """The chunks of the first form that passes. If none does: ``StateUnwritable``. Unless it
+        ``may_fall_back``, a typed class gets only its typed form."""
+        why_not_typed = fault = ""
+        for form in _forms_for(live, may_fall_back=may_fall_back):
             try:
-                yield from attempt.read()
+                # Some empty chunks say how replicas compare the state.
+                chunks = [each for each in form.chunks() if each or type(each) is not bytes]
+                return chunks, Passed(self._verified(live, form, chunks), why_not_typed)
             except StateUnwritable as error:
-                self._note(error)
-            else:
-                return
-        raise StateUnwritable(self._why())
+                if TrialAborted.is_cause_of(error):  # another replica would get another form
+                    raise
+                fault = str(error).rstrip(".")
+            if isinstance(form, _TypedForm) and not live.service.asks_for_objects:
+                why_not_typed = fault
+        raise StateUnwritable(_why(live, why_not_typed, fault))
 
-    def _judge(self) -> Iterator[None]:
-        assert self._current is not None
+    def run_own(self, service: Service, instance: object | None, data: bytes) -> Passed:
+        """For a class's own snapshot. Without an ``instance``, it is only restored."""
         try:
-            yield from self._current.judge()
-        except StateUnwritable as error:
-            self.has_failed_late = True
-            self._note(error)
-        else:
-            self.passed = self._current
+            record = None if instance is None else record_of(_own_side(service, instance), {})
+        except Exception:  # noqa: BLE001 - it may hold anything, such as objects of other threads
+            record = None
+        return self._ask(_verify_own, data, record)
 
-    def _note(self, error: StateUnwritable) -> None:
-        if isinstance(error.__cause__, MemoryError):  # another replica would get another form
-            raise error
-        self._faults.append(str(error).rstrip("."))
-        is_typed = isinstance(self._current, _TypedAttempt)
-        if is_typed and not self._live.service.asks_for_objects:
-            self.why_not_typed = self._faults[-1]
+    def _verified(self, live: LiveState, form: _Form, chunks: list[bytes]) -> Findings:
+        side = _side(live.service, live.instance, live.given.values(), form.ranks)
+        try:
+            record = record_of(side, form.held)
+        except Exception as error:  # whatever the user's hooks raise
+            raise unwritable(live.service, "", "cannot be read", error) from error
+        data = list(filter(None, chunks))
+        return self._ask(_verify, data, list(live.given), record, live.level)
 
-    def _why(self) -> str:
-        live, last = self._live, self._faults[-1]
-        if live.level < OBJECTS_LEVEL and live.service.asks_for_objects:
-            return f"{live.service.cls.__name__} has `{AS_OBJECTS}`. {_RAISE_LEVEL}"
-        if live.level < OBJECTS_LEVEL:
-            return f"{last}. {_RAISE_LEVEL}"
-        if self.why_not_typed in ("", last):
-            return last
-        return f"{self.why_not_typed}. As objects it fails too: {last}"
+    def _ask(self, function: Callable[..., _T], *args: object) -> _T:
+        """A failed restore may have changed variables of modules, so its worker ends."""
+        worker, self._worker = self._worker or worker_of(self._template), None
+        try:
+            answer = worker.call(function, *args)
+        except StateUnwritable:
+            worker.close()
+            raise
+        self._worker = worker
+        return answer
+
+
+def _why(live: LiveState, why_not_typed: str, last: str) -> str:
+    if live.level < OBJECTS_LEVEL and live.service.asks_for_objects:
+        return f"{live.service.cls.__name__} has `{AS_OBJECTS}`. {_RAISE_LEVEL}"
+    if live.level < OBJECTS_LEVEL:
+        return f"{last}. {_RAISE_LEVEL}"
+    if why_not_typed in ("", last):
+        return last
+    return f"{why_not_typed}. As objects it fails too: {last}"

@@ -68,8 +68,8 @@ MUTANTS = (
           "        held.exports.pop(bucket, None)\n", "",
           "a_bucket_that_is_frozen_again_is_encoded_again"),
     one("bucket-changes-under-a-snapshot", "a snapshot has the state of its slot",
-        "src/trex_paxos/service/machine.py", "partial(self._unread.defer, instance)",
-        "partial(self._unread.defer, self.instance)",
+        "src/trex_paxos/service/shards/machine.py", "        return chunks()",
+        "        yield from chunks()",
         "service/test_large_bucket.py::"
         "test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers"),
     group("init-again", "init touches only buckets at epoch 0",

@@ -12,7 +12,7 @@ import logging
 import sys
 import threading
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
@@ -36,25 +36,32 @@ _WITHOUT_DATA: Final = (
 )
 
 
-def own_chunks(cls: type, data: bytes) -> tuple[bytes, ...]:
+def own_chunks(cls: type, data: bytes, basis: Callable[[], BasisChunk]) -> tuple[bytes, ...]:
     """``data``, which ``snapshot`` of the class ``cls`` gave, between the empty chunks by which
-    replicas compare it."""
-    return LazyChunks(lambda earlier_bytes: [_basis(cls, data, earlier_bytes)]), data, BasisChunk()
+    replicas compare it. ``basis`` runs :func:`basis_of` in another process."""
+
+    def compute(earlier_bytes: int) -> list[BasisChunk]:
+        if earlier_bytes + len(data) > CONTENT_BYTES_MAX:
+            return [_only_bytes(cls, data)]
+        return [basis()]
+
+    return LazyChunks(compute), data, BasisChunk()
 
 
-def _basis(cls: type, data: bytes, earlier_bytes: int) -> BasisChunk:
-    """If the objects cannot be hashed, only equal bytes prove anything."""
-    if earlier_bytes + len(data) <= CONTENT_BYTES_MAX:
-        try:
-            first, second = _RestoredObjects(cls, data), _RestoredObjects(cls, data)
-        except Exception:  # noqa: BLE001, S110 - an object without a copy protocol, or too deep
-            pass
-        else:
-            # A restore that reads a clock gives two hashes. And within a cycle, the hash depends on
-            # which member of a set is reached first.
-            is_loose = first.digest != second.digest or first.has_cycle
-            versions = object_versions(cls, first.modules)
-            return BasisChunk(versions, content=first.digest, is_loose=is_loose)
+def basis_of(cls: type, data: bytes) -> BasisChunk:
+    """What ``data`` means. This restores it twice."""
+    try:
+        first, second = _RestoredObjects(cls, data), _RestoredObjects(cls, data)
+    except Exception:  # noqa: BLE001 - an object without a copy protocol, or too deep
+        return _only_bytes(cls, data)
+    # A restore that reads a clock gives two hashes. And within a cycle, the hash depends on which
+    # member of a set is reached first.
+    is_loose = first.digest != second.digest or first.has_cycle
+    return BasisChunk(object_versions(cls, first.modules), content=first.digest, is_loose=is_loose)
+
+
+def _only_bytes(cls: type, data: bytes) -> BasisChunk:
+    """If the objects are not hashed, only equal bytes prove anything."""
     return BasisChunk(object_versions(cls), content=data, is_loose=True)
 
 

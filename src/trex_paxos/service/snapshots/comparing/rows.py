@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -23,11 +24,11 @@ _BATCH_ROWS: Final = 200
 
 def database_chunks(image: bytes, piece: bytes) -> tuple[bytes, ...]:
     """``piece``, which holds the serialised database ``image``, between the empty chunks by which
-    replicas compare it."""
-    return LazyChunks(lambda _: _basis(image)), piece, BasisChunk()
+    replicas compare it. They can be pickled, and use SQLite only in the process that asks."""
+    return LazyChunks(partial(_basis, image)), piece, BasisChunk()
 
 
-def _basis(image: bytes) -> Iterator[bytes]:
+def _basis(image: bytes, _earlier_bytes: int) -> Iterator[bytes]:
     """Each empty chunk before the last is a chance for the reader to pause."""
     import sqlite3
 

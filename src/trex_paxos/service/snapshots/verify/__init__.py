@@ -1,4 +1,4 @@
-"""The judge of a snapshot's trial: is a restored instance the same as the live one?
+"""The verifier of a snapshot: is a restored instance the same as the live one?
 
 It imports nothing of the code that writes and reads states, so that one mistake is not made twice.
 """

@@ -1,35 +1,39 @@
-"""A portrait of a live instance, and its comparison with a restored one.
+"""A record of a live instance, and its comparison with a restored one in another process.
 
-Commands wait only while the portrait is taken. It has all the atoms of the state, the class of each
-object, and which objects stand in several places. The restored instance is then walked in the same
-order, and must show the same at each step. Neither walk recurses, so a graph may have any depth.
-
-Both walks are generators. Each item is a chance for the thread to pause.
+The record has all the leaves of the state, the class of each object, and which objects stand in
+several places. The restored instance is walked in the same order, and must show the same at each
+step. Neither walk recurses, so a graph may have any depth.
 """
 
 from __future__ import annotations
 
+import marshal
 from array import array
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import accumulate, compress, count
-from operator import eq, is_, not_
+from operator import not_
 from typing import Any, Final, NamedTuple
 
-from trex_paxos.service.snapshots.verify import atoms
-from trex_paxos.service.snapshots.verify.atoms import (
-    class_in_words,
+from trex_paxos.service.snapshots.verify.attributes import Attribute, AttributeHashes, Held
+from trex_paxos.service.snapshots.verify.leaves import (
+    PLAIN,
+    class_of,
     described,
-    is_atom,
+    is_converted,
+    is_leaf,
+    is_same,
     key_in_words,
+    name_of,
+    portable,
 )
-from trex_paxos.service.snapshots.verify.looks import (
+from trex_paxos.service.snapshots.verify.views import (
     LENGTH,
-    Look,
-    Looks,
     SurplusError,
     ValueColumn,
+    View,
+    Views,
     is_value,
 )
 
@@ -41,7 +45,7 @@ _PATH_STEPS_MAX: Final = 12
 class TrialSide(NamedTuple):
     """One side of a trial. ``ignored`` are the attributes of ``instance`` that are no state.
     ``given`` are objects that each replica makes for itself, in the same order on both sides: the
-    state may refer to them, and the judge does not look into them. See ``Looks`` for the rest."""
+    state may refer to them, and the verifier does not read them. See ``Views`` for the rest."""
 
     instance: object
     ignored: Collection[str]
@@ -50,18 +54,19 @@ class TrialSide(NamedTuple):
     ranks: Mapping[int, int]
 
 
-class Difference(Exception):  # noqa: N818 - a verdict, and no failure of the judge
+class Difference(Exception):  # noqa: N818 - a verdict, and no failure of the verifier
     """The restored instance is not the same. The message begins with the path to the place."""
 
 
 class _Values(NamedTuple):
     """A run of a column's values, as the live instance had them."""
 
-    atoms: list[Any]
-    classes: list[type]
-    """Of the other values, which are the objects."""
+    leaves: bytes
+    """A marshalled list of portable ones."""
+    classes: list[str]
+    """The qualified names for the other values, which are the objects."""
     is_object: list[bool] | None
-    """For each value, if the run has both atoms and objects."""
+    """For each value, if the run has both leaves and objects."""
     earlier: dict[int, int]
     """For each object that was met before, by its index: the number that it got then."""
 
@@ -70,8 +75,24 @@ class _Batch(NamedTuple):
     """Some objects of one class."""
 
     size: int
-    survey: object
+    plan: object
     runs: deque[_Values]
+
+
+class Record(NamedTuple):
+    """What a live instance held at one moment. It can be pickled, and serves for one comparison."""
+
+    batches: deque[_Batch]
+    attributes: dict[Attribute, bytes | None]
+
+
+class Findings(NamedTuple):
+    """What a comparison has let pass."""
+
+    converted: str
+    """The first place of which ``is_converted`` holds, if the comparison was not strict."""
+    lost: list[Attribute]
+    """The attributes that copy hooks have lost or changed."""
 
 
 class _Walk:
@@ -83,20 +104,27 @@ class _Walk:
         self.numbers: Final = {id(each): at for at, each in list(enumerate(self.objects))[::-1]}
         """The first number of each object, by its id."""
         self._subject = subject
-        self._looks = Looks(subject.plain, subject.ranks)
-        self._waiting: dict[type, deque[array[int]]] = {}
-        """The numbers in each of the next batches."""
+        self._views = Views(subject.plain, subject.ranks)
+        self._waiting: dict[str, deque[array[int]]] = {}
+        """The numbers in each of the next batches, by the name of its class."""
+        self._with_hooks: list[object] = []
 
-    def batches(self) -> Iterator[tuple[Look, Sequence[int], list[Any]]]:
-        """The objects to look into, with their numbers, until none is waiting."""
+    def batches(self) -> Iterator[tuple[View, Sequence[int], list[Any]]]:
+        """The objects to read, with their numbers, until none is waiting."""
         instance = self._subject.instance
-        yield self._looks.of_service(type(instance), self._subject.ignored), [0], [instance]
+        yield self._views.of_service(type(instance), self._subject.ignored), [0], [instance]
         while self._waiting:
-            cls, waiting = next(iter(self._waiting.items()))
+            name, waiting = next(iter(self._waiting.items()))
             numbers = waiting.popleft()
             if not waiting:
-                del self._waiting[cls]
-            yield self._looks.of(cls), numbers, list(map(self.objects.__getitem__, numbers))
+                del self._waiting[name]
+            objects = list(map(self.objects.__getitem__, numbers))
+            for cls in dict.fromkeys(map(type, objects)):  # two classes may have one name
+                own = [type(each) is cls for each in objects]
+                alike = list(compress(objects, own))
+                if self._views.may_hide(cls):
+                    self._with_hooks += alike
+                yield self._views.of(cls), array("q", compress(numbers, own)), alike
 
     def meet(self, objects: list[Any]) -> tuple[int, dict[int, int]]:
         """Number ``objects``. Returns the number of the first, and as in ``_Values.earlier``."""
@@ -117,26 +145,16 @@ class _Walk:
             if at not in run.earlier:
                 self._last_batch(cls).append(start + at)
 
-    def _last_batch(self, cls: type) -> array[int]:
+    def _last_batch(self, cls: str) -> array[int]:
         if cls not in self._waiting:
             self._waiting[cls] = deque([array("q")])
         elif len(self._waiting[cls][-1]) >= STEP_VALUES:
             self._waiting[cls].append(array("q"))
         return self._waiting[cls][-1]
 
-    def end(self) -> Iterator[None]:
-        """Let go of the objects in steps, outer ones first. To free a million objects at once
-        would hold the voter's loop."""
-        self._looks.close()
-        del self._looks, self._subject
-        while self.numbers:
-            for _ in range(min(len(self.numbers), 10 * STEP_VALUES)):
-                self.numbers.popitem()
-            yield
-        self.objects.reverse()
-        while self.objects:
-            del self.objects[-STEP_VALUES:]
-            yield
+    def attributes(self, held: Held) -> dict[Attribute, bytes | None]:
+        """After the last batch: the hashes of what the objects with copy hooks hold."""
+        return AttributeHashes(self._views, self.numbers, held).of(self._with_hooks)
 
 
 def _runs(column: ValueColumn) -> Iterator[tuple[int, list[Any]]]:
@@ -145,9 +163,9 @@ def _runs(column: ValueColumn) -> Iterator[tuple[int, list[Any]]]:
 
 
 def _split(values: list[Any]) -> tuple[list[Any], list[Any], list[bool] | None]:
-    """The atoms, the objects, and as in ``_Values.is_object``."""
+    """The leaves, the objects, and as in ``_Values.is_object``."""
     classes = set(map(type, values))
-    of_objects = {cls for cls in classes if not is_atom(cls)}
+    of_objects = {cls for cls in classes if not is_leaf(cls)}
     if not of_objects:
         return values, [], None
     if of_objects == classes:
@@ -157,45 +175,46 @@ def _split(values: list[Any]) -> tuple[list[Any], list[Any], list[bool] | None]:
     return found, list(compress(values, is_object)), is_object
 
 
-class Portrait:
-    """What a live instance held at one moment. It serves for one comparison."""
+def _encoded(leaves: list[Any]) -> bytes:
+    """Version 2 of marshal does not show which values are one object."""
+    are_plain = PLAIN.issuperset(map(type, leaves))
+    return marshal.dumps(leaves if are_plain else list(map(portable, leaves)), 2)
 
-    def __init__(self) -> None:
-        self._batches: deque[_Batch] = deque()
-        self._walk: _Walk | None = None
-        self.converted = ""
-        """After a comparison that was not strict: the first place that it has let pass."""
 
-    def take(self, live: TrialSide) -> Iterator[None]:
-        """Read the live instance, which must not change until the end."""
-        walk = self._walk = _Walk(live)
-        for look, _, objects in walk.batches():
-            batch = _Batch(len(objects), look.survey(objects), deque())
-            self._batches.append(batch)
-            for column in look.columns(objects, batch.survey):
-                for _, values in _runs(column):
-                    found, inner, is_object = _split(values)
-                    start, earlier = walk.meet(inner)
-                    batch.runs.append(_Values(found, list(map(type, inner)), is_object, earlier))
-                    if column.is_followed:
-                        walk.follow(start, batch.runs[-1])
-                    if len(column.values) > STEP_VALUES:
-                        yield
-            yield
+def _decoded(leaves: bytes) -> list[Any]:
+    return list(marshal.loads(leaves))  # noqa: S302 - a fork of this program wrote them
 
-    def settle(self) -> Iterator[None]:
-        """Free what only :meth:`take` or :meth:`compare` needed. The live instance may change
-        meanwhile."""
-        walk, self._walk = self._walk, None
-        return iter(()) if walk is None else walk.end()
 
-    def compare(self, restored: TrialSide, *, is_strict: bool = True) -> Iterator[None]:
-        """Raise :class:`Difference` unless ``restored`` is the same. Unless it ``is_strict``, what
-        ``atoms.is_converted`` takes is let pass."""
-        self._walk = _Walk(restored)
-        comparison = _RestoredWalk(self._walk, is_strict=is_strict)
-        yield from comparison.run(self._batches)
-        self.converted = comparison.converted
+def _class_names(objects: list[Any]) -> list[str]:
+    return list(map(name_of, map(type, objects)))
+
+
+def record_of(live: TrialSide, held: Held) -> Record:
+    """Read the live instance. This runs its hooks. ``held`` is from before any hook ran."""
+    walk, batches = _Walk(live), deque[_Batch]()
+    for view, _, objects in walk.batches():
+        batch = _Batch(len(objects), view.plan(objects), deque())
+        batches.append(batch)
+        for column in view.columns(objects, batch.plan):
+            for _, values in _runs(column):
+                found, inner, is_object = _split(values)
+                start, earlier = walk.meet(inner)
+                batch.runs.append(_Values(_encoded(found), _class_names(inner), is_object, earlier))
+                if column.is_followed:
+                    walk.follow(start, batch.runs[-1])
+    return Record(batches, walk.attributes(held))
+
+
+def compare(record: Record, restored: TrialSide, *, is_strict: bool = True) -> Findings:
+    """Raise :class:`Difference` unless ``restored`` is the same. Unless it ``is_strict``, what
+    ``is_converted`` takes is let pass."""
+    walk = _Walk(restored)
+    comparison = _RestoredWalk(walk, is_strict=is_strict)
+    comparison.run(record.batches)
+    live, back = record.attributes, walk.attributes({})
+    compared = [each for each in live | back if live.get(each, b"") is not None]
+    lost = [each for each in compared if live.get(each) != back.get(each, b"")]
+    return Findings(comparison.converted, sorted(lost))
 
 
 class _Place(NamedTuple):
@@ -208,7 +227,7 @@ class _Place(NamedTuple):
     is_object: list[bool] | None
 
     def index_of(self, nth: int, *, is_object: bool) -> int:
-        """The index in the run of its ``nth`` object, or atom."""
+        """The index in the run of its ``nth`` object, or leaf."""
         if self.is_object is None:
             return nth
         return [at for at, each in enumerate(self.is_object) if each == is_object][nth]
@@ -234,33 +253,28 @@ class _RestoredWalk:
         """Of each run with objects, and the number of its first object."""
         self.converted = ""
 
-    def run(self, batches: deque[_Batch]) -> Iterator[None]:
-        for look, owners, objects in self._walk.batches():
+    def run(self, batches: deque[_Batch]) -> None:
+        for view, owners, objects in self._walk.batches():
             batch = batches.popleft()
-            assert batch.size == len(objects), "the portrait decides which objects wait"
+            if batch.size != len(objects):
+                raise Difference(f"{self._path(owners[0])} would come back with another class")
             try:
-                for column in look.columns(objects, batch.survey):
+                for column in view.columns(objects, batch.plan):
                     for offset, values in _runs(column):
                         run = batch.runs.popleft()
                         self._check(_Place(owners, column, offset, run.is_object), values, run)
-                        if len(column.values) > STEP_VALUES:
-                            yield
             except SurplusError as error:
                 at, name = error.args
                 path = self._path(owners[at], f".{name}")
                 raise Difference(f"{path} is missing, and would come back with a value") from None
-            yield
-        while self._places:
-            self._places.pop()
-            yield
 
     def _check(self, place: _Place, values: list[Any], live: _Values) -> None:
         found, objects, is_object = _split(values)
-        classes = list(map(type, objects))
+        classes = _class_names(objects)
         if (classes, is_object) != (live.classes, live.is_object):
             raise self._other_class(place, values, live)
-        if not _are_exactly_equal(live.atoms, found):
-            self._check_atoms(place, live.atoms, found)
+        if (leaves := _encoded(found)) != live.leaves:
+            self._check_leaves(place, _decoded(live.leaves), _decoded(leaves))
         if objects:
             start, earlier = self._walk.meet(objects)
             self._starts.append(start)
@@ -271,24 +285,20 @@ class _RestoredWalk:
                 self._walk.follow(start, live)
 
     def _other_class(self, place: _Place, values: list[Any], live: _Values) -> Difference:
-        found, classes = iter(live.atoms), iter(live.classes)
+        found, classes = iter(_decoded(live.leaves)), iter(live.classes)
         marks = live.is_object or [bool(live.classes)] * len(values)
         for index, (is_object, back) in enumerate(zip(marks, values, strict=True)):
-            if is_object:
-                cls = next(classes)
-                was, is_other = class_in_words(cls), cls is not type(back)
-            else:
-                was, is_other = described(next(found)), not is_atom(type(back))
-            if is_other:
+            was, now = next(classes) if is_object else class_of(next(found)), name_of(type(back))
+            if was != now and (is_object or not is_leaf(type(back))):
                 path = self._path(*place.step_to(index))
-                return Difference(f"{path} is {was}, and would come back as {described(back)}")
+                return Difference(f"{path} {_change_of_class(was, now)}")
         raise AssertionError("the classes differ")
 
-    def _check_atoms(self, place: _Place, live: list[Any], restored: list[Any]) -> None:
+    def _check_leaves(self, place: _Place, live: list[Any], restored: list[Any]) -> None:
         for nth, (was, back) in enumerate(zip(live, restored, strict=True)):
-            if was is back or atoms.is_same(was, back):
+            if is_same(was, back):
                 continue
-            may_pass = not self._is_strict and atoms.is_converted(was, back)
+            may_pass = not self._is_strict and is_converted(was, back)
             if may_pass and self.converted:
                 continue
             owner, step = place.step_to(place.index_of(nth, is_object=False))
@@ -326,16 +336,9 @@ class _RestoredWalk:
             return self._title + "".join(reversed(steps))
         if len(steps) > _PATH_STEPS_MAX:
             return f"{self._title}...{''.join(reversed(steps))}"
-        return f"{described(self._walk.objects[number])} that is no part of the state"
-
-
-def _are_exactly_equal(live: list[Any], restored: list[Any]) -> bool:
-    """A quick test, which may say no for the same atoms."""
-    if not all(map(is_, map(type, live), map(type, restored))):
-        return False
-    if atoms.EXACTLY_EQUAL.issuperset(map(type, live)):
-        return all(map(eq, live, restored))
-    return all(map(is_, live, restored))
+        return (
+            f"{described(name_of(type(self._walk.objects[number])))} that is no part of the state"
+        )
 
 
 def _are_equal_values(one: object, other: object) -> bool:
@@ -345,9 +348,13 @@ def _are_equal_values(one: object, other: object) -> bool:
         return False
 
 
+def _change_of_class(was: str, now: str) -> str:
+    return f"is {described(was)}, and would come back as {described(now)}"
+
+
 def _change(was: object, back: object) -> str:
-    if type(was) is not type(back):
-        return f"is {described(was)}, and would come back as {described(back)}"
-    if atoms.is_converted(was, back):
+    if class_of(was) != class_of(back):
+        return _change_of_class(class_of(was), class_of(back))
+    if is_converted(was, back):
         return "would come back in another time zone"
     return "would come back with another value"

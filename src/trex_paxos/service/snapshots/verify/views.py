@@ -1,20 +1,22 @@
-"""How the judge looks into the objects of each class.
+"""How the verifier reads the objects of each class.
 
-A look takes many objects at once, and gives *columns*: all the values at one place of them, such as
-the attribute ``cents`` of 2,000 payments. So its loops run in C, and commands wait only briefly.
+A view takes many objects at once, and gives *columns*: all the values at one place of them, such as
+the attribute ``cents`` of 2,000 payments. So its loops run in C.
 
 Objects are read as they lie in memory, without their properties and descriptors. A class that says
-itself how it is copied, by ``__reduce__`` or ``__getstate__``, is asked instead.
+itself how it is copied, by ``__reduce__`` or ``__getstate__``, is asked instead. What that hook
+hides is for ``attributes`` to find.
 """
 
 from __future__ import annotations
 
+import asyncio
 import copyreg
 import datetime as dt
-import heapq
 import inspect
 import itertools
 import sys
+import threading
 import types
 import weakref
 from abc import ABC, abstractmethod
@@ -25,7 +27,13 @@ from itertools import chain, repeat
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from trex_paxos.service.snapshots.verify.atoms import ABSENT, Factory, is_atom, is_unbound, order_of
+from trex_paxos.service.snapshots.verify.leaves import (
+    ABSENT,
+    Factory,
+    is_leaf,
+    is_unbound,
+    order_of,
+)
 
 LENGTH: Final = "<length>"
 """The step to the number of a container's items."""
@@ -45,10 +53,11 @@ _FAITHFUL: Final = (
 _WITHOUT_DATA: Final = ("object", "Generic", "SimpleNamespace", "Struct", "_StructMixin")
 """Native classes that hold nothing beside attributes."""
 _NO_STATE: Final = frozenset(("__dict__", "__weakref__", "__orig_class__", "_attrs_cached_hash"))
+_OF_WAITERS: Final = frozenset(("_waiters", "_loop", "_locked"))
+"""Who holds or awaits a lock is no state."""
 _STANDARD: Final = sys.stdlib_module_names
 _IS_HEAP_TYPE, _IS_IMMUTABLE_TYPE = 1 << 9, 1 << 8
 _ORDER_DEPTH: Final = 6
-_SORTED_AT_ONCE: Final = 20_000
 
 
 class ValueColumn(NamedTuple):
@@ -62,38 +71,38 @@ class ValueColumn(NamedTuple):
     is_derived: bool = False
     """Whether equal objects may differ in having it."""
     is_followed: bool = True
-    """Whether the judge looks into the values too. If not, only their identity counts."""
+    """Whether the verifier reads the values too. If not, only their identity counts."""
 
 
 class SurplusError(Exception):
     """The restored object at the index ``args[0]`` has the additional attribute ``args[1]``."""
 
 
-class Look(ABC):
+class View(ABC):
     """A way to see what the objects of a class hold."""
 
-    def survey(self, live: list[Any]) -> Any:  # noqa: ANN401, ARG002
+    def plan(self, live: list[Any]) -> Any:  # noqa: ANN401, ARG002
         """What decides the columns of these objects, and of their restored counterparts."""
         return None
 
     @abstractmethod
-    def columns(self, objects: list[Any], survey: Any) -> Iterator[ValueColumn]:  # noqa: ANN401
+    def columns(self, objects: list[Any], plan: Any) -> Iterator[ValueColumn]:  # noqa: ANN401
         """The values in ``objects``."""
 
 
-class _ByFunctions(Look):
-    """A look that has one function for each column."""
+class _ByFunctions(View):
+    """A view that has one function for each column."""
 
     def __init__(self, getters: Mapping[str, Callable[[Any], object]]) -> None:
         self._getters = getters
 
-    def columns(self, objects: list[Any], survey: None) -> Iterator[ValueColumn]:  # noqa: ARG002
+    def columns(self, objects: list[Any], plan: None) -> Iterator[ValueColumn]:  # noqa: ARG002
         for step, getter in self._getters.items():
             yield ValueColumn(step, list(map(getter, objects)))
 
 
-class _ByCopyProtocol(Look):
-    def columns(self, objects: list[Any], survey: None) -> Iterator[ValueColumn]:  # noqa: ARG002
+class _ByCopyProtocol(View):
+    def columns(self, objects: list[Any], plan: None) -> Iterator[ValueColumn]:  # noqa: ARG002
         steps = ("", "<arguments>", "<state>", "<items>", "<entries>")
         rows = map(_reduced, objects)
         for step, values in zip(steps, zip(*rows, strict=True), strict=True):
@@ -112,7 +121,7 @@ def _reduced(value: object) -> tuple[object, ...]:
     return make, arguments, state, items and list(items), entries and list(entries)
 
 
-class _Survey(NamedTuple):
+class _Plan(NamedTuple):
     names: list[str] | None
     """The attributes in ``__dict__``. None if they differ too much from object to object."""
     filled: dict[str, list[int]]
@@ -122,14 +131,17 @@ class _Survey(NamedTuple):
     """For each defaultdict, whether its factory is bound to no object."""
 
 
-class _ByMemory(Look):
-    """A look at the attributes of objects, and at their items if they are containers."""
+class _ByMemory(View):
+    """A view of the attributes of objects, and at their items if they are containers."""
 
-    def __init__(self, cls: type, looks: Looks, ignored: Collection[str] = ()) -> None:
-        self._cls, self._looks = cls, looks
+    def __init__(self, cls: type, views: Views, ignored: Collection[str] = ()) -> None:
+        self._cls, self._views = cls, views
         self._ignored = _NO_STATE.union(ignored)
+        if issubclass(cls, threading.Condition | asyncio.Lock):
+            self._ignored |= _OF_WAITERS
         self._base: Any = next((it for it in _CONTAINERS if issubclass(cls, it)), None)
         members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
+        self._members = members
         self._caches = {name for name, it in members.items() if isinstance(it, cached_property)}
         self._slots = [
             (name, member)
@@ -141,7 +153,7 @@ class _ByMemory(Look):
             and members[name] is not None
         ]
 
-    def survey(self, live: list[Any]) -> _Survey:
+    def plan(self, live: list[Any]) -> _Plan:
         dicts = self._dicts(live)
         is_shared = _most_references(dicts) > _UNSHARED
         found = set().union(*dicts) - self._ignored
@@ -153,28 +165,41 @@ class _ByMemory(Look):
         if len(found) * len(dicts) > 4 * sum(map(len, dicts)) + 100_000:
             names = None
         factories = map(attrgetter("default_factory"), live if self._base is defaultdict else ())
-        return _Survey(names, filled, is_shared, list(map(is_unbound, factories)))
+        return _Plan(names, filled, is_shared, list(map(is_unbound, factories)))
 
-    def columns(self, objects: list[Any], survey: _Survey) -> Iterator[ValueColumn]:
+    def columns(self, objects: list[Any], plan: _Plan) -> Iterator[ValueColumn]:
         if self._base is not None:
-            yield from self._items(objects, survey)
+            yield from self._items(objects, plan)
         for name, slot in self._slots:
             yield ValueColumn(f".{name}", _in_slot(slot, objects))
         dicts = self._dicts(objects)
-        if survey.names is None:
+        if plan.names is None:
             yield ValueColumn(".__dict__", dicts)
             return
-        if survey.has_shared_dicts:  # as after `self.__dict__ = self`
+        if plan.has_shared_dicts:  # as after `self.__dict__ = self`
             yield ValueColumn(".__dict__", dicts, is_derived=True, is_followed=False)
-        for name in survey.names:
+        for name in plan.names:
             values = map(dict.get, dicts, repeat(name), repeat(self._default(name)))
             yield ValueColumn(f".{name}", list(values))
-        self._check_no_surplus(dicts, survey.names)
-        for name, indexes in survey.filled.items():  # a restored object computes it now
+        self._check_no_surplus(dicts, plan.names)
+        for name, indexes in plan.filled.items():  # a restored object computes it now
             cached = [None] * len(objects)
             for at in indexes:
-                cached[at] = getattr(objects[at], name)
+                cached[at] = _cached(objects[at], name)
             yield ValueColumn(f".{name}", cached, is_derived=True)
+
+    def attributes(self, value: object) -> dict[str, Any]:
+        """Without caches, the slots of Python's own classes, and what the class has too."""
+        found = dict(*self._dicts([value]))
+        for name, slot in self._slots:
+            if _package_of(slot) not in _STANDARD:
+                (found[name],) = _in_slot(slot, [value])
+        return {
+            str(name): each
+            for name, each in found.items()
+            if name not in self._caches and name not in self._ignored
+            if each is not ABSENT and each is not self._members.get(name, ABSENT)
+        }
 
     def _dicts(self, objects: list[Any]) -> list[dict[str, Any]]:
         return list(map(vars, objects)) if self._cls.__dictoffset__ else []
@@ -192,7 +217,7 @@ class _ByMemory(Look):
                 if value is not default and (type(value) is not type(default) or value != default):
                     raise SurplusError(at, name)
 
-    def _items(self, objects: list[Any], survey: _Survey) -> Iterator[ValueColumn]:
+    def _items(self, objects: list[Any], plan: _Plan) -> Iterator[ValueColumn]:
         base = self._base
         if issubclass(base, dict):
             counts, keys, values = _entries(base, objects)
@@ -203,16 +228,25 @@ class _ByMemory(Look):
             counts, rows = list(map(base.__len__, objects)), map(base.__iter__, objects)
             yield ValueColumn(LENGTH, counts)
             if base in (set, frozenset):
-                members = self._looks.in_order(list(map(tuple, rows)))
+                members = self._views.in_order(list(map(tuple, rows)))
                 yield ValueColumn("<member>", list(chain.from_iterable(members)), counts)
             else:
                 yield ValueColumn("[{}]", list(chain.from_iterable(rows)), counts)
         if base is deque:
             yield ValueColumn(".maxlen", [each.maxlen for each in objects])
         if base is defaultdict:
-            pairs = zip(map(attrgetter("default_factory"), objects), survey.unbound, strict=True)
+            pairs = zip(map(attrgetter("default_factory"), objects), plan.unbound, strict=True)
             factories = [Factory(make) if unbound else make for make, unbound in pairs]
             yield ValueColumn(".default_factory", factories, is_derived=True)
+
+
+def _cached(value: object, name: str) -> object:
+    """One that has no value yet is computed twice. Else a counter of a module, which begins afresh
+    in the verifier's process, could give the live value by chance."""
+    if name not in vars(value):
+        getattr(value, name)
+        del vars(value)[name]
+    return getattr(value, name)
 
 
 def _in_slot(slot: types.MemberDescriptorType, objects: list[Any]) -> list[Any]:
@@ -260,8 +294,8 @@ def _cell_contents(cell: types.CellType) -> object:
 
 
 def _function_parts(function: types.FunctionType) -> object:
-    if "<" not in function.__qualname__:  # it is defined once, so it must be the same object
-        return id(function)
+    if "<" not in function.__qualname__:  # it is defined once, so its name says which it is
+        return function.__module__, function.__qualname__, function.__code__
     defaults = function.__defaults__, function.__kwdefaults__
     return function.__code__, function.__closure__, defaults, dict(vars(function))
 
@@ -272,13 +306,12 @@ _SPECIAL: Final[dict[type, Mapping[str, Callable[[Any], object]]]] = {
     types.MethodType: {name: attrgetter(name[1:]) for name in (".__self__", ".__func__")},
     types.BuiltinMethodType: {name: attrgetter(name[1:]) for name in (".__self__", ".__name__")},
     weakref.ref: {"()": weakref.ref.__call__},
-    itertools.count: {"": repr},
 }
 """The copy protocol does not show these, or not in each version of Python."""
 
 
-class Looks:
-    """The look for each class, for one side of a trial.
+class Views:
+    """The view for each class, for one side of a trial.
 
     ``plain`` are classes whose copy hooks are not asked. ``ranks`` has a number for some objects,
     by their ids. Objects that stand for each other should have equal ones, so that sets can be put
@@ -286,38 +319,52 @@ class Looks:
 
     def __init__(self, plain: Collection[type], ranks: Mapping[int, int]) -> None:
         self._plain, self._ranks = plain, ranks
-        self._looks: dict[type, Look] = {}
+        self._views: dict[type, View] = {}
+        self._by_memory: dict[type, _ByMemory] = {}
 
-    def of_service(self, cls: type, ignored: Collection[str]) -> Look:
-        """The look at the instance of a service, without its attributes that are no state."""
+    def of_service(self, cls: type, ignored: Collection[str]) -> View:
+        """The view of the instance of a service, without its attributes that are no state."""
         return _ByMemory(cls, self, ignored)
 
-    def of(self, cls: type) -> Look:
-        """The look at other objects."""
-        if cls not in self._looks:
+    def of(self, cls: type) -> View:
+        """The view of other objects."""
+        if cls not in self._views:
             if cls in _SPECIAL:
-                self._looks[cls] = _ByFunctions(_SPECIAL[cls])
+                self._views[cls] = _ByFunctions(_SPECIAL[cls])
+            elif issubclass(cls, itertools.count):
+                self._views[cls] = _ByFunctions({"": itertools.count.__repr__})
             elif _has_hidden_data(cls) or (_has_copy_hooks(cls) and cls not in self._plain):
-                self._looks[cls] = _ByCopyProtocol()
+                self._views[cls] = _ByCopyProtocol()
             else:
-                self._looks[cls] = _ByMemory(cls, self)
-        return self._looks[cls]
+                self._views[cls] = _ByMemory(cls, self)
+        return self._views[cls]
 
-    def close(self) -> None:
-        """Let go of the looks, which refer to this. In a cycle, the ranks would stay for long."""
-        self._looks.clear()
+    def may_hide(self, cls: type) -> bool:
+        """Whether the hooks of ``cls`` are asked, and it is none of Python's own classes."""
+        return _package_of(cls) not in _STANDARD and not isinstance(self.of(cls), _ByMemory)
+
+    def attributes(self, value: object) -> dict[str, Any]:
+        """What ``value`` holds, whatever its hooks say."""
+        cls = type(value)
+        if cls not in self._by_memory:
+            self._by_memory[cls] = _ByMemory(cls, self)
+        return self._by_memory[cls].attributes(value)
+
+    def parts(self, value: object) -> list[Any]:
+        """The values in all columns of one object."""
+        view = self.of(type(value))
+        columns = view.columns([value], view.plan([value]))
+        return [part for column in columns if not column.is_derived for part in column.values]
 
     def in_order(self, sets: list[tuple[Any, ...]]) -> list[list[Any]]:
         """The members of each set, in an order that does not depend on hashes."""
         is_simple = set(map(type, chain.from_iterable(sets))) == {str}
         key = None if is_simple else self._order_of
-        if max(map(len, sets)) <= _SORTED_AT_ONCE:
-            return list(map(partial(sorted, key=key), sets))
-        return [_sorted_in_steps(each, key) for each in sets]
+        return list(map(partial(sorted, key=key), sets))
 
     def _order_of(self, value: object, depth: int = _ORDER_DEPTH) -> tuple[str, Any]:
         cls = type(value)
-        if is_atom(cls):
+        if is_leaf(cls):
             return order_of(value)
         if id(value) in self._ranks:
             return "a ranked object", self._ranks[id(value)]
@@ -325,17 +372,8 @@ class Looks:
             return f"a deep {cls.__name__}", 0
         # Tuples and frozen objects hold no cycle, so they are followed to their end.
         depth -= 0 if is_value(cls) else 2
-        look = self.of(cls)
-        columns = look.columns([value], look.survey([value]))
-        parts = (part for column in columns if not column.is_derived for part in column.values)
+        parts = self.parts(value)
         return f"the parts of {cls.__name__}", [self._order_of(part, depth) for part in parts]
-
-
-def _sorted_in_steps(members: tuple[Any, ...], key: Any) -> list[Any]:  # noqa: ANN401
-    """One call of ``sorted`` would keep the interpreter from the voter's loop until its end."""
-    starts = range(0, len(members), _SORTED_AT_ONCE)
-    runs = [sorted(members[at : at + _SORTED_AT_ONCE], key=key) for at in starts]
-    return list(heapq.merge(*runs, key=key))
 
 
 def is_value(cls: Any) -> bool:  # noqa: ANN401 - any class

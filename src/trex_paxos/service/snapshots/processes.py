@@ -1,0 +1,342 @@
+"""The processes in which snapshots are captured and verified. All are forks.
+
+A new interpreter would import whatever a deployment has put on the disk meanwhile, would run the
+module of an embedding program again, and could not find a class of ``__main__`` or of a function.
+
+A child holds none of its parent's descriptors, and ends when the parent closes its *lifeline*, a
+pipe without data. The kernel does that too, however the parent ends.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import gc
+import os
+import pickle
+import resource
+import select
+import signal
+import socket
+import struct
+import sys
+import threading
+import time
+import traceback
+import warnings
+import weakref
+from collections.abc import Callable, Collection, Generator
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Self, TypeVar
+
+from trex_paxos.core.machine import StateUnwritable, message_of
+from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
+from trex_paxos.runtime.portable import IS_LINUX
+
+LIMIT_S = 60.0
+"""A child that gives no answer for this long, plus LIMIT_S_PER_MIB, counts as hanging."""
+LIMIT_S_PER_MIB = 1.0
+"""For each MiB of this process's peak of memory, which grows with the state."""
+
+_WAIT: Final = struct.pack("ll", 0, 5000)
+"""A ``timeval``: how long a reader waits before it gives its caller a turn."""
+_START_MS: Final = 1000
+_HEAD: Final = struct.Struct("?Q")
+"""Of a message: whether it is pickled, and its size."""
+_NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
+"""A terminal or systemd sends these to all processes. A stopping voter still needs its children."""
+_MORE_MEMORY: Final = "Give this replica more memory"
+
+_T = TypeVar("_T")
+
+
+class TrialAborted(StateUnwritable):
+    """A process of the trial has failed. That says nothing about the state or its form."""
+
+    @classmethod
+    def is_cause_of(cls, error: BaseException | None) -> bool:
+        """Whether ``error`` comes from such a failure, or from a lack of memory."""
+        while error is not None and not isinstance(error, cls | MemoryError):
+            error = error.__cause__
+        return error is not None
+
+    @classmethod
+    def of(cls, error: BaseException) -> Self:
+        """For an ``error`` that is no verdict."""
+        if isinstance(error, MemoryError):
+            return cls(f"the trial of the snapshot ran out of memory. {_MORE_MEMORY}")
+        if isinstance(error, OSError):
+            return cls(
+                f"no process could be started for the trial of the snapshot: {error}. "
+                f"{_MORE_MEMORY}, or raise its limits of processes and open files"
+            )
+        return cls(f"the trial of the snapshot raised {type(error).__name__}: {message_of(error)}")
+
+
+def _ended() -> TrialAborted:
+    return TrialAborted(
+        "a process of the snapshot's trial ended without an answer. It was killed, as for lack of "
+        "memory, or code of the class crashed it. The kernel's log says which"
+    )
+
+
+def _limit_s() -> float:
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss  # macOS counts bytes
+    return LIMIT_S + LIMIT_S_PER_MIB * peak / (1 << 20 if sys.platform == "darwin" else 1 << 10)
+
+
+class Channel:
+    """One end of the connection between two processes. Its methods raise :class:`TrialAborted`."""
+
+    def __init__(self, end: socket.socket) -> None:
+        self.socket: Final = end
+        self.waited_s = 0.0
+        """How long this end has waited for messages: about the time that the other has worked."""
+        end.setblocking(True)  # the program may have set a default timeout
+
+    def send(self, message: object) -> None:
+        """Send anything that can be pickled. The receiver raises a ``StateUnwritable``."""
+        data = message if type(message) is bytes else pickle.dumps(message)
+        try:
+            self.socket.sendall(_HEAD.pack(data is not message, len(data)), _NO_SIGPIPE)
+            if data:
+                self.socket.sendall(data, _NO_SIGPIPE)
+        except OSError:
+            raise _ended() from None
+
+    def receiving(self) -> Generator[bytes, None, Any]:
+        """Returns the next message. While it waits, it yields empty chunks."""
+        is_pickled, size = _HEAD.unpack((yield from self._reading(_HEAD.size)))
+        data = yield from self._reading(size)
+        message = pickle.loads(data) if is_pickled else data  # noqa: S301 - from a fork of ours
+        if isinstance(message, StateUnwritable):
+            raise message
+        return message
+
+    def receive(self) -> Any:  # noqa: ANN401
+        """The next message."""
+        steps = self.receiving()
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                return end.value
+
+    def _reading(self, size: int) -> Generator[bytes, None, bytes]:
+        parts, before_s = [], self.waited_s
+        while size:
+            began_s = time.monotonic()
+            try:
+                parts.append(self.socket.recv(size, socket.MSG_WAITALL))
+            except BlockingIOError:
+                self.waited_s += time.monotonic() - began_s
+                if (waited_s := self.waited_s - before_s) > _limit_s():
+                    raise TrialAborted(
+                        f"the trial of the snapshot gave no answer for {waited_s:.0f} s, and was "
+                        "ended. Check whether __init__, restore or a copy hook waits for something"
+                    ) from None
+                yield b""
+                continue
+            except OSError:
+                raise _ended() from None
+            if not parts[-1]:
+                raise _ended()
+            size -= len(parts[-1])
+        return b"".join(parts)
+
+
+class Child(Channel):
+    """The parent's end. The child ends when this is closed or dropped. ``start`` gets the child's
+    end and its lifeline, and returns its id if it is a child of this very process."""
+
+    def __init__(self, start: Callable[[int, int], int | None]) -> None:
+        self._pids: list[int] = []
+        try:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                super().__init__(ours)
+                self.close = weakref.finalize(self, _end, ours, held := [], self._pids, os.getpid())
+                lifeline, kept = os.pipe()
+                held.append(kept)
+                try:
+                    keep_from_children(ours.fileno())
+                    keep_from_children(kept)
+                    self._pids += filter(None, [start(theirs.fileno(), lifeline)])
+                    # Until it has started, the child holds this process's ports and locks.
+                    poll = select.poll()
+                    poll.register(ours, select.POLLIN)
+                    poll.poll(_START_MS)
+                finally:
+                    os.close(lifeline)
+            ours.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _WAIT)
+        except OSError as error:
+            raise TrialAborted.of(error) from None
+        self._has_started = False
+
+    @classmethod
+    def forked(cls, work: Callable[[Channel], None], keep: Collection[int] = ()) -> Self:
+        """A fork of this process, which does ``work``. It also has the descriptors ``keep``."""
+        return cls(partial(_fork, work, keep))
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it is a running child of this very process."""
+        return any(map(_is_running, self._pids))
+
+    def receiving(self) -> Generator[bytes, None, Any]:
+        """As for any channel."""
+        if not self._has_started:
+            self._has_started = True
+            yield from super().receiving()
+        return (yield from super().receiving())
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        return os.waitpid(pid, os.WNOHANG) == (0, 0)
+    except ChildProcessError:  # the program reaps all children, or ignores SIGCHLD
+        return False
+
+
+def _end(end: socket.socket, descriptors: list[int], pids: list[int], parent: int) -> None:
+    end.close()
+    for each in descriptors:
+        os.close(each)
+    for pid in filter(_is_running, pids if os.getpid() == parent else ()):
+        with suppress(ProcessLookupError, ChildProcessError):
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+
+
+def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, lifeline: int) -> int:
+    def fork() -> int:
+        pass_to_children(kept := (end, lifeline, *keep))
+        if pid := os.fork():
+            return pid
+        try:
+            gc.disable()  # else the finalisers of the parent's garbage would run here too
+            _leave_parent(kept)
+            signal.pthread_sigmask(signal.SIG_SETMASK, ())
+            _hold(lifeline)
+            channel = Channel(socket.socket(fileno=end))
+            channel.send(b"")
+            _answering(channel, partial(work, channel))
+        finally:
+            os._exit(0)
+
+    # Python warns that another thread may hold a lock. The limit of time covers that.
+    warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning, __name__)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _IGNORED)
+    try:
+        return Context().run(fork)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _leave_parent(keep: Collection[int]) -> None:
+    sys.setprofile(None)
+    signal.set_wakeup_fd(-1)
+    for number in _IGNORED:
+        signal.signal(number, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    # They are replaced and not closed, because the parent's objects still have their numbers.
+    nothing = os.open(os.devnull, os.O_RDWR)
+    for descriptor in map(int, os.listdir("/proc/self/fd" if IS_LINUX else "/dev/fd")):  # noqa: PTH208
+        if descriptor not in keep:
+            os.dup2(nothing, descriptor)
+    # Which form a deep state gets must not depend on the depth of the call that has forked.
+    sys.setrecursionlimit(1000 + sum(1 for _ in traceback.walk_stack(sys._getframe())))  # noqa: SLF001
+
+
+def _hold(lifeline: int) -> None:
+    """End this process when the other end of ``lifeline`` is closed."""
+
+    def watch() -> None:
+        os.read(lifeline, 1)
+        os._exit(0)
+
+    if IS_LINUX:  # the kernel's signal also ends native code that keeps the GIL
+        fcntl.fcntl(lifeline, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+    threading.Thread(target=watch, daemon=True).start()
+
+
+def _answering(channel: Channel, work: Callable[[], object]) -> None:
+    """Do ``work``, and send what it raises."""
+    try:
+        work()
+    except StateUnwritable as error:
+        is_memory = TrialAborted.is_cause_of(error) and not isinstance(error, TrialAborted)
+        channel.send(TrialAborted.of(MemoryError()) if is_memory else error)
+    except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
+        channel.send(TrialAborted.of(error))
+
+
+def be_killed_first() -> None:
+    """If memory runs out, have Linux kill this process and not the voter."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")
+
+
+class Worker(Child):
+    """A fork of a :class:`Template`."""
+
+    def call(self, function: Callable[..., _T], *args: object) -> _T:
+        """``function(subject, *args)``, run there. All but the subject is pickled."""
+        self.send((function, args))
+        result: _T = self.receive()
+        return result
+
+
+class Template:
+    """An idle fork of this process, made before any command. So the variables of its classes and
+    modules are as at a start, and it has exactly the running code. Its workers get ``subject``."""
+
+    def __init__(self, subject: object) -> None:
+        self._subject = subject
+        self._child: Child | None = None
+        with suppress(TrialAborted):  # each snapshot tries again, and reports it
+            self.process()
+
+    def process(self) -> Child:
+        """The template's process. One that has ended, or is another process's, is replaced."""
+        if (child := self._child) is None or not child.is_running:
+            child = self._child = Child.forked(partial(_fork_workers, self._subject))
+        return child
+
+
+def worker_of(template: Child) -> Worker:
+    """A new worker of a template's process. A fork that has kept its socket may ask too."""
+
+    def start(end: int, lifeline: int) -> None:
+        socket.send_fds(template.socket, [b"."], [end, lifeline])
+
+    return Worker(start)
+
+
+def _fork_workers(subject: object, channel: Channel) -> None:
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps them
+    while descriptors := socket.recv_fds(channel.socket, 1, 2)[1]:
+        end, lifeline = descriptors
+        with socket.socket(fileno=end) as theirs:
+            try:
+                _fork(partial(_serve, subject), (), end, lifeline)
+            except OSError as error:
+                with suppress(TrialAborted):
+                    Channel(theirs).send(b"")
+                    Channel(theirs).send(TrialAborted.of(error))
+        os.close(lifeline)
+
+
+def _serve(subject: object, channel: Channel) -> None:
+    def answer() -> None:
+        function, args = channel.receive()
+        channel.send(function(subject, *args))
+
+    be_killed_first()
+    while True:  # until the lifeline ends it
+        _answering(channel, answer)

@@ -1,0 +1,122 @@
+"""What objects with copy hooks really hold: their ``vars()`` and slots.
+
+The walk of a record asks such an object's hook, which hides the same on both sides. So each side
+also hashes the attributes themselves. An object that the walk has compared stands there as its
+number, and only the rest is read.
+"""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+import logging
+import marshal
+import sys
+import threading
+import types
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from itertools import compress
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from trex_paxos.service.snapshots.verify.leaves import is_leaf, name_of, portable
+from trex_paxos.service.snapshots.verify.views import Views, is_value
+
+Held: TypeAlias = dict[int, tuple[object, dict[str, Any]]]
+"""Objects with their attributes, by id."""
+
+_WITHOUT_DATA: Final = (
+    *(type(threading.Lock()), type(threading.RLock()), threading.Condition),
+    *(logging.Logger, logging.LoggerAdapter),
+)
+_LEAD_OUTSIDE: Final = (types.FunctionType, types.FrameType)
+_DEPTH_MAX: Final = 50
+
+
+class Attribute(NamedTuple):
+    """An attribute of all objects of one class. ``classes`` names that class and its bases."""
+
+    classes: tuple[str, ...]
+    name: str
+
+    def is_among(self, titles: Collection[str]) -> bool:
+        """Whether one of ``titles`` is its "Class.attribute"."""
+        return any(f"{each}.{self.name}" in titles for each in self.classes)
+
+
+def held_in(instance: object, views: Views) -> Held:
+    """The objects with hooks that ``instance`` leads to. Ask for this before any hook runs, since
+    one may remove an attribute from its own object."""
+    held: Held = {}
+    met, level = {id(instance)}, [instance]
+    while level:
+        inner = gc.get_referents(*level)
+        classes = set(map(type, inner))
+        followed = {it for it in classes if not is_leaf(it) and not issubclass(it, _LEAD_OUTSIDE)}
+        inner = list(compress(inner, map(followed.__contains__, map(type, inner))))
+        new = dict(zip(map(id, inner), inner, strict=True))
+        level = list(map(new.__getitem__, new.keys() - met))
+        met.update(new)
+        if hooked := set(filter(views.may_hide, followed)):
+            found = (each for each in level if type(each) in hooked)
+            held.update((id(each), (each, views.attributes(each))) for each in found)
+    return held
+
+
+class AttributeHashes:
+    """For one side, after its walk. ``numbers`` has the objects of that walk, by id."""
+
+    def __init__(self, views: Views, numbers: Mapping[int, int], held: Held) -> None:
+        self._views, self._numbers, self._held = views, numbers, held
+        self._known: dict[int, tuple[object, bytes]] = {}
+        """Each object is kept with its hash, so that its id is not used again."""
+
+    def of(self, objects: Iterable[object]) -> dict[Attribute, bytes | None]:
+        """A hash for each attribute of ``objects``. None if it holds a lock or a logger."""
+        hashes: dict[tuple[type, str], Any] = defaultdict(hashlib.blake2b)
+        exempt = set()
+        without_data = (*_WITHOUT_DATA, getattr(sys.modules.get("asyncio"), "Lock", ()))
+        for at, each in enumerate(objects):
+            for name, value in self._attributes(each).items():
+                hashes[type(each), name].update(marshal.dumps((at, self._of(value, 0)), 2))
+                if isinstance(value, without_data):
+                    exempt.add((type(each), name))
+        return {
+            Attribute(tuple(base.__name__ for base in cls.__mro__), name): (
+                None if (cls, name) in exempt else found.digest()
+            )
+            for (cls, name), found in hashes.items()
+        }
+
+    def _attributes(self, value: object) -> dict[str, Any]:
+        before = self._held.get(id(value))
+        return before[1] if before else self._views.attributes(value)
+
+    def _of(self, value: object, depth: int) -> object:
+        cls = type(value)
+        if is_leaf(cls):
+            return portable(value)
+        if id(value) in self._numbers and not is_value(cls):
+            return [self._numbers[id(value)]]
+        if depth == _DEPTH_MAX or isinstance(value, _WITHOUT_DATA):
+            return [name_of(cls)]
+        if id(value) not in self._known:
+            self._known[id(value)] = value, b"a cycle"
+            parts = name_of(cls), [self._of(part, depth + 1) for part in self._parts(value)]
+            digest = hashlib.blake2b(marshal.dumps(parts, 2), digest_size=16).digest()
+            self._known[id(value)] = value, digest
+        return [self._known[id(value)][1]]
+
+    def _parts(self, value: object) -> list[object]:
+        if type(value) in (list, tuple):
+            return list(value)  # type: ignore[call-overload,no-any-return]
+        try:
+            parts = self._views.parts(value)
+        except MemoryError:
+            raise
+        except Exception:  # noqa: BLE001 - a hook may have left it out because it cannot be copied
+            parts = []
+        # One that the walk has met is compared under its own class.
+        if self._views.may_hide(type(value)) and id(value) not in self._numbers:
+            parts += sorted(self._attributes(value).items())
+        return parts

@@ -1,0 +1,202 @@
+"""The processes of a trial: what they hold, when they end, and what their failure means."""
+
+import ctypes
+import errno
+import gc
+import os
+import select
+import signal
+import socket
+import sys
+import threading
+from pathlib import Path
+
+import anyio
+import pytest
+
+from tests.service.local import Local
+from trex_paxos import connect, connect_service
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.service import command
+from trex_paxos.service.snapshots import processes
+from trex_paxos.service.snapshots.processes import TrialAborted
+from trex_paxos.voters.storage.snapshots import DRAFT_SUFFIX
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+SOON_S = 60
+FAULTS = {
+    "ended without an answer": lambda: os.kill(os.getpid(), signal.SIGKILL),
+    "gave no answer for": lambda: threading.Event().wait(),
+    "ran out of memory": lambda: bytearray(1 << 60),
+    "raised SystemExit": sys.exit,
+}
+
+
+def children(pid):
+    files = Path(f"/proc/{pid}/task").glob("*/children")
+    return {int(each) for file in files for each in file.read_text().split()}
+
+
+def descendants(pid):
+    return {each for child in children(pid) for each in (child, *descendants(child))}
+
+
+def counter(on_init=lambda: None):
+    class Counter:
+        count: int
+
+        def __init__(self):
+            on_init()
+            self.count = 0
+
+        @command
+        def add(self) -> None:
+            self.count += 1
+
+    return Counter
+
+
+def started(cls):
+    """A replica, and the id of its template."""
+    before = children(os.getpid())
+    live = Local(cls, level=7)
+    (template,) = children(os.getpid()) - before
+    return live, template
+
+
+def wait_for_end(handles):
+    for each in handles:
+        assert select.select([each], [], [], SOON_S)[0], "a process goes on"
+        os.close(each)
+
+
+@pytest.mark.parametrize("words", FAULTS)
+def test_a_trial_that_is_aborted_does_not_count_and_is_no_failure_of_the_typed_form(
+    words, tmp_path, monkeypatch
+):
+    def fail_once():
+        if (tmp_path / "fail").exists():
+            (tmp_path / "fail").unlink()
+            FAULTS[words]()
+
+    live, template = started(counter(fail_once))
+    before, own = live.snapshot(), children(os.getpid())
+    (tmp_path / "fail").touch()
+    with monkeypatch.context() as patch:
+        if "no answer" in words:  # the time is over once it hangs
+            patch.setattr(processes, "_limit_s", lambda: SOON_S if any(tmp_path.iterdir()) else 0)
+        with pytest.raises(TrialAborted, match=words):
+            live.snapshot()
+    assert children(os.getpid()) <= own
+    assert live.snapshot() == before and not live.machine.notices.texts
+    assert template in children(os.getpid())
+
+
+def test_without_a_fork_a_replica_starts_and_says_why_it_has_no_snapshot(monkeypatch):
+    def refuse():
+        raise OSError(errno.EAGAIN, "too many")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fork", refuse)
+        live = Local(counter(), level=7)
+        with pytest.raises(TrialAborted, match=r"no process could be started.*too many"):
+            live.snapshot()
+    live("add")
+    assert live.restored().machine.instance.count == 1
+
+
+def test_a_template_outlasts_signals_is_replaced_if_killed_and_ends_with_its_last_user():
+    live, template = started(counter())
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        os.kill(template, number)
+    live.snapshot()
+    before = children(os.getpid())
+    assert template in before
+    handle = os.pidfd_open(template)
+    os.kill(template, signal.SIGKILL)
+    wait_for_end([handle])
+    unread = live.machine.snapshot()
+    live.snapshot()
+    assert len(new := children(os.getpid()) - before) == 2
+    del live, unread
+    gc.collect()
+    assert not children(os.getpid()) & {template, *new}
+
+
+def test_no_child_holds_a_descriptor_of_its_parent():
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        live = Local(counter(), level=7)
+        unread = live.machine.snapshot()
+        theirs.close()
+        assert select.select([ours], [], [], 5)[0]
+        list(unread)
+
+
+def test_the_program_may_ignore_its_children():
+    before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    try:
+        live, template = started(counter())
+        live.restored()
+        assert template in children(os.getpid())
+    finally:
+        signal.signal(signal.SIGCHLD, before)
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+def test_a_forked_program_has_its_own_template_and_leaves_its_parent_s_alone():
+    live, template = started(counter())
+    before = live.snapshot()
+    if not (pid := os.fork()):
+        code = 1
+        try:
+            code = int(live.snapshot() != before or len(children(os.getpid())) != 1)
+        finally:
+            os._exit(code)
+    assert os.waitpid(pid, 0)[1] == 0
+    assert live.snapshot() == before and template in children(os.getpid())
+
+
+class Stuck:
+    def __init__(self, pipe):
+        self.pipe = pipe
+
+    def __setstate__(self, state):
+        Path(state["pipe"]).write_text("stuck")
+        ctypes.PyDLL(None).sleep(3 * SOON_S)  # it keeps the GIL
+
+
+class Trap:
+    state_form = "objects"
+
+    @command
+    def set(self, pipe: str) -> None:
+        self.held = Stuck(pipe)
+
+
+@pytest.mark.slow
+@pytest.mark.e2e
+async def test_a_voter_that_is_killed_during_a_trial_leaves_no_process_and_no_file(tmp_path):
+    (temporary := tmp_path / "temporary").mkdir()
+    os.mkfifo(pipe := tmp_path / "pipe")
+    root = str(Path(__file__).parents[2])
+    extra = {"TREX_SERVICE": f"{__name__}:Trap", "TMPDIR": str(temporary)}
+    extra["PYTHONPATH"] = os.pathsep.join(filter(None, (root, os.environ.get("PYTHONPATH"))))
+    with LocalCluster(tmp_path / "cluster", 1) as cluster:
+        cluster.start("voter-1", "trex_paxos.voters", "run", "--id", "1", extra=extra)
+        async with (
+            connect(cluster.config_path, deadline_s=SOON_S) as client,
+            connect_service(Trap, cluster.config_path, deadline_s=SOON_S) as trap,
+            anyio.create_task_group() as group,
+        ):
+            await trap.set(str(pipe))
+            group.start_soon(client.driver.snapshot_now, 1)
+            await anyio.to_thread.run_sync(pipe.read_text)
+            await trap.set("commands go on")
+            group.cancel_scope.cancel()
+        voter = cluster.voter(1).pid
+        handles = list(map(os.pidfd_open, descendants(voter)))
+        assert len(handles) >= 3
+        os.kill(voter, signal.SIGKILL)
+        wait_for_end(handles)
+        assert not [*temporary.iterdir(), *tmp_path.rglob(f"*{DRAFT_SUFFIX}")]
