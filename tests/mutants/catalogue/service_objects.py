@@ -14,7 +14,7 @@ _TYPED = "subclasses.py::test_a_typed_state_keeps_them_too_or_is_refused"
 _INTERNED = "subclasses.py::test_an_interned_object_is_the_one_that_its_class_gives"
 _COUNTERS = "subclasses.py::test_the_counters_of_a_library_give_a_warning_and_its_caches_none"
 _MIXED = "other_pythons.py::test_lambdas_with_the_same_checksum_of_bytecode_are_not_mixed_up"
-_OPENS = "other_pythons.py::test_what_0_3_0_wrote_on_3_11_opens_and_is_written_as_a_new_state_is"
+_STAYS = "subclasses.py::test_a_set_event_and_a_taken_semaphore_stay_so"
 
 _ROWS = {
     "a restore calls only what listed packages define, and constructors with plain data": (
@@ -36,8 +36,8 @@ _ROWS = {
     "a restart loses nothing that an object holds": (
         ("attributes", _STANDARD, "    return added\n", "    return state\n", _KEEPS),
         ("uuid", _STANDARD, "state | {ATTRIBUTES: added}", "state", _KEEPS),
-        ("event", _STANDARD, "        new.set()\n", "        pass\n", _OPENS),
-        ("semaphore", _STANDARD, "new.acquire(blocking=False)", "pass", _OPENS),
+        ("event", _STANDARD, "        new.set()\n", "        pass\n", _STAYS),
+        ("semaphore", _STANDARD, "new.acquire(blocking=False)", "pass", _STAYS),
         ("level", "snapshots/objects/rows.py", "level > OBJECTS", "level >= OBJECTS", _RANDOM),
         ("typed-path", "values/kinds.py", "if _attributes_of(path) !=", "if 0 and 0 !=", _TYPED),
         ("new", "definition/class_info.py", " or self._has_new_arguments", "", _INTERNED),

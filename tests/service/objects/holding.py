@@ -1,6 +1,7 @@
 """A service whose state is whatever a test puts into it."""
 
 from tests.service.local import Local
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.service import command
 
 
@@ -33,7 +34,10 @@ def holding(value, cls=_SHOP, level=7):
 def back_again(value, cls=_SHOP, level=7):
     """``value`` after a snapshot and a restore. The restored replica writes the same bytes."""
     live = holding(value, cls, level)
-    data, back = live.snapshot(), Local(cls, level=level)
+    try:
+        data, back = live.snapshot(), Local(cls, level=level)
+    except StateUnwritable as error:
+        raise AssertionError(f"it is refused: {error}") from error
     back.machine.restore(data)
     assert back.snapshot() == data
     return back.machine.instance.held

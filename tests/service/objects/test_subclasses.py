@@ -57,6 +57,10 @@ def noted(value):
     return value
 
 
+def note_of(value):
+    return getattr(value, "note", "lost")
+
+
 SUBCLASSES = [
     (subclass(base, has_slots=has_slots), arguments)
     for base, arguments in ARGUMENTS.items()
@@ -69,7 +73,7 @@ SUBCLASSES = [
 def test_a_subclass_keeps_its_attributes():
     values = [noted(cls(*arguments)) for cls, arguments in SUBCLASSES]
     for value, back in zip(values, back_again(values), strict=True):
-        assert (type(back), repr(back), back.note) == (type(value), repr(value), ["kept"])
+        assert (type(back), repr(back), note_of(back)) == (type(value), repr(value), ["kept"])
 
 
 class Dice(random.Random):
@@ -85,6 +89,13 @@ def test_a_generator_of_random_numbers_keeps_them_from_level_8_on():
 
 def test_an_event_keeps_an_attribute_that_it_was_given():
     assert back_again(noted(threading.Event())).note == ["kept"]
+
+
+def test_a_set_event_and_a_taken_semaphore_stay_so():
+    event, places = threading.Event(), threading.BoundedSemaphore(1)
+    event.set(), places.acquire()
+    event, places = back_again([event, places])
+    assert event.is_set() and not places.acquire(blocking=False)
 
 
 class Money(Decimal):
@@ -117,7 +128,7 @@ def test_a_typed_state_keeps_them_too_or_is_refused(base, is_annotated):
             holding(None, Shop)
     else:
         live = holding(noted(cls(*ARGUMENTS[base])), Shop)
-        assert live.restored().machine.instance.held.note == ["kept"]
+        assert note_of(live.restored().machine.instance.held) == ["kept"]
 
 
 class Symbol:
