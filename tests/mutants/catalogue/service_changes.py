@@ -27,16 +27,10 @@ _GUARDS = {
         ),
         ("lost-field", _CLASSES, "is_gone:", _MISREAD),
         ("hidden", _CLASSES, "not is_position and (why", _UNSEEN),
-        (
-            "varying-default",
-            _CLASSES,
-            "_differs_each_time(make, None)",
-            _TEST + "other_changes_of_fields",
-        ),
         ("renamed-by-newer", _STATE, "lacking and (unknown", _WAY_BACK),
         ("retyped", _VALUES, "name in numbers and self._layout", _RETYPED),
         ("retyped-object", _MIGRATING, "(title, name) in self._retyped", _RETYPED),
-        ("any-layout", _STATE, "faults := _faults_of", _TEST + "the_example_in_a_refusal_works"),
+        ("any-layout", _STATE, "faults := _faults_of", "service/test_versions.py"),
     ),
     "what the hook returns is checked": (
         ("forgotten", _HOOK, "name != FIELDS_SET and", _WRONG),
@@ -58,18 +52,26 @@ _GUARDS = {
         ("merged-keys", _VALUES, "len(entries) < len(value)", _MEMBER),
         ("merged-objects", _MIGRATING, "issubclass(cls, dict) and 2 *", _MEMBER),
     ),
-    "the hook finds the containers of a cycle filled": (
-        (
-            "empty-cycle",
-            _READING,
-            "is_cycle and",
-            _TEST + "shared_objects_and_cycles_stay_as_they_are",
-        ),
-    ),
 }
 """By rule: a name, a file, the start of a condition that the mutant makes false, and the test."""
 
 _ROWS = (
+    (
+        "varying-default",
+        _CLASSES,
+        "if _differs_each_time(make, None)",
+        "if False",
+        _TEST + "other_changes_of_fields",
+        "StateError",
+    ),
+    (
+        "empty-cycle",
+        _READING,
+        "if is_cycle and",
+        "if False and",
+        _TEST + "shared_objects_and_cycles_stay_as_they_are",
+        "StateError",
+    ),
     (
         "name-left-in-code",
         "changes/attributes.py",
@@ -82,7 +84,7 @@ _ROWS = (
     ("new-attribute", _CLASSES, "not _is_in_class(info, name)", "False", _MISREAD),
     ("renamed-outside-init", _CLASSES, "= bool(others),", "= False,", _UNSEEN),
     ("renamed-object-by-newer", _CLASSES, "is_newer and not self.new", "is_newer", _WAY_BACK),
-    ("moved-assignment", _CLASSES, "has_fields or not", "True or not", _HARMLESS),
+    ("moved-assignment", _CLASSES, "has_fields or not", "True or not", _HARMLESS, "StateError"),
     (
         "other-order",
         "changes/attributes.py",

@@ -49,7 +49,7 @@ class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     def run(self, machine: MetadataMachine, cls: type) -> str:
-        """Bring a spare ``machine`` of the class ``cls`` to this state. Returns a warning if that
+        """Bring a second ``machine`` of the class ``cls`` to this state. Returns a warning if that
         may not be the state that was kept, and else ""."""
         machine.restore(self.base)
         other_results = 0

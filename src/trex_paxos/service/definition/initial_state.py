@@ -132,24 +132,24 @@ class InitialState:
                 level = [each for outer in level if _is_nested(outer) for each in outer.values()]
         return found
 
-    def _find_holders(self, spare: object, not_state: Collection[str]) -> None:
-        tops = {name: getattr(spare, name, None) for name in self.declared}
-        stops = [spare, *self.given_in(spare).values()]
+    def _find_holders(self, second: object, not_state: Collection[str]) -> None:
+        tops = {name: getattr(second, name, None) for name in self.declared}
+        stops = [second, *self.given_in(second).values()]
         common = reached(getattr(self.instance, name, None) for name in self.declared)
         parts = {
             name: [it for key, it in reached([top], stops).items() if key not in common]
             for name, top in tops.items()
         }
-        outside = [getattr(spare, name, None) for name in not_state]
-        held = set(reached(outside, [spare], tops.values()))
+        outside = [getattr(second, name, None) for name in not_state]
+        held = set(reached(outside, [second], tops.values()))
         # A connection does not show its functions, but it lets go of them when it is closed.
         watched = [part for each in parts.values() for part in each]
         before = list(map(sys.getrefcount, watched))
         for name in self.settings:
-            if getattr(spare, name) is getattr(self.instance, name):
+            if getattr(second, name) is getattr(self.instance, name):
                 self.shared_databases.add(name)
             else:
-                getattr(spare, name).close()
+                getattr(second, name).close()
         has_lost_one = list(map(lt, map(sys.getrefcount, watched), before))
         held.update(map(id, compress(watched, has_lost_one)))
         top_ids = set(map(id, tops.values()))
@@ -180,8 +180,8 @@ def can_change(value: object) -> bool:
 def reached(
     roots: Iterable[object], stops: Iterable[object] = (), lasts: Iterable[object] = ()
 ) -> dict[int, object]:
-    """The ``roots`` and what they hold, by id. It leaves out the ``stops``, and does not look into
-    the ``lasts``, nor into the globals of a function."""
+    """The ``roots`` and what they hold, by id. It leaves out the ``stops``, and does not enter
+    the ``lasts``, nor the globals of a function."""
     stop_ids, last_ids = set(map(id, stops)), set(map(id, lasts))
     found: dict[int, object] = {}
     todo = list(roots)

@@ -409,7 +409,7 @@ def _members_of(union: ValueKind) -> dict[ValueKind, ValueKind]:
 def _member_for(value: object, members: Collection[ValueKind]) -> ValueKind:
     """The member of a union that JSON of this shape stands for. Raises ``ValueError``.
 
-    No member needs to be tried: an annotation is refused unless its members look different.
+    No member needs to be tried: an annotation is refused unless its members differ in JSON.
     """
     if type(value) is list:
         fitting = [kind for kind in members if type(kind) in (ItemsKind, TupleKind)]

@@ -15,12 +15,14 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from trex_paxos.core.levels import ORIGIN_LEVEL
 from trex_paxos.core.machine import StateUnwritable, TooOld, message_of
 from trex_paxos.core.metadata.calls import BUCKETS, StateHead, joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.seed import Seed, decode_seed
 from trex_paxos.core.wire.messages import CHAIN_BYTES
+from trex_paxos.service.calls.origin import origin_of
 from trex_paxos.service.definition.keys import bucket_of
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.dumps.checking import JsonReader
@@ -88,6 +90,7 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
         head["time_ms"],
         bool(service.keys),
         service.layout.data,
+        origin_of(service).encode() if carried.feature_level >= ORIGIN_LEVEL else b"",
     )
     seed = _with_new_chain(carried.seed, own, machine.name)
     return seed_with(seed, joined_state(new_head, [carried.metadata], [own]))

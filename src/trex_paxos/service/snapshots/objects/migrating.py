@@ -26,6 +26,7 @@ from trex_paxos.service.snapshots.changes.record import (
     example_for,
 )
 from trex_paxos.service.snapshots.objects.class_changes import ClassChange, StoredNames
+from trex_paxos.service.snapshots.objects.standard import pythons_attributes
 from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 _EXTRA: Final = "__pydantic_extra__"
@@ -123,7 +124,9 @@ class ObjectMigration:
             return
         taken = taken_by_setstate(info.cls) if state is None else ()
         attributes = info.attributes(new) if state is None else dict(state)
-        stored = StoredNames(tuple(attributes), shape.declared, taken=taken)
+        cls: type = type(new)
+        of_python = sorted(pythons_attributes(cls).intersection(info.declared))  # never new
+        stored = StoredNames(tuple(attributes), (*shape.declared, *of_python), taken=taken)
         try:
             change = self.change_of(info, stored)
             if state is None:
