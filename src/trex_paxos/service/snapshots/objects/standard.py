@@ -141,7 +141,7 @@ def _with_attributes(value: Any, state: Any, *, keeps_all: bool) -> object:  # n
     if isinstance(value, BaseException):  # its state has what is in no slot
         slots = class_info_of(cls).slots
         in_slots = {name: getattr(value, name) for name in slots if hasattr(value, name)}
-        return (state or {}) | in_slots if in_slots else state
+        return (state or {}) | in_slots or None  # it must not show whether vars() has made a dict
     is_complete = state is not None and setter not in (None, UUID, random.Random)
     if is_complete or not (added := _added_attributes(value)):
         return state
