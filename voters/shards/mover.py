@@ -27,6 +27,7 @@ from trex_paxos.core.metadata.calls import (
     moved_to,
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
+from trex_paxos.service.calls.origin import versions_in_words
 from trex_paxos.service.shards.buckets import StepResult, founded, last_step
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
@@ -361,10 +362,25 @@ class Mover:
                 assert target.report is not None
                 part = msgspec.structs.replace(part, shape=target.report.shape)
                 step = BucketStep("install", "", bucket, epoch, part=part)
-                before, result = result, await self._step(target, step)
+                before, result = result, await self._install(source, target, step)
                 if result == before:  # it has parts of other bytes: a new leader encoded these
                     result = StepResult(result.place)
         return await self._end(source, bucket, epoch, result.place) == "drop"
+
+    async def _install(
+        self, source: ShardGroup, target: ShardGroup, step: BucketStep
+    ) -> StepResult:
+        """Send a part. A refusal names the versions of both groups, if they differ."""
+        assert source.report is not None
+        assert target.report is not None
+        old, new = source.report.versions, target.report.versions
+        try:
+            return await self._step(target, step)
+        except Rejected as error:
+            if not new or old == new:
+                raise
+            why = f"{error.detail}. {versions_in_words(old, new, target.name)}"
+            raise Rejected(error.reason, f"{why}. Run the same versions in both groups") from None
 
     async def _end(self, source: ShardGroup, bucket: int, epoch: int, seen: BucketPlace) -> str:
         step = last_step(epoch, seen)

@@ -75,10 +75,11 @@ def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
 @pytest.mark.slow
 def test_a_service_is_called_read_saved_and_restored(tmp_path):
     shutil.copy(ROOT / PROGRAMS[SERVICE], tmp_path)
-    typed = "\n".join(blocks("sh", SERVICE))
-    kept = re.sub(r"^(trex call|python) .*", r"\g<0> >>said", typed, flags=re.MULTILINE)
-    run_block(kept, tmp_path, PATH=PATH)
-    assert (tmp_path / "said").read_text() == blocks("text", SERVICE)[0] + "\n15\n"
+    # test_library_upgrades.py runs the blocks about the service Placement.
+    typed = "\n".join(block for block in blocks("sh", SERVICE) if "Placement" not in block)
+    printing = r"^(trex call|trex service|python) .*"
+    run_block(re.sub(printing, r"\g<0> >>said", typed, flags=re.MULTILINE), tmp_path, PATH=PATH)
+    assert (tmp_path / "said").read_text() == "\n".join([*blocks("text", SERVICE), "15\n"])
 
 
 @pytest.mark.slow

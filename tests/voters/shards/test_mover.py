@@ -11,8 +11,9 @@ from tests.linear.accounts import Accounts, name_in
 from tests.voters.shards.sets import StoppedError, group_set, stop_after
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.calls import ShardsInit
+from trex_paxos.service.calls.origin import Origin
 from trex_paxos.service.shards import machine as sharded
-from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unauthorized, Unavailable
+from trex_paxos.voters.driver.errors import NoQuorum, Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.voters.shards.groups import find_groups, open_groups
 from trex_paxos.voters.shards.mover import Mover
 
@@ -97,6 +98,17 @@ async def test_no_bucket_is_frozen_for_a_class_with_other_attributes():
         with pytest.raises(ConfigError, match="has other attributes"):
             await groups.mover(deadline_s=30).balance()
         assert await groups.counts() == [256, 0]
+
+
+async def test_a_bucket_that_is_refused_names_the_versions_of_both_groups(two, monkeypatch):
+    source, target = (it._group.running[1].replica.machine for it in two.clusters)
+    monkeypatch.setattr(source, "origin", Origin({"ring": "2.4"}))
+    monkeypatch.setattr(target, "origin", Origin({"ring": "2.5"}))
+    monkeypatch.setattr(target, "why_no_call", lambda _: "this class cannot load the bucket")
+    with pytest.raises(Rejected, match=r"with ring 2\.4, and .* has ring 2\.5\. Run the same"):
+        await two.move(0, 0, 1)
+    monkeypatch.undo()
+    await two.finish(0, 0, 1)
 
 
 def _wider(self) -> None:
