@@ -109,8 +109,6 @@ class InitialState:
         function of a database. A restore must fill these very objects."""
         self.held_within: set[str] = set()
         """Those of which something holds a part that a restore cannot fill."""
-        self.shared_databases: set[str] = set()
-        """Those that all instances have in common, so that a trial must not restore them."""
         if self.databases or not_state:
             self._find_holders(cls(), not_state)
 
@@ -146,9 +144,7 @@ class InitialState:
         watched = [part for each in parts.values() for part in each]
         before = list(map(sys.getrefcount, watched))
         for name in self.settings:
-            if getattr(second, name) is getattr(self.instance, name):
-                self.shared_databases.add(name)
-            else:
+            if getattr(second, name) is not getattr(self.instance, name):
                 getattr(second, name).close()
         has_lost_one = list(map(lt, map(sys.getrefcount, watched), before))
         held.update(map(id, compress(watched, has_lost_one)))

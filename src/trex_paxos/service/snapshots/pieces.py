@@ -8,7 +8,7 @@ interpreter to the voter's loop in between.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -36,17 +36,6 @@ _piece: Final = msgspec.msgpack.Decoder(NamedPiece)
 def piece(name: str, data: bytes, fields: Iterable[str] = ()) -> bytes:
     """The bytes of one piece."""
     return piece_of(encode_unsorted((name, data, fields)))
-
-
-def large_piece(
-    name: str, data: bytes, fields: Iterable[str] = ()
-) -> Generator[bytes, None, bytes]:
-    """Returns :func:`piece`. It yields an empty chunk before each copy of ``data``, as a chance for
-    the reader to pause."""
-    yield b""
-    body = encode_unsorted((name, data, fields))
-    yield b""
-    return piece_of(body)
 
 
 def named_pieces(data: bytes) -> Iterator[NamedPiece]:
@@ -77,13 +66,10 @@ def image_of(service: Service, name: str, database: Any) -> bytes:  # noqa: ANN4
 
 
 def database_pieces(service: Service, name: str, image: bytes) -> Iterator[bytes]:
-    """The piece for :func:`image_of`. An empty chunk is a chance for the reader to pause."""
+    """The piece for :func:`image_of`."""
     try:
         for scrubbed in scrubbing(image):
-            if scrubbed is None:
-                yield b""
-            else:
-                whole = yield from large_piece(name, scrubbed)
-                yield from database_chunks(image, whole)
+            if scrubbed is not None:
+                yield from database_chunks(image, piece(name, scrubbed))
     except Exception as error:
         raise unwritable(service, name, "is damaged", error) from error

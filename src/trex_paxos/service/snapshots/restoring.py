@@ -59,8 +59,6 @@ class StoredObjects:
         """If so, the table is freed while the instance grows."""
         self.numbers: Mapping[int, int] = {}
         """Of the objects in the newest instance, by their ids."""
-        self.blanks: list[object] = []
-        """Those of them that no hook has made."""
 
 
 Loaded: TypeAlias = dict[str, Any] | StoredObjects | bytes
@@ -184,7 +182,7 @@ def _read_objects(migrator: Migrator, stored: StoredObjects) -> Steps[tuple[obje
         if isinstance(error, UnwritableError):
             raise MisreadError(f"after the @migration function, {error}") from error
         raise
-    stored.numbers, stored.blanks = reader.numbers, reader.blanks
+    stored.numbers = reader.numbers
     return instance, digest
 
 

@@ -20,7 +20,7 @@ from trex_paxos.service.definition.context import with_room
 from trex_paxos.service.definition.databases import load_pages
 from trex_paxos.service.definition.service import Service, why_unannotated
 from trex_paxos.service.snapshots.changes.record import MisreadError, example_for, way_on
-from trex_paxos.service.snapshots.pieces import database_pieces, large_piece, unwritable
+from trex_paxos.service.snapshots.pieces import database_pieces, piece, unwritable
 from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.containers import DICTS
 from trex_paxos.service.values.factories import same_factory
@@ -129,27 +129,26 @@ def _told(service: Service, instance: object, name: str, fault: Unfaithful, fail
 def pieces_of(
     service: Service, parts: Iterable[TypedPart], *, is_below_6: bool = False
 ) -> Iterator[bytes]:
-    """The piece for each part. An empty chunk is a chance for the reader to pause. A bucket
-    ``is_below_6`` if it moves below that feature level. Raises ``StateUnwritable``."""
+    """The piece for each part. A bucket ``is_below_6`` if it moves below that feature level.
+    Raises ``StateUnwritable``."""
     for name, data in in_order(parts):
-        yield b""
         if (codec := service.attributes[name]) is None:
             yield from database_pieces(service, name, data)
-        elif data:
+        else:
             if is_below_6 and not codec.kind.is_plain:
                 _check_below_6(f"{service.cls.__name__}.{name}", codec, data)
-            whole = yield from large_piece(name, data, codec.fields)
-            yield whole
+            yield piece(name, data, codec.fields)
 
 
 def in_order(parts: Iterable[TypedPart]) -> Iterator[tuple[str, bytes]]:
-    """``parts``, with the runs of each large set merged. Empty data is only a chance to pause."""
+    """``parts``, with the runs of each large set merged."""
     for name, group in groupby(parts, key=lambda part: part.name):
         runs = []
         for _, data in group:
-            if not isinstance(data, bytes):
+            if isinstance(data, bytes):
+                yield name, data
+            else:
                 runs.append(ranked(data))
-            yield name, data if isinstance(data, bytes) else b""
         merged = heapq.merge(*runs, key=lambda each: each.rank)
         while items := [each.value for each in islice(merged, PIECE_ITEMS)]:
             yield name, encode_unsorted(items)

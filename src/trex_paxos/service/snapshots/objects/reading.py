@@ -111,8 +111,6 @@ class ObjectReader:
         self._made = {kind: [_UNMADE] * len(rows) for kind, rows in table.rows.items()}
         self.numbers: Final = _Numbers(self._made[OBJECT])
         """After the last step: of each object, by its id."""
-        self.blanks: Final[list[object]] = []
-        """The objects that were made empty, and not by a hook."""
         self._to_migrate: dict[_Key, Shape] = {}
         """The objects that the hook has yet to make."""
         self._waiting: dict[_Key, list[_Step]] = {}
@@ -308,8 +306,7 @@ class ObjectReader:
             if fault or info is None:
                 self._to_migrate[key] = shape
             elif shape.base not in ("tuple", "frozenset"):
-                self.blanks.append(info.blank())
-                self._put(key, self.blanks[-1])
+                self._put(key, info.blank())
 
     def _begin_and_free(self, key: _Key, row: list[Any]) -> None:
         self._begin(key, row)
