@@ -284,7 +284,7 @@ class ObjectKind(ValueKind):
         return new
 
     def _have_only_fields(self, column: Column) -> bool:
-        """Whether surely no object has another attribute, so that none needs a closer look."""
+        """Whether surely no object has another attribute, so that none needs a closer check."""
         if self._slots:
             return False
         if not self._has_dict:
@@ -425,14 +425,14 @@ class ObjectKind(ValueKind):
     def _others_by_hook(self, new: object, hook: Callable[[object], object]) -> dict[str, object]:
         """An older program or class wrote the fields alone, and left the other attributes to the
         hook. It runs on a copy, so that it cannot change a field."""
-        spare = copy.copy(new) if self._has_flat_fields else _deep_copy(new)
+        twin = copy.copy(new) if self._has_flat_fields else _deep_copy(new)
         try:
-            hook(spare)
+            hook(twin)
         except MemoryError:
             raise
         except Exception:  # noqa: BLE001, S110 - it may refuse what a command has made of a field
             pass
-        return self._others_of(spare)
+        return self._others_of(twin)
 
     @cached_property
     def _has_flat_fields(self) -> bool:
