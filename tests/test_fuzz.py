@@ -95,6 +95,7 @@ KNOWN = {
     },
     "voters/storage/results.py": None,  # entries of a fixed size, each with a checksum
     "src/trex_paxos/service/calls/meaning.py": None,  # what its own voter wrote
+    "src/trex_paxos/service/calls/origin.py": "service.",
     "src/trex_paxos/service/snapshots/pieces.py": "service.",
     "src/trex_paxos/service/snapshots/objects/table.py": "objects.",
     "src/trex_paxos/service/calls/kept_calls.py": "objects.",

@@ -10,8 +10,8 @@ The files are never synced. They survive the end of the process, but a power fai
 tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
 So a failed read or write is only logged.
 
-Two *notes* lie beside them: ``meaning`` describes the class of the last run (``service.meaning``),
-and ``code`` the code that ran each slot (``service.replays.code``).
+Three *notes* lie beside them: ``meaning`` describes the class of the last run, ``versions`` its
+Python and libraries, and ``code`` the code that ran each slot. See ``service.calls``.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ from trex_paxos.voters.storage.disk import Disk, write_all
 RESULTS_FOLDER: Final = "results"
 MEANING_FILE: Final = "meaning"
 CODE_FILE: Final = "code"
+VERSIONS_FILE: Final = "versions"
+_NOTES: Final = (MEANING_FILE, CODE_FILE, VERSIONS_FILE)
 FILE_SLOTS: Final = 1 << 14
 ENTRY_BYTES: Final = 16
 _BODY: Final = struct.Struct(">8sI")
@@ -60,7 +62,7 @@ class ResultFiles:
         found = self.copy() if copy is None else copy
         self._earlier = {int(name): data for name, data in found.items() if name.isdecimal()}
         """The files as earlier runs left them, by first slot."""
-        self.notes: Final = {name: found.get(name, b"") for name in (MEANING_FILE, CODE_FILE)}
+        self.notes: Final = {name: found.get(name, b"") for name in _NOTES}
         """The notes as the last run left them; empty if they are unknown."""
         self._unwritten: dict[str, bytes] = {}
         ends = (first + len(data) // ENTRY_BYTES for first, data in self._earlier.items())
@@ -72,7 +74,7 @@ class ResultFiles:
         found = {}
         try:
             for name in self._names():
-                if name.isdecimal() or name in (MEANING_FILE, CODE_FILE):
+                if name.isdecimal() or name in _NOTES:
                     found[name] = (self._folder / name).read_bytes()
         except OSError as error:
             self._failed(error)

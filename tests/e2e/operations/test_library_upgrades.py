@@ -198,6 +198,11 @@ async def check_journal_of_a_crash(deployment):
     source.write_text(source.read_text().replace("return owner +", "return 'x' + owner +"))
     code, found = await deployment.rehearse(f"{FIRST} --from salvaged")
     assert code == 1 and "other results: `add` in slot" in found["faults"][0], found
+    metadata = source.parent / "lib-2.5/uhashring-2.5.dist-info/METADATA"
+    metadata.write_text(metadata.read_text().replace("2.5", "2.6"))
+    words = ("-m", "trex_paxos.voters", "run", "--id", str(leader), "--service")
+    said = await deployment.refusal("2.5", *words, "placement:Placement")
+    assert "other results" in said and "uhashring was 2.5 then, and is 2.6 now" in said, said
 
 
 async def test_a_cluster_of_0_3_0_is_asked_for_its_commands(tmp_path):

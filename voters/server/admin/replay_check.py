@@ -29,11 +29,12 @@ from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import Kind, OutcomeStatus
 from trex_paxos.service.calls.fingerprint import CodeHistory, parts_in_words
 from trex_paxos.service.calls.meaning import CallMeaning
+from trex_paxos.service.calls.origin import Origin, decode_origin, version_changes
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.storage.results import CODE_FILE, MEANING_FILE, ResultFiles
+from trex_paxos.voters.storage.results import CODE_FILE, MEANING_FILE, VERSIONS_FILE, ResultFiles
 
 SLOTS_NAMED: Final = 5
 """Maximum number of slots that a message names for each method."""
@@ -101,6 +102,7 @@ class ReplayCheck:
         machine = replica.machine
         cls = machine.service.cls if isinstance(machine, ServiceMachine) else type(machine)
         self._code = CodeHistory(cls, files.notes[CODE_FILE])
+        self._versions = machine.origin.versions if isinstance(machine, ServiceMachine) else {}
 
     def applied(self, slot: int, delivered: Delivered | None) -> bool:
         """Take the slot that the replica has just applied. Returns False if its result differs."""
@@ -152,7 +154,9 @@ class ReplayCheck:
     def record_meaning(self, snapshot_slot: int) -> None:
         """Keep the meaning and the code of this run for the next, once the voter starts."""
         code = self._code.continued(snapshot_slot, self._replica.applied)
-        self.files.keep_notes({MEANING_FILE: self._meaning, CODE_FILE: code})
+        versions = Origin(self._versions).encode() if self._versions else b""
+        notes = {MEANING_FILE: self._meaning, CODE_FILE: code, VERSIONS_FILE: versions}
+        self.files.keep_notes(notes)
 
     @property
     def doubt(self) -> str:
@@ -202,4 +206,8 @@ class ReplayCheck:
             parts.append(f"`{method}` in slot{'s' if slots[1:] else ''} {named}")
         if parts and self._watch is not None:
             parts += self._watch.found.values()
-        return "; ".join([*parts, *self._changes])
+        parts += self._changes
+        last = decode_origin(self.files.notes[VERSIONS_FILE]).versions
+        for package, old, new in version_changes(last, self._versions):
+            parts.append(f"{package} was {old or 'absent'} then, and is {new or 'absent'} now")
+        return "; ".join(parts)

@@ -122,7 +122,7 @@ def _misread_arguments(method: Method, old: StoredCommand) -> Iterator[str]:
             yield f"the default of {name!r} in {method.title} has changed"
     for name in sorted(method.required.difference(old.arguments)):
         yield f"the new argument {name!r} of {method.title} has no default"
-    with suppress(ValueError, LookupError):  # the layout is damaged
+    with suppress(ValueError, LookupError, TypeError, RecursionError):  # the layout is damaged
         yield from layout_of(method).faults(method.title, old.layout, is_newer=False)
 
 
