@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import enum
+import functools
 import inspect
 import types
 from collections.abc import Mapping
@@ -148,6 +149,19 @@ def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
             set_item(new, key, value)
     if state is not None:
         _set_state(new, state)
+        _share_annotations(new)
+
+
+def _share_annotations(new: object) -> None:
+    """``functools.update_wrapper`` gives each wrapper the very dict that its function has. With a
+    copy, a replica that has restarted would write other bytes than one that has not."""
+    attributes = vars(new) if isinstance(new, functools.partial) else {}
+    wrapped = attributes.get("__wrapped__")
+    stored = attributes.get("__annotations__")
+    if type(wrapped) is not types.FunctionType or type(stored) is not dict:
+        return
+    if stored == wrapped.__annotations__:
+        attributes["__annotations__"] = wrapped.__annotations__
 
 
 def _set_state(new: Any, state: Any) -> None:  # noqa: ANN401
