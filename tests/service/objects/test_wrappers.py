@@ -6,7 +6,7 @@ from tests.service.local import Local
 from trex_paxos.service import command
 
 
-def remind(number): ...
+def remind(number: int): ...
 
 
 class Jobs:

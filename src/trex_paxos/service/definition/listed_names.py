@@ -59,6 +59,8 @@ USUAL: Final = frozenset(
 )
 _ALIASES: Final[dict[object, str]] = {threading.Lock: "threading:Lock", weakref.ref: "weakref:ref"}
 """These call themselves by other names."""
+_ANNOTATE: Final = ".__annotate__"
+"""Since Python 3.14, ``update_wrapper`` copies this function in place of the annotations."""
 _AFTER_NEW_PYTHON: Final = (
     ". If only Python has changed, start once on the old Python and run `trex snapshot`"
 )
@@ -115,6 +117,10 @@ class Names:
         """The class or function with this name. Raises :class:`UnlistedError`."""
         if name in self._known:
             return self._known[name]
+        if name.endswith(_ANNOTATE):
+            function = self.find(name.removesuffix(_ANNOTATE))
+            if self.defines(function):
+                return getattr(function, _ANNOTATE[1:], None)
         module, path = self._parts(name)
         is_usual = f"{module}:{path.partition('.')[0]}" in USUAL
         if not is_usual and not self.is_listed(module):
