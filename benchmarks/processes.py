@@ -53,6 +53,12 @@ def resident_mib(pid: int, *, at_peak: bool = False) -> float:
     return int(text.partition("VmHWM:" if at_peak else "VmRSS:")[2].split()[0]) / 1024
 
 
+def own_mib(pid: int) -> float:
+    """The memory that a process shares with no other, such as a fork's copies of pages."""
+    text = Path(f"/proc/{pid}/smaps_rollup").read_text()
+    return int(text.partition("Private_Dirty:")[2].split()[0]) / 1024
+
+
 def forget_peak(pid: int) -> None:
     """Begin a new measurement of a process's peak of memory."""
     Path(f"/proc/{pid}/clear_refs").write_text("5")

@@ -7,7 +7,8 @@ calls     calls a second against `client.put` on the same cluster, with 1 and 64
           a client; and against PySyncObj, if a Python that has it is named
 refused   a call that raises against one that returns, with 200,000 objects
 pause     while all voters write snapshots: the longest wait of a call, the whole time, the leader's
-          peak of memory against what its live objects take, the longest turn of a loop, elections
+          peak of memory against what its live objects take, that of its other processes
+          together, the longest turn of a loop, elections
 query     a query at a read replica against the plain method
 replicas  the voters' processor time for a call with 200 read replicas against one
 
@@ -30,7 +31,14 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager
+from contextlib import (
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
 from functools import partial
 from itertools import product
 from multiprocessing.connection import Connection
@@ -44,7 +52,7 @@ from msgspec.structs import replace
 
 from benchmarks.limits import ProbedCluster, longest
 from benchmarks.listeners.read_replica import comparisons
-from benchmarks.processes import cpu_s, forget_peak, resident_mib
+from benchmarks.processes import cpu_s, forget_peak, own_mib, resident_mib, tree
 from benchmarks.unicast import START_S, told
 from benchmarks.voters.accounts import Accounts, ObjectAccounts, OverdrawnError
 from trex_paxos import connect, connect_service, open_replica
@@ -58,7 +66,6 @@ ROOT = Path(__file__).parents[2]
 VOTERS = 3
 CALLERS = (1, 64)
 OPENED_AT_ONCE = 2000
-SNAPSHOTS = 3
 DEADLINE_S = 600.0
 FORMS = {"typed": Accounts, "objects": ObjectAccounts}
 PACE_S = 0.05
@@ -313,6 +320,26 @@ async def refused(asked: argparse.Namespace) -> None:
             await compare("refused", turns, asked.rounds, **about)
 
 
+@asynccontextmanager
+async def watching_children(pid: int) -> AsyncIterator[list[float]]:
+    """Samples of the memory that a voter's descendants, with its archive, have of their own."""
+    samples: list[float] = []
+
+    def sample() -> None:
+        with suppress(OSError, IndexError):  # one has just ended
+            samples.append(sum(map(own_mib, tree(pid)[1:])))
+
+    async def watch() -> None:
+        while True:
+            await anyio.to_thread.run_sync(sample)
+            await anyio.sleep(5 * PACE_S)
+
+    async with anyio.create_task_group() as group:
+        group.start_soon(watch)
+        yield samples
+        group.cancel_scope.cancel()
+
+
 async def pause(asked: argparse.Namespace) -> None:
     """The longest turn while the state grows, and what it costs when all voters write it at the
     same time."""
@@ -325,7 +352,8 @@ async def pause(asked: argparse.Namespace) -> None:
                 await it.accounts.open(min(OPENED_AT_ONCE, objects - opened))
             filled_s, live_mib = time.monotonic(), resident_mib(pid) - empty_mib
             forget_peak(pid)
-            times = [await it.snapshots() for _ in range(SNAPSHOTS)]
+            async with watching_children(pid) as others_mib:
+                times = [await it.snapshots() for _ in range(asked.snapshots)]
             peak_mib = resident_mib(pid, at_peak=True) - empty_mib
             after = await it.client.driver.find_leader()
             output = "\n".join(it.cluster.voter(voter).output for voter in it.cluster.voter_ids)
@@ -333,6 +361,7 @@ async def pause(asked: argparse.Namespace) -> None:
         figures |= {name: median(each[name] for each in times) for name in times[0]}
         figures |= {"live_mib": live_mib, "peak_mib": peak_mib}
         figures["peak_ratio"] = peak_mib / max(live_mib, 1)
+        figures["others_ratio"] = max(others_mib) / max(live_mib, 1)
         periods = {"growing": (began_s, filled_s), "snapshots": (filled_s, time.monotonic())}
         for name, period in periods.items():
             wall_s, own_s = longest(output, *period)
@@ -370,6 +399,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.25, help="of a turn; replicas: twice")
     parser.add_argument("--refused-objects", type=int, default=200_000)
     parser.add_argument("--pause-objects", type=int, nargs="+", default=[100_000, 1_000_000])
+    parser.add_argument("--snapshots", type=int, default=3, help="for each line of pause")
     parser.add_argument("--forms", nargs="+", choices=FORMS, default=list(FORMS))
     parser.add_argument("--replicas", type=int, default=200)
     parser.add_argument(

@@ -5,9 +5,13 @@ import enum
 from collections import defaultdict, deque
 from contextlib import suppress
 from copy import copy
+from decimal import Decimal
+from pathlib import PurePath
+from uuid import UUID
 
 _ITEMS = (list, tuple, deque)
 _CONTAINERS = (*_ITEMS, dict, set)
+_STANDARD = (Decimal, dt.datetime, UUID, PurePath)
 
 
 def _is_object(value):
@@ -17,6 +21,8 @@ def _is_object(value):
 
 
 def _attributes(value):
+    if isinstance(value, _STANDARD):
+        return {"as text": str(value), **vars(value)}
     slots = [name for cls in type(value).__mro__ for name in getattr(cls, "__slots__", ())]
     names = {*slots, *getattr(value, "__dict__", ())} - {"__dict__", "__weakref__"}
     found = {name: getattr(value, name) for name in names if hasattr(value, name)}

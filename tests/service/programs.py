@@ -70,6 +70,26 @@ class Recent(OrderedDict): pass
 class Line(deque): pass
 class Pair(tuple): pass
 class Group(set): pass
+class Interned:
+    known = {}
+    def __new__(cls, name, it=None):
+        if name not in cls.known: cls.known[name] = attached(super().__new__(cls), name=name)
+        return cls.known[name]
+    def __init__(self, name, it=None): self.it = it
+    def __getnewargs__(self): return (self.name,)
+    def __getstate__(self): return {"it": self.it}
+class Only(Interned):
+    def __reduce__(self): return Only, ("only",), [self.it]
+    def __setstate__(self, state): (self.it,) = state
+class Dropping(Box):
+    note = None
+    def __getstate__(self): return {"it": self.it, "stamp": self.stamp}
+class Popping(Dropping):
+    def __getstate__(self): vars(self).pop("note", None); return vars(self)
+class Money(Decimal): pass
+class Moment(dt.datetime): pass
+class Ident(UUID): pass
+class Upload(PurePosixPath): pass
 def ring(box):
     box.it = [box.it, box]
     return box
@@ -129,6 +149,13 @@ WRAPPERS = (
     f"[{_NIGHT}, tzinfo=Summer()), @]",
 )
 """Odd values of a wide program, around any other value."""
+DELICATE = (
+    *("Interned('a', @)", "[Interned('b', @), Interned('b', 1)]", "Only('only', @)"),
+    *("Dropping(@)", "attached(Dropping(@), note=[1])", "attached(Popping(@), note=1)"),
+    *("attached(Money('1.50'), it=@)", "attached(Moment(2020, 1, 1), it=@)"),
+    *("attached(Ident(int=1), it=@)", "attached(Upload('a/b'), it=@)"),
+)
+"""More of those, which only a restore in another process can be trusted with."""
 DESCRIPTORS = (
     ["cents: int = Cents('_cents')"],
     ["cents: int = Cents('cents')"],
@@ -168,7 +195,7 @@ class Program:
         self.shapes = [self._held(3) for _ in range(self.chance.randint(1, 2))]
         lines = [f"IS_WIDE = {is_wide}", "class Shop:"]
         lines += ["    state_form = 'objects'"] * as_objects
-        lines += ["    not_state = ('HOOKS', 'SHARED')"] * is_wide
+        lines += ["    not_state = ('HOOKS', 'SHARED', 'known')"] * is_wide
         is_annotated = not as_objects or self._maybe()
         for at, shape in enumerate(self.shapes):
             text = shape.text if shape.first else f"{shape.text} | None"

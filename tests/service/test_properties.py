@@ -1,5 +1,9 @@
 """For random classes and calls, a restored replica is the live one, or TRex says otherwise."""
 
+import os
+import pickle
+import subprocess
+import sys
 from contextlib import suppress
 from random import Random
 
@@ -9,12 +13,12 @@ from hypothesis import strategies as st
 
 from tests.service.local import Local
 from tests.service.oracle import has_wrong_hook, seen
-from tests.service.programs import Program
+from tests.service.programs import DELICATE, Program
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
-from trex_paxos.service.snapshots import typed
+from trex_paxos.service.snapshots import state, typed
 
 HARMLESS = ("member_added", "field_added", "reordered")
 """The edits that a new version must be allowed."""
@@ -23,6 +27,14 @@ HARMLESS = ("member_added", "field_added", "reordered")
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
     monkeypatch.setattr(typed, "PIECE_ITEMS", 3)
+
+
+@pytest.fixture
+def without_forks(monkeypatch):
+    """The trial runs in this process, where the programs count the calls of their hooks. Thousands
+    of trials with forks would also take minutes."""
+    monkeypatch.setattr(state.StateWriter, "forks", False)
+    monkeypatch.setattr(state.Template, "process", lambda _: None)
 
 
 def use(program, module, local):
@@ -99,6 +111,40 @@ def check_wide(seed, odd, as_objects):
             assert back.snapshot() == live.snapshot()
 
 
+def delicate(seed):
+    return Program(seed, odd=0.08, is_wide=True, as_objects=seed % 2)
+
+
+def check_live_state(seed, written):
+    """Adds to ``written`` what a new process needs, and what it should find."""
+    program = delicate(seed)
+    live = Local(program.module().Shop, level=7)
+    for at, shape in enumerate(program.shapes):
+        code = shape.value()
+        for template in program.chance.choices(DELICATE, k=program.chance.randint(1, 3)):
+            code = template.replace("@", code)
+        live("run", f"self.a{at} = {code}")
+    before = repr(seen(live.machine.instance, True))
+    try:
+        snapshot = live.snapshot()
+    except StateUnwritable:
+        assert has_wrong_hook(live.machine.instance), seed
+    else:
+        is_warned = any("would lose" in text for text in live.machine.notices.texts)
+        written.append((seed, snapshot, before, is_warned))
+    assert repr(seen(live.machine.instance, True)) == before, seed
+
+
+def restore_all():
+    """In the new process. Each program gets a new module, and so new singletons."""
+    found = []
+    for seed, snapshot in pickle.load(sys.stdin.buffer):
+        back = Local(delicate(seed).module().Shop, level=7)
+        back.machine.restore(snapshot)
+        found.append(repr(seen(back.machine.instance, True)))
+    pickle.dump(found, sys.stdout.buffer)
+
+
 def check_versions(seed):
     """The live replica is one of the new version that has run all commands itself."""
     old, chance = Program(seed), Random(seed)
@@ -149,24 +195,27 @@ def for_seeds(check, count, *args):
     run()
 
 
-def sizes(quick):
-    long = pytest.param(20_000, marks=[pytest.mark.long, pytest.mark.computes], id="long")
+def sizes(quick, many=20_000):
+    long = pytest.param(many, marks=[pytest.mark.long, pytest.mark.computes], id="long")
     return pytest.mark.parametrize("count", [pytest.param(quick, id="quick"), long])
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_forks")
 @sizes(60)
 def test_what_is_supported_comes_back_without_an_alarm_or_a_hook(count):
     for_seeds(check_restore, count, 0.0)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_forks")
 @sizes(200)
 def test_any_state_comes_back_the_same_or_raises_the_alarm(count):
     for_seeds(check_restore, count, 0.08)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_forks")
 @sizes(40)
 @pytest.mark.parametrize("as_objects", [False, True], ids=["typed", "objects"])
 def test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly(count, as_objects):
@@ -174,6 +223,22 @@ def test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly
 
 
 @pytest.mark.slow
+@sizes(25, 1000)
+def test_a_snapshot_never_changes_the_live_state_and_a_new_process_gets_it_or_a_warning(count):
+    written = []
+    for_seeds(check_live_state, count, written)
+    answer = subprocess.check_output(
+        [sys.executable, "-c", f"from {__name__} import restore_all; restore_all()"],
+        input=pickle.dumps([each[:2] for each in written]),
+        env=os.environ | {"PYTHONHASHSEED": "random"},
+    )
+    for (seed, _, live, is_warned), back in zip(written, pickle.loads(answer), strict=True):
+        assert (back != live) == is_warned, seed
+    assert {each[-1] for each in written} == {False, True}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("without_forks")
 @sizes(130)
 def test_a_new_version_reads_the_same_state_or_is_refused(count):
     for_seeds(check_versions, count)

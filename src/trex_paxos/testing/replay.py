@@ -35,6 +35,7 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.snapshots.state import StateWriter
 from trex_paxos.service.values.packing import decode_untyped
 from trex_paxos.testing.class_source import ClassSource, load_class
 from trex_paxos.testing.outline import (
@@ -257,6 +258,7 @@ def _text_of_result(data: bytes) -> str:
 
 def _steps(job: ReplayJob, variant: int) -> Iterator[ReplayStep]:
     surroundings = Surroundings(variant)
+    StateWriter.forks = False
     try:
         cls = load_class(job.source)
         surroundings.enclose(cls)

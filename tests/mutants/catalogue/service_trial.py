@@ -22,8 +22,79 @@ _STRICT = _TRIAL + "the_trial_finds_what_a_codec_loses"
 _UNLISTED = "not self.is_listed(module):\n            raise self._unlisted(module, path)\n        "
 _COMPARING = "compare(record, side, is_strict=is_strict)"
 _TRUSTING = 'Findings("", [])'
+_HOOKS, _PROCESSES = "service/test_copy_hooks.py::test_", "service/test_trial_processes.py::test_"
+_ABORTED = _PROCESSES + "a_trial_that_is_aborted_does_not_count_and_is_no_failure_of_the_typed_form"
+_DESCRIPTORS = _PROCESSES + "no_child_holds_a_descriptor_of_its_parent"
+_REPLACED = (
+    _PROCESSES + "a_template_outlasts_signals_is_replaced_if_killed_and_ends_with_its_last_user"
+)
+_SINGLETON = _HOOKS + "no_snapshot_hash_or_check_restores_into_a_live_singleton"
+_LOSS = _HOOKS + "what_a_hook_loses_is_named_once_but_no_lock_logger_or_cache"
+_DECLARED = _HOOKS + "the_advised_declaration_ends_the_warning_also_for_subclasses"
+_LATE = _TRIAL + "a_form_that_fails_late_is_never_replaced_by_one_of_a_later_state"
+_RUN_HERE = "return function(self._service, *args)"
 
 _ROWS = {
+    "no trial or check restores next to live objects": (
+        (
+            "runs-here",
+            "snapshots/state.py",
+            "return worker.call(function, *args)",
+            _RUN_HERE,
+            _SINGLETON,
+        ),
+        (
+            "hashes-here",
+            "snapshots/state.py",
+            "hasher().call(_own_basis, data)",
+            "_own_basis(service, data)",
+            _SINGLETON,
+        ),
+    ),
+    "an aborted trial decides no form, and its processes hold and leave nothing": (
+        (
+            "abort-falls-back",
+            "snapshots/trial.py",
+            "if TrialAborted.is_cause_of(error):",
+            "if False:",
+            _ABORTED,
+        ),
+        (
+            "keeps-descriptors",
+            "snapshots/processes.py",
+            "os.dup2(nothing, descriptor)",
+            "pass",
+            _DESCRIPTORS,
+        ),
+        (
+            "dead-template",
+            "snapshots/processes.py",
+            " or not child.is_running",
+            "",
+            _REPLACED,
+            "TrialAborted",
+        ),
+        ("leaves-zombies", "snapshots/processes.py", "os.waitpid(pid, 0)", "pass", _REPLACED),
+    ),
+    "what a copy hook loses is named": (
+        ("trusts-hooks", "snapshots/verify/record.py", "self._with_hooks += alike", "pass", _LOSS),
+        ("asks-too-late", "snapshots/trial.py", "self.held = live.held", "pass", _LOSS),
+        (
+            "names-locks",
+            "snapshots/verify/attributes.py",
+            "exempt.add((type(each), name))",
+            "pass",
+            _LOSS,
+        ),
+        (
+            "any-declaration",
+            "snapshots/verify/attributes.py",
+            'any(f"{each}.{self.name}" in titles for each in self.classes)',
+            "bool(titles)",
+            _DECLARED,
+        ),
+        ("cache-by-chance", "snapshots/verify/views.py", "del vars(value)[name]", "pass", _LATE),
+    ),
     "a snapshot counts only if its restore is the same state": (
         ("is-taken-out", "snapshots/trial.py", _COMPARING, _TRUSTING, _WIDE),
         ("skips-a-bucket", "snapshots/trial.py", _COMPARING, _TRUSTING, _BUCKET),

@@ -24,6 +24,7 @@ import time
 import traceback
 import warnings
 import weakref
+from collections import deque
 from collections.abc import Callable, Collection, Generator
 from contextlib import suppress
 from contextvars import Context
@@ -290,6 +291,22 @@ class Worker(Child):
         self.send((function, args))
         result: _T = self.receive()
         return result
+
+
+class Unforked:
+    """Stands for a child whose work this process has done itself, and keeps what that has sent."""
+
+    waited_s = 0.0
+
+    def __init__(self) -> None:
+        self._messages: deque[object] = deque()
+        self.send: Final = self._messages.append
+        self.close: Final = self._messages.clear
+
+    def receiving(self) -> Generator[bytes, None, Any]:
+        """Returns the next message."""
+        yield b""
+        return self._messages.popleft()
 
 
 class Template:

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from trex_paxos.core.levels import OBJECTS_LEVEL
@@ -23,6 +23,7 @@ from trex_paxos.service.snapshots.processes import (
     Child,
     Template,
     TrialAborted,
+    Unforked,
     be_killed_first,
     worker_of,
 )
@@ -49,6 +50,10 @@ _templates: Final[WeakValueDictionary[Service, Template]] = WeakValueDictionary(
 class StateWriter:
     """Writes the states of one replica's instances, each after its trial. Its warnings go to
     ``notices``, or those about copy hooks to ``losses``. Make it before the first command."""
+
+    forks: ClassVar[bool] = True
+    """False only in a process that serves nobody and tries thousands of small states, as those of
+    ``check_deterministic`` do. Forks would make that many times slower."""
 
     def __init__(self, service: Service, notices: Notices, losses: Notices | None = None) -> None:
         self._service: Final = service
@@ -97,8 +102,11 @@ class StateWriter:
         finally:
             worker.close()
 
-    def _forked(self, work: Callable[[Trial, Channel], None]) -> Child:
+    def _forked(self, work: Callable[[Trial, Channel | Unforked], None]) -> Child | Unforked:
         """The fork waits for its reader. So queued snapshots do not work at the same time."""
+        if not self.forks:
+            work(Trial(self._service), done := Unforked())
+            return done
         template = self._template.process()
 
         def when_asked(channel: Channel) -> None:
@@ -109,7 +117,7 @@ class StateWriter:
         with self.capturing:
             return Child.forked(when_asked, [template.socket.fileno()])
 
-    def _capture(self, lives: list[LiveState], trial: Trial, channel: Channel) -> None:
+    def _capture(self, lives: list[LiveState], trial: Trial, channel: Channel | Unforked) -> None:
         """In the fork."""
         for live in lives:
             chunks, passed = trial.run(live, may_fall_back=self.may_fall_back)
@@ -117,7 +125,7 @@ class StateWriter:
             for chunk in chunks:
                 channel.send(chunk)
 
-    def _received(self, child: Child) -> Iterator[bytes]:
+    def _received(self, child: Child | Unforked) -> Iterator[bytes]:
         passed, variables, count = yield from child.receiving()
         for title, warning in variables.items():
             self._notices.add(title, warning)
@@ -161,7 +169,7 @@ class StateWriter:
         service = self._service
         snapshots = [_own_snapshot(service, each) for each in instances]
 
-        def verify(trial: Trial, channel: Channel) -> None:
+        def verify(trial: Trial, channel: Channel | Unforked) -> None:
             for instance, data in zip(instances, snapshots, strict=True):
                 compared = None if self._has_own_difference else instance
                 channel.send(trial.run_own(service, compared, data))
@@ -185,7 +193,7 @@ class StateWriter:
         return _in_turn(child, list(map(chunks, snapshots)))
 
 
-def _in_turn(child: Child, sources: list[Iterator[bytes]]) -> list[Iterator[bytes]]:
+def _in_turn(child: Child | Unforked, sources: list[Iterator[bytes]]) -> list[Iterator[bytes]]:
     """``sources``, of which the first lets ``child`` begin. It ends with the last, or when the
     reader stops."""
 

@@ -245,9 +245,10 @@ def _forms_for(live: LiveState, *, may_fall_back: bool) -> Iterator[_Form]:
 
 
 class Trial:
-    """The trial of all states in one snapshot, by workers of the process ``template``."""
+    """The trial of all states in one snapshot, by workers of the process ``template``. For a
+    service in its place, this process restores them."""
 
-    def __init__(self, template: Child) -> None:
+    def __init__(self, template: Child | Service) -> None:
         self._template = template
         self._worker: Worker | None = None
 
@@ -287,6 +288,11 @@ class Trial:
 
     def _ask(self, function: Callable[..., _T], *args: object) -> _T:
         """A failed restore may have changed variables of modules, so its worker ends."""
+        if isinstance(self._template, Service):
+            try:
+                return function(self._template, *args)
+            finally:
+                _restored.clear()
         worker, self._worker = self._worker or worker_of(self._template), None
         try:
             answer = worker.call(function, *args)

@@ -118,6 +118,8 @@ def _reduced(value: object) -> tuple[object, ...]:
     if isinstance(reduced, str):
         return reduced, None, None, None, None
     make, arguments, state, items, entries = (*reduced, None, None, None)[:5]
+    if type(state) is dict and not state:  # vars() gives an exception a dict that it did not have
+        state = None
     return make, arguments, state, items and list(items), entries and list(entries)
 
 
