@@ -205,6 +205,7 @@ async def check_journal_of_a_crash(deployment):
     assert "other results" in said and "uhashring was 2.5 then, and is 2.6 now" in said, said
 
 
+@pytest.mark.long
 async def test_a_cluster_of_0_3_0_is_asked_for_its_commands(tmp_path):
     release = environment_of(check_out(FOURTH, tmp_path / "release"))
     source = (ROOT / "examples" / "accounts.py").read_text()
