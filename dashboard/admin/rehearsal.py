@@ -22,6 +22,7 @@ from trex_paxos.service.calls.origin import (
     decode_origin,
     misread_calls,
     origin_of,
+    outdated_attributes,
     version_changes,
 )
 from trex_paxos.service.definition.service import service_of
@@ -37,20 +38,34 @@ WayBack: TypeAlias = Literal["yes", "until_raise", "unknown", "no"]
 
 _WAYS_BACK: Final[tuple[WayBack, ...]] = ("yes", "until_raise", "unknown", "no")
 """From the best to the worst."""
-_EFFECTS: Final = {"added": "added", "migrated": "changed", "removed": "lost", "dropped": "lost"}
+_EFFECTS: Final = {
+    "added": "added",
+    "renamed": "renamed",
+    **dict.fromkeys(("migrated", "converted", "edited"), "changed"),
+    **dict.fromkeys(("removed", "dropped"), "lost"),
+}
+_PLAIN_DATA: Final = (
+    "What your methods expect inside plain dicts and lists. The object form has no types for that"
+)
+_IDLE_HOOK: Final = (
+    "The @migration function was never asked, because nothing stored looks unfit. To convert what "
+    "is inside plain dicts and lists, mark it @migration(always=True)"
+)
 
 
 class Rehearsed(msgspec.Struct):
     """What a rehearsal has found. Its fields are the keys of the JSON.
 
     The code ``starts`` if there are no ``faults``. ``calls`` says how it would misread calls that
-    the old code accepts, so that the two must not run side by side. ``unchecked`` says what the
-    backups cannot show.
+    the old code accepts, so that the two must not run side by side. ``outdated`` are attributes
+    that it would load with another class than it expects. ``unchecked`` says what the backups
+    cannot show.
     """
 
     starts: bool = False
     faults: list[str] = []
     calls: list[str] = []
+    outdated: list[str] = []
     versions: list[dict[str, str | None]] = []
     changes: list[dict[str, object]] = []
     way_back: WayBack = "unknown"
@@ -77,6 +92,10 @@ class Rehearsal:
         """The number of objects, by class, attribute, effect, and whether the hook did it."""
         self._ways_back: Final[set[WayBack]] = set()
         self._buckets: Final[set[int]] = set()
+        service = self._service
+        self._has_objects: Final = not service.has_own_snapshot and (
+            service.asks_for_objects or not service.attributes.keys() >= {*service.initial.declared}
+        )
 
     def add(self, seed: Seed, commands: Mapping[str, StoredCommand] | None = None) -> bytes:
         """Rehearse against one backup. ``commands`` are those of its cluster, for a backup that
@@ -114,6 +133,11 @@ class Rehearsal:
         if self._service.keys and (missing := BUCKETS - len(self._buckets)):
             text = f"{missing} of the {BUCKETS} buckets are in none of these groups. Name all"
             _extend(found.unchecked, text)
+        if self._has_objects:
+            _extend(found.unchecked, _PLAIN_DATA)
+            hook = self._service.migration
+            if hook and not hook.always and not any(by_hook for *_, by_hook in self._changes):
+                _extend(found.warnings, _IDLE_HOOK)
         return found
 
     def _started(
@@ -132,12 +156,14 @@ class Rehearsal:
         written, state = _next_backup(seed, done, machine)
 
         for change, count in changes.items():
-            by_hook = change.action in ("migrated", "removed")
+            by_hook = change.action in ("migrated", "renamed", "removed")
             self._changes[change.cls, change.attribute, _EFFECTS[change.action], by_hook] += count
         is_same = not commands_in(merged.values) and split_state(state)[2] == stored
         self._ways_back.add(self._way_back(head, changes, is_same=is_same))
         if isinstance(machine, ShardedMachine):
             self._note_buckets(seed, machine)
+        if self._has_objects:
+            self._note_outdated(head, machine)
         return written
 
     def _compare_origin(self, head: StateHead | None, known: Mapping[str, StoredCommand]) -> None:
@@ -164,10 +190,15 @@ class Rehearsal:
         is_newer = self._service.level_known > old.level_known
         if is_same and not changes and old.layout == self._service.layout.data:
             return "until_raise" if is_newer else "yes"
-        if not changes:
+        actions = {change.action for change in changes} - {"edited"}  # an edit goes both ways
+        if not actions:
             return "unknown"
-        has_only_added = all(change.action == "added" for change in changes)
-        return "until_raise" if is_newer and has_only_added else "no"
+        return "until_raise" if is_newer and actions == {"added"} else "no"
+
+    def _note_outdated(self, head: StateHead | None, machine: ServiceMachine) -> None:
+        old, held = decode_origin(head.origin if head else b""), machine.instance
+        for instance in held.instances.values() if self._service.keys else [held]:
+            _extend(self._found.outdated, *outdated_attributes(self._service, instance, old))
 
     def _note_buckets(self, seed: Seed, machine: ShardedMachine) -> None:
         held = machine.instance

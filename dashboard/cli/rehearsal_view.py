@@ -34,18 +34,20 @@ def show_rehearsal(service: str, found: Rehearsed, *, is_after_stop: bool) -> No
     """Print ``found``, which is of the class ``service``."""
     if not found.starts:
         _line(f"{service} would not start.")
+    elif found.outdated:
+        _line(f"{service} would start, but its calls may fail on the stored state.")
     elif found.calls and not is_after_stop:
         _line(f"{service} would start only after a stop of the whole cluster. {_SIDE_BY_SIDE}")
     else:
         _line(f"{service} would start.")
-    for text in (*found.faults, *found.calls):
+    for text in (*found.faults, *found.outdated, *found.calls):
         _line(f"- {text}")
     for each in found.versions:
         _line(f"Version of {each['package']}: {each['old'] or 'none'} -> {each['new'] or 'none'}")
     if found.starts:
         if found.changes:
             show(found.changes, False)
-        else:
+        elif not found.outdated:
             _line("No attribute would be added, changed or lost.")
         _line(_WAYS_BACK[found.way_back])
         _line(_CLEAN_STOP)

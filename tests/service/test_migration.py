@@ -6,6 +6,7 @@ import pytest
 
 from tests.service.groups import BUCKET, KEY, LocalGroup
 from tests.service.versions import SHOP, upgraded, version, with_hook  # noqa: F401
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
@@ -66,7 +67,7 @@ def test_a_field_is_renamed(version, form, head):
     changes = same_as_new(
         version, old, old.replace("user", "owner"), [ANN], shops_for(form), RENAME
     )
-    assert changes == {Change("removed", "It", "user"): 2, Change("migrated", "It", "owner"): 2}
+    assert changes == {Change("renamed", "It", "user -> owner"): 2}
 
 
 @both_forms
@@ -140,7 +141,7 @@ def test_an_attribute_of_the_service_is_renamed_with_a_field_within_it(version, 
     hook = f'old.rename("held", "kept")\n{RENAME}'
     codes = [MANY_VALUES, MANY_VALUES.replace("held", "kept")]
     changes = same_as_new(version, DATA, OWNED, codes, (old, new.replace("held", "kept")), hook)
-    assert changes[Change("migrated", "Shop", "kept")] == 1
+    assert changes[Change("renamed", "Shop", "held -> kept")] == 1
 
 
 def test_a_large_attribute_moves_into_a_new_object(version):
@@ -387,3 +388,103 @@ def test_a_harmless_refactoring_is_accepted(version, old, new):
 def test_an_unchanged_class_takes_attributes_that_only_data_names(version):
     source = LATER + "    def close(self):\n        self.closed = True\n"
     assert upgraded(version, source, source, ANN + "; self.held[0].extra = 1").held[0].extra == 1
+
+
+# --- a __setstate__ that a class has got since ----------------------------------------------
+
+OTHER_KEYS = """
+    def __getstate__(self):
+        return {"u": self.user, "c": self.cents}
+    def __setstate__(self, state):
+        self.user, self.cents = state.get("u"), state.get("c", 0)
+"""
+
+
+def hinted(version, old, new, code, shops, words):
+    """The instance after the hook that the refusal with these ``words`` suggests."""
+    with pytest.raises(StateError, match=words) as refusal:
+        upgraded(version, old, new, code, shops)
+    line = re.findall(r"@migration, as in `(.*?)`", str(refusal.value))[0]
+    return upgraded(version, old, new, code, (shops[0], with_hook(line, shops[1])))
+
+
+def test_a_new_setstate_that_expects_other_keys_does_not_wipe_the_objects(version):
+    shop = hinted(version, PLAIN, PLAIN + OTHER_KEYS, ANN, (SHOP, SHOP), "would lose user")
+    assert [each.user for each in shop.held] == ["ann", "bob"]
+
+
+@pytest.mark.parametrize(
+    ("line", "action"),
+    [
+        ("self.user, self.cents = state['user'].title(), state['cents']", "converted"),
+        ("self.cents, self.all = 0, list(state.values())", "converted"),
+        ("vars(self).update({k: v for k, v in state.items() if k not in GONE})", "dropped"),
+    ],
+)
+def test_what_a_new_setstate_does_on_purpose_is_recorded(version, line, action):
+    new = f"GONE = ('user',)\nclass It:\n    def __setstate__(self, state):\n        {line}\n"
+    if "title" in line:
+        new += "    def __init__(self):\n        self.user = self.cents = 0\n"
+    else:
+        new += "    cents = user = 0\n"
+    with recording() as changes:
+        upgraded(version, PLAIN, new, ANN)
+    assert changes == {Change(action, "It", "user"): 2}
+
+
+# --- what does not look unfit ---------------------------------------------------------------
+
+
+def always(lines):
+    return with_hook(lines).replace("@migration", "@migration(always=True)")
+
+
+def test_a_hook_that_is_always_asked_converts_plain_dicts_once(version):
+    hook = """held = old.attributes["held"]
+if held and type(held[0]) is dict:
+    old.attributes["held"] = [It(**each) for each in held]
+    return old"""
+    before = version("")
+    before("run", "self.held = [{'user': 'ann'}]")
+    data, after = before.snapshot(), version(DATA, always(hook))
+    with recording() as changes:
+        after.machine.restore(data)
+        after.machine.restore(after.snapshot())
+    assert after.machine.instance.held[0].user == "ann"
+    assert changes == {Change("migrated", "Shop", "held"): 1}
+
+
+def test_a_hook_that_would_convert_at_each_restore_fails_the_trial(version):
+    shop = version(
+        "", always('old.attributes["held"] = (old.attributes["held"] or 0) * 2 or None\nreturn old')
+    )
+    shop("run", "self.held = 1")
+    with pytest.raises(StateUnwritable, match="held"):
+        shop.snapshot()
+
+
+# --- the advice in a refusal ----------------------------------------------------------------
+
+GIFT = "@dataclass\nclass Gift:\n    to: str\n"
+ENUM = "It = enum.Enum('It', 'NEW PAID')\n"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "value", "words"),
+    [
+        (ENUM, ENUM.replace("NEW PAID", "PAID NEW"), "It.NEW", "It.NEW is stored as 1"),
+        (f"class It(NamedTuple):\n{FIELDS}", DATA, "It('ann')", "another kind of class"),
+        (DATA, DATA.replace("It", "Sale"), "It('ann')", "Unless you have renamed It"),
+    ],
+)
+def test_the_example_for_a_changed_class_works(version, old, new, value, words):
+    types = ("list[It | Gift]", "list[Sale | Gift]") if "Sale" in new else ("list[It]",)
+    shops = shops_for("typed", *types)
+    (found,) = hinted(version, old + GIFT, new + GIFT, f"self.held = [{value}]", shops, words).held
+    assert (found.name if old == ENUM else found.user) in ("NEW", "ann")
+
+
+@both_forms
+def test_a_refusal_does_not_guess_among_several_names(version, form):
+    with pytest.raises(StateError, match="gone: user, cents; new: owner, price"):
+        upgraded(version, DATA, OWNED.replace("cents", "price"), ANN, shops_for(form))

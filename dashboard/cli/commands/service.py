@@ -243,7 +243,8 @@ def rehearse(
     It restores the state in this process, runs the migration hook, and tries the next snapshot. It
     lists what would be added, changed or lost, and changes nothing. A cluster needs the role admin.
 
-    Exit code 1: a voter would not start, or could not run beside those with the old code.
+    Exit code 1: a voter would not start, would keep an outdated attribute, or could not run
+    beside those with the old code.
     """
     import msgspec
 
@@ -257,7 +258,7 @@ def rehearse(
             show_json(msgspec.to_builtins(found))
         else:
             show_rehearsal(service, found, is_after_stop=is_after_stop)
-    if not found.starts or (found.calls and not is_after_stop):
+    if found.outdated or not found.starts or (found.calls and not is_after_stop):
         raise typer.Exit(REFUSED)
 
 

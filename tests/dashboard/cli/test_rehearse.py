@@ -108,7 +108,7 @@ def test_the_rename_of_the_guide_is_refused_then_listed_and_has_a_way_back(shop,
 
     code, found = rehearsed(new := shop(form, rename, more=HOOK), "--out", "next")
     assert (code, found["way_back"]) == (0, "no")
-    assert changes(found) == {("Order", "user", "lost", 3), ("Order", "owner", "changed", 3)}
+    assert changes(found) == {("Order", "user -> owner", "renamed", 3)}
     shown = Ran("service", "rehearse", new, "--from", "backup").out
     assert "would start" in shown and "owner" in shown and "secret" not in shown
 
@@ -180,6 +180,54 @@ def test_it_says_what_a_backup_cannot_show(shop):
     diaries = "tests.service.groups:Diaries"
     assert "256 of the 256 buckets" in str(rehearsed(diaries, backup="b")[1]["unchecked"])
     assert "buckets" not in str(rehearsed(diaries, "--from", "a", backup="b")[1]["unchecked"])
+
+
+def holding(value):
+    """The edit for a class in the object form with one more attribute."""
+    return "self.orders = []", f"self.orders, self.more = [], {value}"
+
+
+OBJECTS = "    state_form = 'objects'\nfrom collections import defaultdict\n"
+TO_DEFAULTDICT = """
+    @migration(always=True)
+    def migrate(old):
+        if old.name == "Shop" and type(old.attributes["more"]) is dict:
+            old.attributes["more"] = defaultdict(list, old.attributes["more"])
+            return old
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", [ORIGIN_LEVEL - 1, ORIGIN_LEVEL])
+def test_another_container_in_init_is_no_success_until_the_hook_converts_it(shop, level):
+    save(with_orders(shop(holding("{}"), more=OBJECTS), level))
+    new = holding("defaultdict(list)")
+    code, found = rehearsed(shop(new, more=TO_DEFAULTDICT.replace("(always=True)", "") + OBJECTS))
+    assert code == 1 and "Shop.more would stay a dict" in found["outdated"][0]
+    assert "never asked" in str(found["warnings"]) and "plain dicts" in str(found["unchecked"])
+    code, found = rehearsed(shop(new, more=TO_DEFAULTDICT + OBJECTS))
+    assert (code, changes(found), found["warnings"]) == (0, {("Shop", "more", "changed", 1)}, [])
+
+
+@pytest.mark.slow
+def test_a_command_may_have_replaced_a_container(shop):
+    replacing = "return len(", "self.more = []; return len("
+    save(with_orders(service := shop(holding("{}"), replacing, more=OBJECTS)))
+    assert rehearsed(service)[0] == 0
+
+
+@pytest.mark.slow
+def test_an_edited_closure_is_listed_and_one_with_swapped_variables_is_refused(shop):
+    def with_lambda(variables, body):
+        scale = f"def scale({variables}):\n    return lambda v: {body}"
+        return shop(holding("scale(2, 3)"), more=OBJECTS + scale)
+
+    save(with_orders(old := with_lambda("a, b", "v * a + b")))
+    assert rehearsed(old)[1]["changes"] == []
+    code, found = rehearsed(with_lambda("a, b", "v * a - b"))
+    assert (code, changes(found)) == (0, {("scale.<locals>.<lambda>", "", "changed", 1)})
+    code, found = rehearsed(with_lambda("b, a", "v * b + a"))
+    assert code == 1 and "like the stored one" in found["faults"][0]
 
 
 def test_out_overwrites_nothing(shop):

@@ -26,6 +26,12 @@ _GUARDS = {
             _TEST + "equal_values_do_not_become_one_object_when_their_class_is_no_longer_frozen",
         ),
         ("lost-field", _CLASSES, "is_gone:", _MISREAD),
+        (
+            "wiped",
+            _MIGRATING,
+            "not is_kept and name",
+            _TEST + "a_new_setstate_that_expects_other_keys_does_not_wipe_the_objects",
+        ),
         ("hidden", _CLASSES, "not is_position and (why", _UNSEEN),
         ("renamed-by-newer", _STATE, "lacking and (unknown", _WAY_BACK),
         ("retyped", _VALUES, "name in numbers and self._layout", _RETYPED),

@@ -15,6 +15,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service.definition.class_info import class_info_of
+from trex_paxos.service.definition.initial_state import can_change
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.definition.versions import named_versions
@@ -38,10 +40,12 @@ class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
-    """The ``versions`` by package, and the ``commands`` by name. Both are empty if unknown."""
+    """The ``versions`` by package, and the ``commands`` by name. ``classes`` names the class of
+    each attribute of a new instance. All are empty if unknown."""
 
     versions: dict[str, str] = {}
     commands: dict[str, StoredCommand] = {}
+    classes: dict[str, str] = {}
 
     def encode(self) -> bytes:
         """The bytes for ``StateHead.origin``."""
@@ -74,7 +78,32 @@ def origin_of(service: Service) -> Origin:
     return Origin(
         named_versions(service.cls, service.state_packages, classes),
         {method.name: _stored(method) for method in methods if method.is_command},
+        {name: type(value).__qualname__ for name, value in _initial_values(service).items()},
     )
+
+
+def _initial_values(service: Service) -> dict[str, object]:
+    if service.has_own_snapshot:
+        return {}
+    initial = service.initial
+    return {name: getattr(initial.instance, name, None) for name in initial.declared}
+
+
+def outdated_attributes(service: Service, instance: object, old: Origin) -> Iterator[str]:
+    """The attributes of a restored ``instance`` that lack the class which ``__init__`` gives them
+    now. If the ``old`` code gave them that too, a command has replaced it, and that is no fault."""
+    for name, value in _initial_values(service).items():
+        new, held, was = type(value), type(getattr(instance, name, value)), old.classes.get(name)
+        if held is new or was == new.__qualname__:
+            continue
+        are_containers = class_info_of(new).base and class_info_of(held).base
+        if are_containers or (was == held.__qualname__ and can_change(value)):
+            doubt = ". If the old __init__ did so too, run `trex upgrade raise`, and rehearse again"
+            yield (
+                f"{service.cls.__name__}.{name} would stay a {held.__name__}, but __init__ makes a "
+                f"{new.__name__}. Convert it in a function that is marked @migration(always=True)"
+                f"{'' if old.classes else doubt}"
+            )
 
 
 def layout_of(method: Method) -> StateLayout:

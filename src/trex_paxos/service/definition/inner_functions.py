@@ -8,6 +8,7 @@ a module without source. The order of the functions is no name, because an edit 
 from __future__ import annotations
 
 import ast
+import copy
 import dis
 import gc
 import hashlib
@@ -16,6 +17,7 @@ import re
 import types
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
+from itertools import islice, permutations
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
@@ -29,6 +31,8 @@ _COMPREHENSION: Final = re.compile(r"<(list|set|dict)comp>\.")
 """A step of a qualified name that Python 3.12 has dropped."""
 _TABLE_MAX: Final = 1000
 """A larger container in a module is data, and is not searched for functions."""
+_ORDERS_MAX: Final = 720
+"""Of a function's variables, which are tried for a swap. These are all orders of six."""
 _WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "default_factory")
 """The attributes in which decorators and fields keep a function."""
 
@@ -38,6 +42,7 @@ class InnerFunctions:
 
     def __init__(self, module: types.ModuleType, source: bytes) -> None:
         self._source = source
+        self._swapped: dict[int, set[str]] = {}
         # What 0.3.0 did not find is named last, so that the others keep their names.
         first = sorted(_codes_in(module, ()), key=_position)
         known = set(map(id, first))
@@ -61,6 +66,8 @@ class InnerFunctions:
             same = [it for it in alike if self._checksums[id(it)] == checksum]
             if same:  # any of them would do
                 return next((it for it in same if it is _exactly(name, self._by_name)), same[0])
+            if any(checksum in self._checksums_if_swapped(it) for it in alike):
+                return None
         else:
             # The name does not say which Python has written it.
             found = [_exactly(name, it) for it in (self._by_name, self._by_name_on_3_11)]
@@ -70,6 +77,21 @@ class InnerFunctions:
         named = (*self._by_name.items(), *self._by_name_on_3_11.items())
         edited = {id(code): code for known, code in named if known.startswith(start)}
         return edited.popitem()[1] if name.endswith(_ONLY) and len(edited) == 1 else None
+
+    def _checksums_if_swapped(self, code: types.CodeType) -> set[str]:
+        """Those that ``code`` would have if its outer variables had each other's names. A rename
+        may have done that, and then the stored values would get each other's roles."""
+        if id(code) not in self._swapped:
+            node, variables = copy.deepcopy(self._parsed[1][id(code)]), code.co_freevars
+            names = (it for it in ast.walk(node) if isinstance(it, ast.Name))
+            uses = [(it, variables.index(it.id)) for it in names if it.id in variables]
+            found = set()
+            for order in islice(permutations(variables), _ORDERS_MAX):
+                for use, at in uses:
+                    use.id = order[at]
+                found.add(_source_checksum(node))
+            self._swapped[id(code)] = found
+        return self._swapped[id(code)]
 
     @cached_property
     def _parsed(self) -> tuple[ast.Module | None, dict[int, Function]]:

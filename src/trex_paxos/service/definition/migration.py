@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeAlias
+from functools import partial
+from typing import Any, Literal, TypeAlias, overload
 
 from trex_paxos.service.definition.marks import ServiceError
 
@@ -49,30 +50,43 @@ def renamed_in(stored: StoredObject) -> dict[str, str]:
 Hook: TypeAlias = Callable[[StoredObject], object]
 
 
-class _Marked(staticmethod):  # type: ignore[type-arg]
+class MarkedHook(staticmethod):  # type: ignore[type-arg]
     """A static method that :func:`migration` has marked."""
 
+    always = False
 
-def migration(function: Callable[[Any], object], /) -> Hook:
+
+@overload
+def migration(function: Callable[[Any], object], /) -> Hook: ...
+@overload
+def migration(*, always: bool) -> Callable[[Callable[[Any], object]], Hook]: ...
+def migration(function: Any = None, /, *, always: bool = False) -> Any:
     """Marks the one static function of a service that converts what older code has stored. It gets
     a :class:`StoredObject`, and returns that after editing it, or a new object. If it returns None,
-    the replica does not start. Its result must depend only on its argument."""
+    the replica does not start. Its result must depend only on its argument.
+
+    With ``always``, each restore of the object form also gives it the service's own instance, even
+    if that fits. It then returns None if there is nothing to convert."""
+    if function is None:
+        return partial(migration, always=always)
     function = getattr(function, "__func__", function)  # it may be marked static already
     if not inspect.isfunction(function) or function.__code__.co_argcount != 1:
         raise ServiceError(
             "@migration marks a function with one argument and no self, as in `def migrate(old):`"
         )
-    return _Marked(function)
+    marked = MarkedHook(function)
+    marked.always = always
+    return marked
 
 
-def hook_of(cls: type) -> Hook | None:
+def hook_of(cls: type) -> MarkedHook | None:
     """The function of ``cls`` that is marked. Raises :class:`ServiceError`."""
     members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
     marked = {}
     for name, member in members.items():
         inner = member.__func__ if type(member) is staticmethod else member
-        if isinstance(inner, _Marked):
-            marked[name] = inner.__func__
+        if isinstance(inner, MarkedHook):
+            marked[name] = inner
     if len(marked) > 1:
         raise ServiceError(
             f"{cls.__name__} marks {' and '.join(marked)} with @migration. Mark one function, "

@@ -119,6 +119,11 @@ class StoredLayout:
         """By the name of a class, the number of each field's kind. The service has the name ""."""
         self._retyped: dict[tuple[int, ValueKind], bool] = {}
 
+    def named(self) -> dict[str, StoredForm]:
+        """The enums and the classes with fields, by their names."""
+        forms = (form for forms in self.table for form in forms)
+        return {it.name: it for it in forms if it.sort.startswith((*_WITH_FIELDS, "enum"))}
+
     def name_of(self, number: int) -> str:
         """The name of a kind, for a message."""
         return " | ".join(form.name for form in self.table[number])
@@ -176,7 +181,10 @@ def _dropped_form(
     is_narrowed = news.keys() <= {form.sort for form in olds}
     if old.sort != "NoneType" and (old.sort in _NUMBERS or not is_narrowed):
         now = " | ".join(form.name for form in news.values())
-        yield f"{path} was {old.name}, and would be read as {now}"
+        if any(form.name == old.name for form in news.values()):
+            yield f"{path} holds {old.name}, which has become another kind of class"
+        else:
+            yield f"{path} was {old.name}, and would be read as {now}"
 
 
 def _changes(path: str, old: StoredForm, new: StoredForm) -> Iterator[str]:
@@ -186,7 +194,10 @@ def _changes(path: str, old: StoredForm, new: StoredForm) -> Iterator[str]:
         return
     is_first_of_union = bool(old.members or new.members)  # see ClassUnionKind.forms
     if is_first_of_union and old.name != new.name:
-        yield f"{path} was {old.name}, and would be read as {new.name}. Keep the first of a union"
+        yield (
+            f"{path} was {old.name}, and would be read as {new.name}. Unless you have renamed "
+            f"{old.name}, keep it as the first class of its union"
+        )
 
     before = [step[1:] for step in old.parts]
     now = [step[1:] for step in new.parts]

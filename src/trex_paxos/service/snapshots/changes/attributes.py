@@ -95,6 +95,30 @@ def taken_by_setstate(cls: type) -> tuple[str, ...]:
     return (*_texts_in(code), *code.co_names) if code else ()
 
 
+@lru_cache(maxsize=1024)
+def keys_of_setstate(cls: type) -> frozenset[str]:
+    """The texts in the ``__setstate__`` of ``cls``, and in the functions and tables that it names.
+    It knows such keys of a state. That it sets an attribute of this name says nothing."""
+    todo: list[Any] = [vars(base).get("__setstate__") for base in cls.__mro__]
+    met: set[int] = set()
+    for each in todo:  # the list grows meanwhile
+        if id(each) in met:
+            continue
+        met.add(id(each))
+        if isinstance(each, FunctionType):
+            names = _names_within([each.__code__])
+            todo += [each.__code__, vars(each).get("__wrapped__")]
+            todo += map(each.__globals__.get, names)
+            todo += [inspect.getattr_static(cls, name, None) for name in names]
+        elif isinstance(each, staticmethod | classmethod):
+            todo.append(each.__func__)
+        elif isinstance(each, CodeType):
+            todo += each.co_consts
+        elif type(each) in (tuple, list, set, frozenset, dict):
+            todo += each
+    return frozenset(each for each in todo if type(each) is str)
+
+
 def is_still_used(info: ClassInfo, name: str, *, has_new: bool = False) -> bool:
     """Whether a class uses an attribute that its ``__init__`` no longer sets. If it ``has_new``
     ones, it must set it somewhere: a line that only reads it may be left from a rename."""
@@ -211,7 +235,11 @@ def _codes_of(modules: Iterable[str]) -> Iterator[CodeType]:
 @lru_cache(maxsize=64)
 def _names_in(_service: Service, modules: frozenset[str]) -> set[str]:
     """Cached for each service, since a module may be loaded again with another one."""
-    todo = list(_codes_of(modules))
+    return _names_within(_codes_of(modules))
+
+
+def _names_within(codes: Iterable[CodeType]) -> set[str]:
+    todo = list(codes)
     for code in todo:  # the list grows meanwhile
         todo += [each for each in code.co_consts if isinstance(each, CodeType)]
     return {name for code in todo for name in code.co_names}

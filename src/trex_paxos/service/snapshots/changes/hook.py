@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextvars import Context
 from typing import Any, Final
 
 from trex_paxos.service.calls.watching.observation import CallObservation
-from trex_paxos.service.definition.migration import StoredObject
+from trex_paxos.service.definition.migration import StoredObject, renamed_in
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots.changes.record import RECORD, Change, DeclinedError, MisreadError
 
@@ -27,6 +27,7 @@ class Migrator:
     def __init__(self, service: Service) -> None:
         self.service: Final = service
         self.has_hook: Final = service.migration is not None
+        self.is_always_asked: Final = service.migration is not None and service.migration.always
         self.changes: Final[Counter[Change]] = Counter()
         self.calls: Final[Counter[str]] = Counter()
         """By the name of the stored class."""
@@ -40,17 +41,10 @@ class Migrator:
         if new is None:
             text = fault.but("returns None for it").fault
             raise DeclinedError(text, fault.name, fault.example, fault.package)
-        if new is not old:
-            if old.kind == "object":
-                _check_nothing_forgotten(old, new, fault)
-            self.changes[Change("migrated", old.name, old.member or "")] += 1
-        for name in before.keys() - old.attributes.keys() if new is old else ():
-            self.changes[Change("removed", old.name, name)] += 1
-        for name, value in old.attributes.items() if new is old else ():
-            if before.get(name, _ABSENT) is not value:
-                self.changes[Change("migrated", old.name, name)] += 1
-        if new is old and old.cls and old.cls.__name__ != old.name.rpartition(".")[2]:
-            self.changes[Change("migrated", old.name, "")] += 1
+        if new is not old and old.kind == "object":
+            _check_nothing_forgotten(old, new, fault)
+        edits = list(_edits_of(old, before)) if new is old else []
+        self.changes.update(edits or [Change("migrated", old.name, old.member or "")])
         return new
 
     def check_repeated(self, first: object, second: object) -> None:
@@ -91,10 +85,26 @@ class Migrator:
         return new
 
 
+def _edits_of(old: StoredObject, before: dict[str, Any]) -> Iterator[Change]:
+    """What the hook has done to ``old``, which had the attributes ``before``."""
+    renamed = {name: new for name, new in renamed_in(old).items() if new in old.attributes}
+    for name in before:
+        if name in renamed:
+            yield Change("renamed", old.name, f"{name} -> {renamed[name]}")
+        elif name not in old.attributes:
+            yield Change("removed", old.name, name)
+    before = before | {new: before[name] for name, new in renamed.items() if name in before}
+    for name, value in old.attributes.items():
+        if before.get(name, _ABSENT) is not value:
+            yield Change("migrated", old.name, name)
+    if old.cls and old.cls.__name__ != old.name.rpartition(".")[2]:
+        yield Change("migrated", old.name, "")
+
+
 def _check_nothing_forgotten(old: StoredObject, new: object, fault: MisreadError) -> None:
     for name, value in old.attributes.items():
         found = new.get(name, _ABSENT) if type(new) is dict else getattr(new, name, _ABSENT)
-        if name != FIELDS_SET and not _is_same(found, value):
+        if name != FIELDS_SET and not is_same(found, value):
             raise MisreadError(
                 f"the @migration function returns an object without the stored {old.name}.{name}. "
                 f'Pass it on. If you convert or drop it, take it by `old.attributes.pop("{name}")`',
@@ -108,7 +118,7 @@ def _check_nothing_forgotten(old: StoredObject, new: object, fault: MisreadError
         )
 
 
-def _is_same(found: object, stored: object) -> bool:
+def is_same(found: object, stored: object) -> bool:
     """A constructor may have copied it. The typed form may have stored objects in it."""
     try:
         return found is stored or bool(found == stored)

@@ -11,9 +11,10 @@ from typing import Final, Literal, NamedTuple
 
 class Change(NamedTuple):
     """What has happened to an attribute of a class; to the whole object if that is "". It was
-    "added" by a default, "migrated" or "removed" by the hook, or "dropped" without it."""
+    "added" by a default, or "migrated", "renamed" or "removed" by the hook. Without the hook, it
+    was "dropped", or "converted" by a ``__setstate__``. A stored function may be "edited"."""
 
-    action: Literal["added", "migrated", "removed", "dropped"]
+    action: Literal["added", "migrated", "renamed", "removed", "dropped", "converted", "edited"]
     cls: str
     attribute: str
 
@@ -63,8 +64,11 @@ def way_on(name: str, example: str) -> str:
 
 def example_for(lost: Sequence[str], new: Sequence[str]) -> str:
     """A line of a hook, for a class that has ``lost`` some attributes and has ``new`` ones."""
-    if lost and new:
+    if len(lost) == len(new) == 1:
         return f'old.rename("{lost[0]}", "{new[0]}"); return old'
-    if lost:
-        return f'del old.attributes["{lost[0]}"]; return old'
-    return f'old.attributes["{new[0]}"] = ...; return old'
+    if lost and new:  # only the user knows which has become which
+        names = f"gone: {', '.join(lost)}; new: {', '.join(new)}"
+        return f'old.rename("GONE", "NEW"); return old  # {names}'
+    steps = [f'del old.attributes["{name}"]' for name in lost]
+    steps += [f'old.attributes["{name}"] = ...' for name in new]
+    return "; ".join((*steps, "return old"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Generator, Mapping
 from functools import cache, partial
 from typing import Any
@@ -32,7 +33,7 @@ def check_layout(service: Service, layout: bytes, *, is_newer: bool) -> None:
     if faults := _faults_of(service, layout, is_newer=is_newer):
         raise StateError(
             f"this version of {title} would change the meaning of stored data: "
-            f"{'; '.join(faults)}. {way_on(*_example_for(service, layout))}"
+            f"{'; '.join(faults)}. {way_on(*_example_for(service, layout, faults[0]))}"
         )
 
 
@@ -139,7 +140,7 @@ def _faults_of(service: Service, layout: bytes, *, is_newer: bool, only: str = "
         raise StateError(f"the layout of the snapshot is damaged: {error!r}") from error
 
 
-def _example_for(service: Service, layout: bytes) -> tuple[str, str]:
+def _example_for(service: Service, layout: bytes, fault: str) -> tuple[str, str]:
     """The name of a class that has changed since ``layout``, and a line of a hook for it."""
     stored = StoredLayout(layout)
     for name, kinds in service.layout.classes():
@@ -148,7 +149,22 @@ def _example_for(service: Service, layout: bytes) -> tuple[str, str]:
             return name, example_for(lost, [key for key in kinds if key not in before])
     for name, key in sorted(retyped_in(service, layout)):
         return name, example_for([], [key])
-    return "Name", "return ..."
+    olds, news = stored.named(), StoredLayout(service.layout.data).named()
+    name = next((word for word in re.findall(r"\w+", fault) if word in olds), "")
+    if not name:
+        return service.cls.__qualname__, example_for([], ["NAME"])
+    if name not in news:
+        added = [each for each in news if each not in olds]
+        if len(added) == 1:
+            return name, f"old.cls = {added[0]}; return old"
+        return name, f"old.cls = NewClass; return old  # new: {', '.join(added) or 'none'}"
+    old, new = olds[name], news[name]
+    if old.sort.startswith("enum") and (
+        gone := [it for it in old.members if it not in new.members]
+    ):
+        others = dict.fromkeys(gone, "NEW")
+        return name, f"return {name}[{others}.get(old.member, old.member)]"
+    return name, example_for([], [step[1:] for step in new.parts if step not in old.parts])
 
 
 def _count_added(migrator: Migrator, layout: StoredLayout, values: Mapping[str, Any]) -> None:

@@ -109,9 +109,8 @@ class ClassChange:
         else:
             is_gone = self._is_lost(name)
         if is_gone:
-            raise self._error(
-                f"{info.cls.__name__} has no attribute {name!r} any more", [name], new
-            )
+            lost = [each for each in stored.attributes if each == name or self._is_lost(each)]
+            raise self._error(f"{info.cls.__name__} has no attribute {name!r} any more", lost, new)
 
     def _varying(self, name: str) -> MisreadError:
         fault = (

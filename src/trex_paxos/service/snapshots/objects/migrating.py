@@ -16,10 +16,16 @@ from trex_paxos.service.definition.class_info import (
     class_info_of,
     set_option,
 )
+from trex_paxos.service.definition.initial_state import reached
 from trex_paxos.service.definition.migration import StoredObject, renamed_in
-from trex_paxos.service.snapshots.changes.attributes import in_usual_order, taken_by_setstate
-from trex_paxos.service.snapshots.changes.hook import FIELDS_SET, Migrator
+from trex_paxos.service.snapshots.changes.attributes import (
+    in_usual_order,
+    keys_of_setstate,
+    taken_by_setstate,
+)
+from trex_paxos.service.snapshots.changes.hook import FIELDS_SET, Migrator, is_same
 from trex_paxos.service.snapshots.changes.record import (
+    RECORD,
     Change,
     DeclinedError,
     MisreadError,
@@ -46,6 +52,7 @@ class ObjectMigration:
         self.migrator: Final = migrator
         self._service, self._retyped, self._is_newer = migrator.service, retyped, is_newer
         self._changes: dict[tuple[type, StoredNames], ClassChange] = {}
+        self._is_recorded = RECORD.get() is not None  # the steps run in another context
         self._replaced: dict[tuple[str, object], object] = {}
         self.left: Final[list[tuple[object, MisreadError]]] = []
         """What is gone from the code, and was declined by the hook. That does no harm if the hook
@@ -76,6 +83,18 @@ class ObjectMigration:
         added = (name for name in change.new if not isinstance(getattr(cls, name, None), property))
         self.migrator.changes.update(Change("added", title, name) for name in added)
         self.migrator.changes.update(Change("dropped", title, name) for name in change.dropped)
+
+    def count_if_edited(self, function: Any, name: str, checksum: str) -> None:  # noqa: ANN401
+        """Record an inner function whose code is not that of the stored one with these names."""
+        if not self._is_recorded:
+            return
+        name_now, checksum_now = self._service.object_rules.names.names_of_code(function)
+        if checksum and checksum_now:
+            is_edited = checksum != checksum_now
+        else:
+            is_edited = name.removesuffix(" only") != name_now.removesuffix(" only")
+        if is_edited:
+            self.migrator.changes[Change("edited", function.__qualname__, "")] += 1
 
     def gone(self, name: str, cause: Exception, example: str) -> MisreadError:
         """The fault of a stored name that ``cause`` says is not there."""
@@ -115,9 +134,30 @@ class ObjectMigration:
         new = self.migrator.asked(old, fault) if cls else self._asked_for_gone(old, fault)
         return self._built(old, stored, option, fault) if new is old else new
 
-    def settle(self, shape: Shape, new: object, state: dict[str, Any] | None = None) -> None:
+    def lost_by_setstate(self, new: object, state: dict[str, Any]) -> list[str]:
+        """Those of the attributes ``state`` that a new ``__setstate__`` has lost without naming
+        them, as one does that expects other keys. If there are none, record what it has done."""
+        cls: type = type(new)
+        now, changes, lost = class_info_of(cls).attributes(new), [], []
+        for name, value in state.items():
+            if name in now and is_same(now[name], value):
+                continue
+            within = reached(now.values(), [new], state.values()).values()
+            is_kept = any(type(it) is type(value) and is_same(it, value) for it in within)
+            if not is_kept and name not in keys_of_setstate(cls):
+                lost.append(name)
+            is_there = is_kept or name in now
+            changes.append(Change("converted" if is_there else "dropped", cls.__qualname__, name))
+        if not lost:
+            self.migrator.changes.update(changes)
+        return lost
+
+    def settle(
+        self, shape: Shape, new: object, state: dict[str, Any] | None = None, why: str = ""
+    ) -> None:
         """Check an object that its own copy hooks have restored, and let the service's hook correct
-        it. They have failed if there is a ``state``, which is what they were given."""
+        it. They have failed if there is a ``state``, which is what they were given, and it may be
+        known ``why``."""
         info = class_info_of(type(new))
         package = info.cls.__module__.partition(".")[0]
         if state is None and (info.is_opaque or package in sys.stdlib_module_names):
@@ -133,7 +173,8 @@ class ObjectMigration:
                 self.store(change, new, {})
                 return
             title, example = info.cls.__qualname__, example_for([], ["name"])
-            fault = MisreadError(f"{title} refuses its stored state", title, example, package)
+            text = why or f"{title} refuses its stored state"
+            fault = MisreadError(text, title, "return old" if why else example, package)
         except MisreadError as error:
             fault = error
         old = StoredObject(info.cls.__qualname__, info.cls.__module__, attributes, cls=info.cls)
@@ -147,15 +188,22 @@ class ObjectMigration:
         self.store(change, new, in_usual_order(info.cls, old.attributes))
 
     def of_service(
-        self, shape: Shape, parts: list[Any], fault: MisreadError
+        self, shape: Shape, parts: list[Any], misfit: MisreadError | None
     ) -> tuple[dict[str, Any], list[Any]]:
-        """The attributes and the items that the hook gives the service's own instance."""
+        """The attributes and the items that the hook gives the service's own instance. Without a
+        ``misfit``, it may decline."""
         cls, stored = self._service.cls, StoredNames(shape.attributes, shape.declared)
         attributes = dict(zip(shape.attributes, parts, strict=False))
         option, items = _items_of(shape.base, parts[len(attributes) :])
         old = StoredObject(cls.__qualname__, cls.__module__, attributes, items, cls=cls)
-        if self.migrator.asked(old, fault) is not old:
-            raise fault.but("does not return `old` for the service itself")
+        fault = misfit or MisreadError(f"{old.name} is always given to its hook", old.name)
+        try:
+            if self.migrator.asked(old, fault) is not old:
+                raise fault.but("does not return `old` for the service itself")
+        except DeclinedError:
+            if misfit:
+                raise
+            del self.migrator.calls[old.name]  # so that the restore is not repeated for it
         info = class_info_of(cls)
         change = self._checked(info, stored, old, fault)
         self.count(change)

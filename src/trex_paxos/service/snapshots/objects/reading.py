@@ -159,13 +159,16 @@ class ObjectReader:
 
     def _built(self, shape: Shape, parts: list[Any]) -> object:
         try:
-            return self._recipes.built(shape, parts)
+            new = self._recipes.built(shape, parts)
+            if shape.recipe == "function":
+                self._migration.count_if_edited(new, parts[0], shape.name)
         except (UnlistedError, MisreadError) as error:
             if shape.recipe == "member":
                 return self._migration.replaced(shape.name, parts[0], error)
             if shape.recipe in ("name", "function"):
                 return self._migration.replaced(parts[0], None, error)
             raise
+        return new
 
     def _keys_in(self, parts: Sequence[Any]) -> Iterator[_Key]:
         for part in parts:
@@ -368,12 +371,24 @@ class ObjectReader:
 
     def _give_state(self, shape: Shape, new: Any, values: list[Any]) -> None:  # noqa: ANN401
         state = dict(zip(shape.attributes, values, strict=True))
-        self._by_own_hooks(shape, new, state, partial(type(new).__setstate__, new, dict(state)))
+        if not self._by_own_hooks(
+            shape, new, state, partial(type(new).__setstate__, new, {**state})
+        ):
+            return
+        if lost := self._migration.lost_by_setstate(new, state):
+            why = (
+                f"the new {type(new).__name__}.__setstate__ gets the attributes that were stored "
+                f"without it, and would lose {', '.join(lost)}. Read or drop each by its name there"
+            )
+            self._migration.settle(shape, new, state, why)
+        else:
+            self._migration.settle(shape, new)
 
     def _by_own_hooks(
         self, shape: Shape, new: object, state: object, work: Callable[[], None]
-    ) -> None:
-        """``work`` gives ``new`` its ``state``, by the copy protocol."""
+    ) -> bool:
+        """``work`` gives ``new`` its ``state``, by the copy protocol. False if the service's hook
+        had to do it instead."""
         try:
             work()
         except (AttributeError, KeyError, TypeError, ValueError):
@@ -382,8 +397,8 @@ class ObjectReader:
             if type(state) is not dict or shape.declared == class_info_of(type(new)).declared:
                 raise
             self._migration.settle(shape, new, state)
-        else:
-            self._migration.settle(shape, new)
+            return False
+        return True
 
     def _make_tuple(self, key: _Key, shape: Shape, parts: list[Any]) -> None:
         info, change, _ = self._classes[shape]
@@ -417,6 +432,11 @@ class ObjectReader:
             else:
                 info.store(instance, {name: values[0]})
 
+        def by_hook(fault: MisreadError | None) -> Callable[[], None]:
+            work = partial(self._migrate_service, shape, fault, store)
+            self._active[_ROOT] = partial(self._when_made, row[1:], work)
+            return partial(info.store, instance, clocks)
+
         try:
             if info.base != shape.base:
                 fault = f"{info.cls.__name__} has another base class than when it was stored"
@@ -425,9 +445,9 @@ class ObjectReader:
         except MisreadError as fault:
             if not self._migration.migrator.has_hook:
                 raise
-            work = partial(self._migrate_service, shape, fault, store)
-            self._active[_ROOT] = partial(self._when_made, row[1:], work)
-            return partial(info.store, instance, clocks)
+            return by_hook(fault)
+        if self._migration.migrator.is_always_asked:
+            return by_hook(None)
         self._migration.count(change)
         for name, part in stored.items():
             if name not in change.dropped:
@@ -441,7 +461,7 @@ class ObjectReader:
     def _migrate_service(
         self,
         shape: Shape,
-        fault: MisreadError,
+        fault: MisreadError | None,
         store: Callable[[str, list[Any]], None],
         parts: list[Any],
     ) -> None:
@@ -466,7 +486,8 @@ class ObjectReader:
 
         def finish(new: object, rest: list[Any]) -> None:
             if type(new).__name__ == shape.name or self._migration.migrator.calls:
-                self._by_own_hooks(shape, new, rest[0], partial(complete, new, rest))
+                if self._by_own_hooks(shape, new, rest[0], partial(complete, new, rest)):
+                    self._migration.settle(shape, new)
             else:
                 complete(new, rest)
 
