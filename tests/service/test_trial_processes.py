@@ -7,8 +7,10 @@ import os
 import select
 import signal
 import socket
+import sqlite3
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import anyio
@@ -60,8 +62,9 @@ def started(cls):
     """A replica, and the id of its template."""
     before = children(os.getpid())
     live = Local(cls, level=7)
-    (template,) = children(os.getpid()) - before
-    return live, template
+    new = children(os.getpid()) - before
+    assert len(new) == 1, "the fork of the first trial has been reaped"
+    return live, new.pop()
 
 
 def wait_for_end(handles):
@@ -131,6 +134,37 @@ def test_no_child_holds_a_descriptor_of_its_parent():
         theirs.close()
         assert select.select([ours], [], [], 5)[0]
         list(unread)
+
+
+def test_init_may_read_the_program_s_files_whose_offsets_stay(tmp_path):
+    (tmp_path / "rates").write_text("abc")
+    with (
+        closing(sqlite3.connect(tmp_path / "db")) as database,
+        (tmp_path / "rates").open("rb", buffering=0) as rates,
+    ):
+
+        def read():
+            rates.seek(0)
+            assert rates.read() == b"abc" and not database.execute("select * from t").fetchall()
+
+        database.execute("create table t (n)")
+        live = Local(counter(read), level=7)
+        rates.seek(1)
+        live.snapshot()
+        assert rates.tell() == 1
+
+
+def test_a_class_that_needs_a_module_s_connection_starts_and_the_advice_helps():
+    def connect_anew():
+        for each in socket.socketpair():
+            each.close()
+
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        live = Local(counter(lambda: ours.send(b"a")), level=7)
+        with pytest.raises(TrialAborted, match=r"__init__ fails.*another process.*Open a conn"):
+            live.snapshot()
+    Local(counter(connect_anew), level=7).snapshot()
 
 
 def test_the_program_may_ignore_its_children():

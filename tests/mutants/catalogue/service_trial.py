@@ -20,7 +20,7 @@ _BORG = _TRIAL + "a_class_whose_instances_are_one_is_refused"
 _STRICT = _TRIAL + "the_trial_finds_what_a_codec_loses"
 
 _UNLISTED = "not self.is_listed(module):\n            raise self._unlisted(module, path)\n        "
-_COMPARING = "compare(record, side, is_strict=is_strict)"
+_COMPARING = "context.run(comparing)"
 _TRUSTING = 'Findings("", [])'
 _HOOKS, _PROCESSES = "service/test_copy_hooks.py::test_", "service/test_trial_processes.py::test_"
 _ABORTED = _PROCESSES + "a_trial_that_is_aborted_does_not_count_and_is_no_failure_of_the_typed_form"

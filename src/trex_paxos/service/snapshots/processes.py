@@ -3,8 +3,9 @@
 A new interpreter would import whatever a deployment has put on the disk meanwhile, would run the
 module of an embedding program again, and could not find a class of ``__main__`` or of a function.
 
-A child holds none of its parent's descriptors, and ends when the parent closes its *lifeline*, a
-pipe without data. The kernel does that too, however the parent ends.
+A child holds none of its parent's descriptors: it only opens the program's files again. It ends
+when the parent closes its *lifeline*, a pipe without data. The kernel does that too, however the
+parent ends.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ import fcntl
 import gc
 import os
 import pickle
+import re
 import resource
 import select
 import signal
 import socket
+import stat
 import struct
 import sys
 import threading
@@ -49,6 +52,8 @@ _HEAD: Final = struct.Struct("?Q")
 _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
 """A terminal or systemd sends these to all processes. A stopping voter still needs its children."""
+_VOTERS_FILE: Final = re.compile(r"^\d{16}\b|\.journal\b")
+"""The name of a segment of the journal, or of a snapshot."""
 _MORE_MEMORY: Final = "Give this replica more memory"
 
 _T = TypeVar("_T")
@@ -246,10 +251,34 @@ def _leave_parent(keep: Collection[int]) -> None:
     # They are replaced and not closed, because the parent's objects still have their numbers.
     nothing = os.open(os.devnull, os.O_RDWR)
     for descriptor in map(int, os.listdir("/proc/self/fd" if IS_LINUX else "/dev/fd")):  # noqa: PTH208
-        if descriptor not in keep:
+        if descriptor not in keep and not _has_reopened(descriptor):
             os.dup2(nothing, descriptor)
     # Which form a deep state gets must not depend on the depth of the call that has forked.
     sys.setrecursionlimit(1000 + sum(1 for _ in traceback.walk_stack(sys._getframe())))  # noqa: SLF001
+
+
+def _has_reopened(descriptor: int) -> bool:
+    """Give a file that ``__init__`` may read its own offset and locks. Left out are files that are
+    only written, and a voter's, whose space must be free once it deletes them."""
+    try:
+        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
+        is_file = stat.S_ISREG(os.fstat(descriptor).st_mode)
+        if descriptor <= 2 or not is_file or flags & os.O_ACCMODE == os.O_WRONLY:
+            return False
+        if sys.platform == "darwin":
+            found = fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(1024))
+            path = Path(os.fsdecode(found.rstrip(b"\0")))
+        else:
+            path = Path(f"/proc/self/fd/{descriptor}")
+        if _VOTERS_FILE.search(path.resolve().name):
+            return False
+        new = os.open(path, flags)
+        os.lseek(new, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+        os.dup2(new, descriptor)
+        os.close(new)
+    except OSError:
+        return False
+    return True
 
 
 def _hold(lifeline: int) -> None:

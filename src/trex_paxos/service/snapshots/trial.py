@@ -14,7 +14,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import Context
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, NamedTuple, TypeVar
 
 from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
@@ -53,6 +53,10 @@ from trex_paxos.service.values.kinds import Walk
 _RAISE_LEVEL: Final = (
     f"A state can be kept as objects from feature level {OBJECTS_LEVEL} on. Run `trex upgrade "
     "raise`"
+)
+_APART: Final = (
+    "The trial runs in another process, which lacks the program's connections and threads. Open a "
+    "connection in the method that uses it, and not once for the module"
 )
 _ALONE: Final = 2
 """The references to the value of an attribute that nothing else holds, while they are counted."""
@@ -116,6 +120,16 @@ _restored: Final[list[object]] = []
 """The instances of all buckets stay, as they do after a start."""
 
 
+def _check_init(service: Service) -> None:
+    """After a failed restore. The replica could make an instance, so if this process cannot, the
+    state is not at fault."""
+    try:
+        service.cls()
+    except Exception as error:
+        fault = unwritable(service, "__init__", "fails in the trial of the snapshot", error)
+        raise TrialAborted(f"{fault}. {_APART}") from error
+
+
 def _verify(
     service: Service, chunks: list[bytes], given: Sequence[str], record: Record, level: int
 ) -> Findings:
@@ -134,7 +148,8 @@ def _verify(
         context = Context()  # a cache with the log's clock must not find that anything has expired
         context.run(MOMENT.set, CommandMoment(0, 1, 0))
         is_strict = level >= OBJECTS_LEVEL
-        return with_room(context.run, lambda: compare(record, side, is_strict=is_strict))
+        comparing = partial(compare, record, side, is_strict=is_strict)
+        return with_room(lambda: context.run(comparing))
     except Difference as difference:
         raise StateUnwritable(str(difference)) from None
     except typed.UnfitError as error:
@@ -144,6 +159,7 @@ def _verify(
     except StateError as error:
         raise StateUnwritable(str(error)) from error
     except Exception as error:  # whatever the user's code raises
+        _check_init(service)
         raise unwritable(service, "", "cannot be restored", error) from error
 
 
@@ -156,7 +172,11 @@ def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
     try:
         _restored.append(instance := finished(restoring(service, data)))
     except Exception as error:
-        raise unwritable(service, "restore", "cannot load the snapshot", error) from error
+        _check_init(service)
+        fault = unwritable(service, "restore", "cannot load the snapshot", error)
+        if isinstance(error, OSError):
+            raise TrialAborted(f"{fault}. {_APART}") from error
+        raise fault from error
     try:
         return Passed(compare(record, _own_side(service, instance))) if record else Passed()
     except Difference as difference:

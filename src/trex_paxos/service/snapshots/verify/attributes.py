@@ -92,7 +92,7 @@ class AttributeHashes:
         before = self._held.get(id(value))
         return before[1] if before else self._views.attributes(value)
 
-    def _of(self, value: object, depth: int) -> object:
+    def _of(self, value: object, depth: int) -> Any:  # noqa: ANN401 - marshal takes it
         cls = type(value)
         if is_leaf(cls):
             return portable(value)

@@ -12,6 +12,7 @@ import logging
 import reprlib
 import types
 from collections import defaultdict
+from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, partial
 from pathlib import PosixPath, PurePosixPath, PureWindowsPath, WindowsPath
@@ -57,10 +58,12 @@ def is_leaf(cls: type) -> bool:
     return cls in PLAIN or cls in _BY_REPR or cls in _TIMES or issubclass(cls, _NAMED)
 
 
-@lru_cache(maxsize=4096)
-def name_of(cls: type) -> str:
-    """The qualified name of a class."""
+def _qualified(cls: type) -> str:
     return f"{cls.__module__}:{cls.__qualname__}"
+
+
+name_of: Final[Callable[[type], str]] = lru_cache(maxsize=4096)(_qualified)
+"""The qualified name of a class."""
 
 
 def portable(leaf: Any) -> Any:  # noqa: ANN401
@@ -130,7 +133,7 @@ def _product_text(make: Any, depth: int = _FACTORY_DEPTH) -> str:  # noqa: ANN40
         if type(made) is defaultdict:
             inner = _product_text(made.default_factory, depth - 1) if depth else ""
             return f"{dict(made)!r} and {inner or _recipe_text(made.default_factory)}"
-        has_equality = made is None or type(made).__eq__ is not object.__eq__
+        has_equality = made is None or any("__eq__" in vars(it) for it in type(made).__mro__[:-1])
         return f"{name_of(type(made))} {made!r}" if has_equality else ""
     except MemoryError:
         raise

@@ -110,6 +110,8 @@ class _ByCopyProtocol(View):
 
 
 def _reduced(value: object) -> tuple[object, ...]:
+    if type(value).__dictoffset__:
+        vars(value)  # a native object gets its dict when it is first asked, and its hook shows that
     reducer = copyreg.dispatch_table.get(type(value))
     try:
         reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
@@ -118,8 +120,6 @@ def _reduced(value: object) -> tuple[object, ...]:
     if isinstance(reduced, str):
         return reduced, None, None, None, None
     make, arguments, state, items, entries = (*reduced, None, None, None)[:5]
-    if type(state) is dict and not state:  # vars() gives an exception a dict that it did not have
-        state = None
     return make, arguments, state, items and list(items), entries and list(entries)
 
 
@@ -185,7 +185,7 @@ class _ByMemory(View):
             yield ValueColumn(f".{name}", list(values))
         self._check_no_surplus(dicts, plan.names)
         for name, indexes in plan.filled.items():  # a restored object computes it now
-            cached = [None] * len(objects)
+            cached: list[object] = [None] * len(objects)
             for at in indexes:
                 cached[at] = _cached(objects[at], name)
             yield ValueColumn(f".{name}", cached, is_derived=True)
@@ -328,7 +328,7 @@ class Views:
         """The view of the instance of a service, without its attributes that are no state."""
         return _ByMemory(cls, self, ignored)
 
-    def of(self, cls: type) -> View:
+    def of(self, cls: Any) -> View:  # noqa: ANN401 - any class
         """The view of other objects."""
         if cls not in self._views:
             if cls in _SPECIAL:
