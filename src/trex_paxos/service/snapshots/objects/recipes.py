@@ -155,7 +155,10 @@ def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
 def _share_annotations(new: object) -> None:
     """``functools.update_wrapper`` gives each wrapper the very dict that its function has. With a
     copy, a replica that has restarted would write other bytes than one that has not."""
-    attributes = vars(new) if isinstance(new, functools.partial) else {}
+    if not isinstance(new, functools.partial):
+        return
+    reduced: Any = functools.partial.__reduce__(new)
+    attributes = reduced[2][3] or {}  # vars() would give it a dict that the live one lacks
     wrapped = attributes.get("__wrapped__")
     stored = attributes.get("__annotations__")
     if type(wrapped) is not types.FunctionType or type(stored) is not dict:
