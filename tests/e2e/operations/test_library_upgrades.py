@@ -107,7 +107,8 @@ class Deployment:
 
         upgrade.write(self.folder, upgrade.hook)
         code, found = await self.rehearse(SECOND)
-        assert (code, found["way_back"], found["unchecked"]) == (0, "no", []), found
+        assert (code, found["way_back"]) == (0, "no"), found
+        assert ["inside plain dicts" in text for text in found["unchecked"]] == [True]
         assert {f"{it['class']}.{it['attribute']}" for it in found["changes"]} == upgrade.changed
         await self.roll(upgrade.new)
 

@@ -36,7 +36,12 @@ _GUARDS = {
         ("renamed-by-newer", _STATE, "lacking and (unknown", _WAY_BACK),
         ("retyped", _VALUES, "name in numbers and self._layout", _RETYPED),
         ("retyped-object", _MIGRATING, "(title, name) in self._retyped", _RETYPED),
-        ("any-layout", _STATE, "faults := _faults_of", "service/test_versions.py"),
+        (
+            "any-layout",
+            _STATE,
+            "faults := _faults_of",
+            "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
+        ),
     ),
     "what the hook returns is checked": (
         ("forgotten", _HOOK, "name != FIELDS_SET and", _WRONG),
