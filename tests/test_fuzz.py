@@ -99,6 +99,9 @@ KNOWN = {
     "src/trex_paxos/service/snapshots/pieces.py": "service.",
     "src/trex_paxos/service/snapshots/objects/table.py": "objects.",
     "src/trex_paxos/service/calls/kept_calls.py": "objects.",
+    "src/trex_paxos/service/snapshots/changes/typed_values.py": "objects.",
+    "src/trex_paxos/service/snapshots/processes.py": None,  # what its own fork sent
+    "src/trex_paxos/service/snapshots/verify/record.py": None,  # the same
     "src/trex_paxos/service/calls/fingerprint.py": None,  # what its own voter wrote
     "src/trex_paxos/service/values/constraints.py": "service.",
     "src/trex_paxos/service/values/steps.py": "service.",

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 from tests.fuzz.mutate import spoilt
 from tests.service.local import Local
-from trex_paxos.service import command
+from trex_paxos.service import command, migration
 from trex_paxos.service.calls.kept_calls import KeptCalls
 
 
@@ -21,6 +21,24 @@ class Diary:
     @command
     def tangle(self) -> None:
         self.notes = {"days": self.days, "last": deque([(1, 2.5)], 3), "tags": {"a", 7}}
+
+
+class RenamedDiary:
+    service_name = "Diary"
+    dates: list[dt.datetime]
+
+    def __init__(self) -> None:
+        self.dates = []
+
+    @command
+    def tangle(self) -> None:
+        self.notes = {}
+
+    @migration
+    @staticmethod
+    def migrate(old):
+        old.rename("days", "dates")
+        return old
 
 
 @functools.cache
@@ -38,3 +56,7 @@ def case(chance: Random) -> bytes:
 
 def restore(data: bytes) -> None:
     Local(Diary).machine.restore(data)
+
+
+def migrate(data: bytes) -> None:
+    Local(RenamedDiary).machine.restore(data)
