@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import itertools
 import logging
 import os
 import threading
@@ -66,7 +67,7 @@ LET_GO_S: Final = 2.0
 OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
 """The errors that mean a lack of memory. They may be temporary, so they are no ``StoreError``."""
 DAMAGED_SUFFIX: Final = ".damaged"
-"""Added to the name of a store that is set aside. Only the last such store is kept."""
+"""Added to the name of a store that is set aside, with a number from the second one on."""
 
 _log = logging.getLogger("trex.listener")
 
@@ -139,10 +140,8 @@ class StoreFile:
         self._cluster_id: Final = cluster_id
         self._name: Final = name
         self._threads: Final = threads
-        self._wal: Final = path.with_name(path.name + ".wal")
+        self._wal: Final = _wal_of(path)
         self._replaces_damaged: Final = replaces_damaged
-        self._aside: Final = path.with_name(path.name + DAMAGED_SUFFIX)
-        self._wal_aside: Final = path.with_name(f"{self._aside.name}.wal")
         self._damage = ""
         """The damage that a transaction has met. Opening reads too little of the file to see it."""
         self._limit_bytes = 0
@@ -261,29 +260,29 @@ class StoreFile:
         if not self._wal.exists():
             return False
         self._shut()
-        move_whole(self._wal, self._wal_aside)
+        wal_aside = _wal_of(_free_name_aside(self.path))
+        move_whole(self._wal, wal_aside)
         try:
             self._open(read)
         except BaseException as error:
             self._shut()
-            move_whole(self._wal_aside, self._wal)
+            move_whole(wal_aside, self._wal)
             if isinstance(error, StoreDamagedError):
                 return False
             raise
-        _report_damage(why, self._wal_aside, "the slots since the store's last checkpoint")
+        _report_damage(why, wal_aside, "the slots since the store's last checkpoint")
         return True
 
     def _set_aside(self, why: str) -> None:
         """Rename the file and its write-ahead log, so that a new store is created."""
         self._shut()
         self._lock.take()
+        aside = _free_name_aside(self.path)
         if self.path.exists():
-            move_whole(self.path, self._aside)
-            _report_damage(why, self._aside, "the whole store")
+            move_whole(self.path, aside)
+            _report_damage(why, aside, "the whole store")
         if self._wal.exists():
-            move_whole(self._wal, self._wal_aside)
-        else:
-            self._wal_aside.unlink(missing_ok=True)  # it is of an earlier store
+            move_whole(self._wal, _wal_of(aside))
         self._damage = ""
 
     def needs_opening(self) -> bool:
@@ -512,6 +511,19 @@ def level_steps(level: int, above: int = 1) -> Iterator[LevelStep]:
     return (step for at, step in LEVEL_STEPS.items() if above < at <= level)
 
 
+def _wal_of(path: Path) -> Path:
+    return path.with_name(path.name + ".wal")
+
+
+def _free_name_aside(path: Path) -> Path:
+    """A name for a damaged store that replaces no earlier one, nor its write-ahead log. Those may
+    hold the only copy of old history."""
+    first = path.with_name(path.name + DAMAGED_SUFFIX)
+    later = (first.with_name(f"{first.name}-{number}") for number in itertools.count(2))
+    names = itertools.chain([first], later)
+    return next(each for each in names if not (each.exists() or _wal_of(each).exists()))
+
+
 def _size_of(path: Path) -> int:
     try:
         return path.stat().st_size
@@ -574,11 +586,7 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
     file."""
     beside = path.with_name(path.name + ".new")
     # A leftover WAL belongs to a store that was moved away. It must not be replayed into this one.
-    for leftover in (
-        beside,
-        path.with_name(path.name + ".new.wal"),
-        path.with_name(path.name + ".wal"),
-    ):
+    for leftover in (beside, _wal_of(beside), _wal_of(path)):
         leftover.unlink(missing_ok=True)
     with duckdb.connect(
         str(beside), config={"storage_compatibility_version": STORAGE_VERSION}
@@ -625,6 +633,31 @@ text."""
 _BY_HAND: Final = (os.strerror(errno.EACCES), os.strerror(errno.EPERM))
 _BAD_BLOCK: Final = ("Corrupt database file", "Could not read enough bytes")
 """DuckDB's messages for a block with a wrong checksum, and for one beyond the end of the file."""
+_DAMAGE: Final = (
+    *_BAD_BLOCK,
+    "not a valid DuckDB database file",
+    "Corrupt file",
+    "Corrupt WAL",
+    "corrupt WAL",
+    "data may be corrupt",
+    "WAL does not match database file",
+    "Failed to read WAL of version",
+    "Failed to deserialize",
+    "Serialization Error",
+)
+"""DuckDB's messages that prove damage: it has read bytes that it cannot have written. After any
+other error the file may be sound, so it stays where it is."""
+_LACKS_MEMORY: Final = (
+    "could not allocate",
+    "failed to allocate",
+    "failed to pin",
+    "Allocation failure",
+    "bad_alloc",
+    "Out of Memory",
+)
+"""DuckDB's messages for a lack of memory. A commit or a replay wraps them in another error."""
+_OPEN_HERE: Final = ("Unique file handle conflict", "already attached")
+"""DuckDB's messages for a file that another connection of this process has open."""
 
 
 def _report_damage(why: str, aside: Path, what: str) -> None:
@@ -646,9 +679,7 @@ def translating_errors(path: Path) -> Iterator[None]:
         raise
     except (duckdb.Error, OSError) as error:
         text = (str(error).strip() or type(error).__name__).splitlines()[0]
-        # A commit's messages for a lack of memory: for a block, for data, or to pin a block.
-        lacks = ("could not allocate", "failed to allocate", "failed to pin")
-        if any(words in text for words in lacks):
+        if any(words in text for words in _LACKS_MEMORY):
             raise duckdb.OutOfMemoryException(text) from error
         raise _explained(path, text, str(error)) from error
 
@@ -659,6 +690,12 @@ def _explained(path: Path, text: str, whole: str) -> StoreError:
             return StoreDiskError(f"{path} cannot be written: {reason}", by_hand=reason in _BY_HAND)
     if "Could not set lock" in text:
         return StoreDiskError(f"{path} {_IN_USE} ({text})", by_hand=True)
+    if any(words in text for words in _OPEN_HERE):
+        return StoreDiskError(
+            f"{path} is in use: this program has opened it with DuckDB. Close that connection "
+            f"first. ({text})",
+            by_hand=True,
+        )
     if "newer version of DuckDB" in whole:
         return StoreError(
             f"{path} was written by a newer DuckDB than {duckdb.__version__}, which is installed "
@@ -666,4 +703,9 @@ def _explained(path: Path, text: str, whole: str) -> StoreError:
         )
     if any(os.strerror(number) in text for number in errno.errorcode):  # such as too many files
         return StoreError(f"{path} cannot be used ({text}). Remove that cause, and start again.")
-    return StoreDamagedError(f"{path} is damaged or no store of TRex ({text}). {MOVE_AWAY}")
+    if any(words in text for words in _DAMAGE):
+        return StoreDamagedError(f"{path} is damaged or no store of TRex ({text}). {MOVE_AWAY}")
+    return StoreError(
+        f"{path} cannot be used ({text}). It may be sound, so it is left as it is. Start again. "
+        f"If the error stays, m{MOVE_AWAY[1:]}"
+    )

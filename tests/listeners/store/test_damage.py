@@ -72,15 +72,60 @@ def test_a_torn_log_costs_only_what_came_after_the_checkpoint(path, caplog):
     assert contents(path.parent)[f"{FILE}.damaged.wal"] == torn
 
 
-def test_a_damaged_file_is_set_aside_and_only_the_last_one_is_kept(path, caplog):
+def test_a_damaged_file_is_set_aside_and_replaces_no_earlier_one(path, caplog):
     whole = path.read_bytes()
-    for damaged in (whole[: len(whole) // 2], b"", bytes(len(whole))):
+    aside = {
+        f"{FILE}.damaged": whole[: len(whole) // 2],
+        f"{FILE}.damaged-2": b"",
+        f"{FILE}.damaged-3": bytes(len(whole)),
+    }
+    kept = aside | {f"{FILE}.damaged.wal": path.with_name(LOG).read_bytes()}
+    for damaged in aside.values():
         path.write_bytes(damaged)
         with closing(open_store(path)) as store:
             assert (store.slot, store.refusal) == (0, None)
-        assert contents(path.parent)[f"{FILE}.damaged"] == damaged
-    assert set(contents(path.parent)) == {FILE, f"{FILE}.lock", f"{FILE}.damaged"}
-    assert [report["moved_to"] for report in reports(caplog)] == [f"{path}.damaged"] * 3
+    found = contents(path.parent)
+    assert set(found) == {FILE, f"{FILE}.lock", *kept}
+    assert all(found[name] == data for name, data in kept.items())
+    assert [each["moved_to"] for each in reports(caplog)] == [str(path.parent / n) for n in aside]
+
+
+def test_a_torn_log_replaces_no_earlier_log(path):
+    earlier = path.with_name(f"{FILE}.damaged.wal")
+    earlier.write_bytes(b"earlier")
+    tear(path.with_name(LOG))
+    open_store(path).close()
+    assert earlier.read_bytes() == b"earlier"
+    assert path.with_name(f"{FILE}.damaged-2.wal").exists()
+
+
+def test_a_store_that_this_program_has_open_is_left_until_it_is_closed(path):
+    before = contents(path.parent)
+    with duckdb.connect(path, read_only=True), pytest.raises(StoreError, match="Close that conn"):
+        open_store(path)
+    assert contents(path.parent) == before
+    with closing(open_store(path)) as store:
+        assert store.slot == LAST
+
+
+@pytest.mark.parametrize(
+    ("error", "words"),
+    [
+        (duckdb.Error("Failure while replaying WAL file: std::bad_alloc"), "too little memory"),
+        (duckdb.InternalException("Allocation failure"), "too little memory"),
+        (duckdb.Error("Failure while replaying WAL file: something new"), "left as it is"),
+        (duckdb.InternalException("something new"), "left as it is"),
+    ],
+)
+def test_an_error_that_proves_no_damage_moves_nothing(path, monkeypatch, error, words):
+    def attached(*_):
+        raise error
+
+    monkeypatch.setattr(store_file, "_attached", attached)
+    before = contents(path.parent)
+    with pytest.raises(StoreError, match=words):
+        open_store(path)
+    assert contents(path.parent) == before
 
 
 @pytest.mark.parametrize(

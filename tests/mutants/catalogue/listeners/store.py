@@ -27,6 +27,22 @@ MUTANTS = (
         "listeners/store/test_backfill.py::test_a_file_of_a_later_slot_is_of_no_use",
     ),
     one(
+        "unknown-error-is-damage",
+        "a store is set aside only after an error that proves damage",
+        FILE,
+        "    if any(words in text for words in _DAMAGE):\n",
+        "    if text:\n",
+        "listeners/store/test_damage.py::test_an_error_that_proves_no_damage_moves_nothing",
+    ),
+    one(
+        "store-aside-replaces-the-last",
+        "setting a store aside deletes no earlier one",
+        FILE,
+        "if not (each.exists() or _wal_of(each).exists())",
+        "if not _wal_of(each).exists()",
+        "listeners/store/test_damage.py::test_a_damaged_file_is_set_aside_and_replaces_no_earlier_one",
+    ),
+    one(
         "rows-and-cursor-apart",
         "rows and the stored slot are one transaction",
         FILE,
