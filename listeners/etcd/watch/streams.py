@@ -126,7 +126,7 @@ class _WatchStream(Receiver):
         self._answer(revision, number, created=True)
         if self._keyspace.history.may_come(watcher.start):
             watcher.move(self._early)
-        elif watcher.start < self._keyspace.history.oldest:
+        elif self._is_compacted(watcher.start):
             self.lose(watcher)
             return
         else:
@@ -136,6 +136,20 @@ class _WatchStream(Receiver):
         if request.progress_notify:
             self._notified[watcher] = None
             self._wind_timer()
+
+    def _is_compacted(self, start: int) -> bool:
+        """Whether an event from ``start`` on is dropped, or is below the compaction mark. A start
+        below the mark may be in the hole just before it, and then it misses nothing."""
+        history = self._keyspace.history
+        if start >= history.oldest:
+            return False
+        if start < history.first:
+            return True
+        earliest = next(history.since(0), None)
+        if not history.first and (earliest is None or start <= earliest.previous):
+            return True  # as in etcd, the revision of the empty store is compacted like any other
+        following = next(history.since(start), None)
+        return following is not None and following.revision < history.oldest
 
     def _why_refused(self, key: bytes, end: bytes, number: int) -> str:
         if not end and not is_readable(self._readable, key):

@@ -163,6 +163,26 @@ async def test_below_the_compaction_mark_it_is_created_and_then_cancelled(at, be
     assert [(each.watch_id, each.canceled) for each in await at.answers(stream)] == [(0, True)]
 
 
+async def test_a_start_in_the_hole_before_the_compaction_mark_misses_nothing(at):
+    seen = at.put(b"a")
+    mark = at.write(KvGrant(5), ConfigPut("trex/hidden", "x"), KvGrant(5), KvPut(b"a", b""))
+    at.write(KvCompact(mark))
+    for start in range(seen + 1, mark + 1):
+        said = await at.watch(await at.stream(), b"a", start_revision=start)
+        assert revisions(said) == [mark] and not any(each.canceled for each in said)
+    _, ended = await at.watch(await at.stream(), b"a", start_revision=seen)
+    assert ended.compact_revision == mark
+
+
+async def test_the_revision_of_the_empty_store_is_no_hole(at):
+    empty = at.history.revision
+    mark = at.write(KvGrant(5), KvPut(b"a", b""))
+    at.write(KvCompact(mark))
+    _, ended = await at.watch(await at.stream(), b"a", start_revision=empty)
+    assert ended.compact_revision == mark
+    assert revisions(await at.watch(await at.stream(), b"a", start_revision=empty + 1)) == [mark]
+
+
 async def test_a_jump_cancels_only_those_that_miss_events(at):
     stream = await at.stream()
     await at.watch(stream, b"a")

@@ -32,7 +32,7 @@ MUTANTS = (
         "revision = self._keyspace.revision\n", "revision = self._keyspace.history.revision\n",
         "a_watcher_without_a_start_begins_after_what_was_told"),
     _of("streams", "ignores-the-mark", "no watcher starts below the compaction mark",
-        "start < self._keyspace.history.oldest", "start < self._keyspace.history.first",
+        "following.revision < history.oldest", "following.revision < history.first",
         "below_the_compaction_mark_it_is_created_and_then_cancelled"),
     _of("streams", "early-progress", "progress comes after all events",
         "self.behind.items or self._early.items", "self._early.items", MODEL),
