@@ -156,8 +156,8 @@ KNOWN = {
     "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
     "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
     "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
-    "dashboard/keyfiles/etcd/source.py": None,  # and the etcd that the operator names to it
-    "dashboard/keyfiles/etcd/target.py": None,  # its own record, from a voter by TLS
+    "dashboard/importers/etcd/source.py": None,  # and the etcd that the operator names to it
+    "dashboard/importers/etcd/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
     "listeners/writes/calls.py": None,  # the result of a request, from a voter by TLS
     "listeners/http/tickets.py": "http.ticket",

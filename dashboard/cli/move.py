@@ -25,8 +25,8 @@ from trex_paxos.dashboard.cli.common import (
 )
 from trex_paxos.dashboard.cli.edits import COMPLETES, DIFFERENT, progress_bar, refusals
 from trex_paxos.dashboard.fmt import plural
-from trex_paxos.dashboard.keyfiles.etcd import reading, writing
-from trex_paxos.dashboard.keyfiles.etcd.difference import (
+from trex_paxos.dashboard.importers.etcd import reading, writing
+from trex_paxos.dashboard.importers.etcd.difference import (
     EtcdDifference,
     Permits,
     difference,
@@ -35,9 +35,9 @@ from trex_paxos.dashboard.keyfiles.etcd.difference import (
     obstacles,
     over_quotas,
 )
-from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, MoveObstacle
-from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess, EtcdSource
-from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, OvertakenError
+from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, MoveObstacle
+from trex_paxos.dashboard.importers.etcd.source import EtcdAccess, EtcdSource
+from trex_paxos.dashboard.importers.etcd.target import EtcdTarget, OvertakenError
 from trex_paxos.listeners.etcd.rpc import id_of
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, Unavailable

@@ -16,8 +16,8 @@ from trex_paxos.dashboard.cli.common import REFUSED, USAGE, end, say
 from trex_paxos.dashboard.cli.edits import refusals
 from trex_paxos.dashboard.cli.user_file import edited_users, say_who_is_locked, stored_password
 from trex_paxos.dashboard.fmt import visible
-from trex_paxos.dashboard.keyfiles.etcd.roles import differences_of, map_user, read_etcd_users
-from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess, EtcdError, EtcdSource
+from trex_paxos.dashboard.importers.etcd.roles import differences_of, map_user, read_etcd_users
+from trex_paxos.dashboard.importers.etcd.source import EtcdAccess, EtcdError, EtcdSource
 from trex_paxos.runtime.http.users import User, read_users
 
 PASSWORD_TRIES: Final = 3

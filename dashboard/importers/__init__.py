@@ -1,1 +1,1 @@
-"""``trex import``: recorded clusters, replayed as commands."""
+"""Data from elsewhere: recorded clusters, replayed as commands, and a running etcd."""

@@ -414,8 +414,8 @@ def config_import(
     if prune and keep_others:
         end(USAGE, "Give --prune or --keep-others, not both")
     from trex_paxos.dashboard.cli.move import move
-    from trex_paxos.dashboard.keyfiles.etcd.difference import Permits
-    from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess
+    from trex_paxos.dashboard.importers.etcd.difference import Permits
+    from trex_paxos.dashboard.importers.etcd.source import EtcdAccess
 
     login = etcd_options.login_of(user, password)
     access = EtcdAccess(from_etcd, cacert, cert, key, insecure_skip_tls_verify, *login)

@@ -26,7 +26,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.cli import move
-from trex_paxos.dashboard.keyfiles.etcd import difference, reading, source, target, writing
+from trex_paxos.dashboard.importers.etcd import difference, reading, source, target, writing
 from trex_paxos.dashboard.local import Child
 
 pytestmark = [
@@ -533,7 +533,7 @@ def test_an_etcd_that_has_gone_back_deletes_nothing(old, new, monkeypatch):
 KILLED = """
 import itertools, os, signal
 from trex_paxos.dashboard.cli.__main__ import app
-from trex_paxos.dashboard.keyfiles.etcd import target
+from trex_paxos.dashboard.importers.etcd import target
 
 write, calls = target.EtcdTarget.write, itertools.count(1)
 target.MARK_SLOTS_MAX = 3

@@ -3,10 +3,10 @@
 from tests.mutants.tree import one
 
 MOVE = "dashboard/cli/move.py"
-READING = "dashboard/keyfiles/etcd/reading.py"
-DIFFERENCE = "dashboard/keyfiles/etcd/difference.py"
-TARGET = "dashboard/keyfiles/etcd/target.py"
-WRITING = "dashboard/keyfiles/etcd/writing.py"
+READING = "dashboard/importers/etcd/reading.py"
+DIFFERENCE = "dashboard/importers/etcd/difference.py"
+TARGET = "dashboard/importers/etcd/target.py"
+WRITING = "dashboard/importers/etcd/writing.py"
 TEST = "etcd/moving/test_moving.py::test_"
 
 MUTANTS = (

@@ -22,14 +22,14 @@ from tests.runtime.test_users import trex_user
 from trex_paxos.core.access import may_read
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvRevoke
 from trex_paxos.dashboard.cli.move_users import _asked, move_users
-from trex_paxos.dashboard.keyfiles.etcd.roles import (
+from trex_paxos.dashboard.importers.etcd.roles import (
     EtcdPermission,
     EtcdUser,
     differences_of,
     map_user,
     read_etcd_users,
 )
-from trex_paxos.dashboard.keyfiles.etcd.source import EtcdAccess
+from trex_paxos.dashboard.importers.etcd.source import EtcdAccess
 from trex_paxos.listeners.etcd.rpc import RpcError
 from trex_paxos.listeners.etcd.store.keyspace import _allowed
 from trex_paxos.listeners.etcd.store.readable import parts_of, readable_by

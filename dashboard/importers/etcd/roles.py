@@ -19,7 +19,7 @@ from trex_paxos.listeners.writes.rights import shared_prefixes
 from trex_paxos.runtime.http.users import User, UserRole
 
 if TYPE_CHECKING:
-    from trex_paxos.dashboard.keyfiles.etcd.source import EtcdSource
+    from trex_paxos.dashboard.importers.etcd.source import EtcdSource
 
 ROOT_ROLE: Final = "root"
 """The role that allows everything in etcd, whatever its permissions are."""

@@ -10,9 +10,9 @@ from typing import Final, TypeVar
 
 from trex_paxos.core.metadata.commands import TXN_OPERATIONS_MAX, Reason, encode_command
 from trex_paxos.core.metadata.kv.commands import KvDelete, KvGrant, KvPut, KvRevoke
-from trex_paxos.dashboard.keyfiles.etcd.difference import EtcdDifference
-from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, SourceKey, row_bytes_of
-from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, OvertakenError
+from trex_paxos.dashboard.importers.etcd.difference import EtcdDifference
+from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, SourceKey, row_bytes_of
+from trex_paxos.dashboard.importers.etcd.target import EtcdTarget, OvertakenError
 from trex_paxos.voters.client import Client, Rejected, TrexError
 from trex_paxos.voters.client.api import done
 

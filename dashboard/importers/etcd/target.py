@@ -39,7 +39,7 @@ from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, Kv
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.partitions.view import groups_among
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
-from trex_paxos.dashboard.keyfiles.etcd.reading import EtcdCopy, digest_of, now_s
+from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, digest_of, now_s
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.api import done

@@ -8,8 +8,7 @@ from typing import Final, NamedTuple
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.kv.keys import config_key
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.dashboard.keyfiles.bulk import is_note
-from trex_paxos.dashboard.keyfiles.etcd.reading import (
+from trex_paxos.dashboard.importers.etcd.reading import (
     CHANGE_THERE,
     EtcdCopy,
     MoveObstacle,
@@ -17,7 +16,8 @@ from trex_paxos.dashboard.keyfiles.etcd.reading import (
     row_bytes_of,
     shown,
 )
-from trex_paxos.dashboard.keyfiles.etcd.target import EtcdTarget, TargetKey
+from trex_paxos.dashboard.importers.etcd.target import EtcdTarget, TargetKey
+from trex_paxos.dashboard.keyfiles.bulk import is_note
 from trex_paxos.dashboard.keyfiles.group_keys import is_of_group
 
 RECORD_BYTES: Final = 16 << 10

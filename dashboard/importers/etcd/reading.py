@@ -19,7 +19,7 @@ from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.kv.commands import TO_LAST, TTL_S_MIN
 from trex_paxos.core.metadata.kv.keys import HIDDEN, config_key
 from trex_paxos.core.wire.messages import KV_COMMAND_BYTES_MAX
-from trex_paxos.dashboard.keyfiles.etcd.source import EtcdError, EtcdSource
+from trex_paxos.dashboard.importers.etcd.source import EtcdError, EtcdSource
 from trex_paxos.voters.client.watch.exchange import LongAnswerError
 
 VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX - (12 << 10)
