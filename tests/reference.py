@@ -44,6 +44,7 @@ INTERNAL = {
 }
 """Members without an underscore that only other modules of TRex use."""
 WIDTH = 100
+_PROPERTIES = {"property", "cached_property"}
 _ERRORS = "An `except` clause for a class also catches all the classes that are indented below it."
 
 
@@ -193,10 +194,12 @@ def _section(entry: Entry) -> str:
     if signature := _heading_code(entry):
         parts.append(f"```py\n{signature}\n```")
     parts.append(_markdown(entry.doc))
-    same, plain, items = [], [], []
+    same, plain, items, methods = [], [], [], []
     for each in _shown(entry):
         if _only_refers(each):
             same.append(f"`{each.name}`")
+        elif _is_method(each):
+            methods.append(_method(titles()[entry], each))
         elif each.doc:
             text = _markdown(each.doc).replace("\n", "\n  ").replace("\n  \n", "\n\n")
             items.append(f"- `{_signature(each)}`\\\n  {text}")
@@ -208,7 +211,20 @@ def _section(entry: Entry) -> str:
         parts.append(f"As in the async class: {', '.join(same)}.")
     if items:
         parts.append("\n".join(items))
-    return "\n\n".join(parts)
+    return "\n\n".join(parts + methods)
+
+
+def _is_method(member: Entry) -> bool:
+    return isinstance(member.node, Function) and not _PROPERTIES & _decorators(member.node)
+
+
+def _method(title: str, method: Entry) -> str:
+    """A method under a heading of its own, whose anchor is like ``client-put``.
+
+    With a dot, ``Listener.status`` would get the anchor of a class ``ListenerStatus``.
+    """
+    heading = f"#### {title}: {method.name}"
+    return f"{heading}\n\n```py\n{_heading_code(method)}\n```\n\n{_markdown(method.doc)}"
 
 
 def _only_refers(member: Entry) -> bool:
@@ -255,7 +271,7 @@ def _signature(entry: Entry, is_long: bool = False) -> str:
         value = _default(entry.module, node.value) if is_field else ""
         return entry.name + (f": {kind}" if kind else "") + value
     result = ast.unparse(node.returns) if node.returns else "None"
-    if {"property", "cached_property"} & _decorators(node):
+    if _PROPERTIES & _decorators(node):
         return f"{entry.name}: {result}"
     use = "await " if isinstance(node, ast.AsyncFunctionDef) else ""
     block = re.fullmatch(r"(\w+)\[(.*?)(?:, None)?\]", result)
