@@ -27,13 +27,13 @@ PROGRAMS = blocks("python", API)
 
 def test_no_block_is_left_out():
     assert len(shell_blocks()) == 4
-    assert len(blocks("python")) == 2
+    assert len(blocks("python")) == 3
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_the_service_and_etcds_api(tmp_path):
-    program, (session,) = blocks("python")[1], blocks("console")
+    program, (session,) = blocks("python")[2], blocks("console")
     assert len(program.splitlines()) <= 15
     (tmp_path / "accounts.py").write_text(program)
     lines = session.splitlines()
@@ -68,6 +68,19 @@ def cluster(tmp_path_factory):
         with trex_paxos.connect_blocking(here.config_path, here.credentials()) as client:
             client.put("ready", "yes", deadline_s=60)  # the programs wait 10 s, not for an election
         yield here
+
+
+@pytest.mark.slow
+def test_a_lone_worker_gets_all_the_shared_work(cluster):
+    command = [sys.executable, "-c", blocks("python")[1]]
+    environment = {**os.environ, **cluster.environment}
+    limited = ["timeout", "120", *command]  # so that the reading below ends
+    with subprocess.Popen(limited, env=environment, stdout=subprocess.PIPE, text=True) as worker:
+        try:
+            said = {worker.stdout.readline() for _ in range(8)}
+        finally:
+            worker.terminate()
+    assert said == {f"working on {number}\n" for number in range(8)}
 
 
 def test_the_api_has_a_program_for_each_use():

@@ -57,7 +57,7 @@ def test_fixture(trex_client):
 def place():
     """A folder with the README's service, near the root: paths of sockets must be short."""
     with tempfile.TemporaryDirectory(prefix="trex-test-") as directory:
-        Path(directory, "accounts.py").write_text(blocks("python")[1])
+        Path(directory, "accounts.py").write_text(blocks("python")[2])
         yield Path(directory)
 
 
