@@ -32,6 +32,8 @@ members_app = typer.Typer(help="List and change the members.")
 
 TTL_S: Final = 10.0
 """The default of `members join --ttl`."""
+OWNING_STATES: Final = ("up", "down")
+"""The states in which a member owns ranges."""
 
 MemberId = Annotated[str, typer.Argument(metavar="MEMBER")]
 RingName = Annotated[
@@ -46,7 +48,8 @@ FLAGS: Final = {
     "address": "Where other programs reach it. TRex only stores it.",
     "zone": "Where it runs. The replicas of a key are spread over zones.",
     "weight": "With weight 2 it owns about twice as much of the ring as with 1.",
-    "state": "joining, up, draining or down.",
+    "state": "up: owns ranges. down: keeps them while it is away. joining: owns none yet. "
+    "draining: gives its ranges away at once, without a copy.",
     "attribute": "NAME=VALUE; can be repeated.",
     "token": "A place on the ring; can be repeated (default: derived from MEMBER and its weight).",
     "lease": "The member leaves when this lease ends.",
@@ -129,6 +132,29 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
         end(REFUSED, f"{member} is not for this ring: {why}. Nothing was changed")
 
 
+async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None:
+    """Warn if ``member``, which has just joined, has taken ranges from others. It takes none while
+    the ring has no more owners than a key has copies."""
+    from trex_paxos.core.metadata.rings.specs import ring_name_of
+    from trex_paxos.voters.client.plan_steps import specs_of
+    from trex_paxos.voters.driver.errors import TrexError
+
+    if state not in OWNING_STATES:
+        return
+    with suppress(TrexError):  # the join has succeeded, whatever becomes of these reads
+        infos = await client.rings.list()
+        name = ring_name_of(specs_of(infos), member)
+        ring = next((each for each in infos if each.name == name), None)
+        if ring is None or ring.members <= ring.replication_factor:
+            return
+        members = await client.members(ring=name)
+        if sum(each.state in OWNING_STATES for each in members.rows) > ring.replication_factor:
+            say(
+                f"Warning: {member} has taken ranges from other members at once, and no data was "
+                "copied. That is fine for a cache. For a store, use nodes, which copy first"
+            )
+
+
 @members_app.callback(invoke_without_command=True)
 @members_app.command("list")
 @on_cluster(config_first=True)
@@ -180,6 +206,9 @@ def members_join(
 ) -> None:
     """Add MEMBER, by default in state up with weight 1.
 
+    It takes its ranges from other members at once, and no data is copied. A warning says when that
+    has happened. For a store, use nodes instead: they copy first.
+
     With --keep, it joins again whenever its lease was lost, and prints a row for each join. If an
     earlier process left MEMBER behind, it first waits for the end of that lease.
 
@@ -210,6 +239,7 @@ def members_join(
             await _keep(client, call, member, ttl_ms, fields)
             return None
         done = await client.join(member, lease=lease or 0, **fields)
+        await _warn_of_moved_ranges(client, member, fields["state"])
         return [{"member": member, "slot": done.slot}]
 
     call.run(join)
@@ -245,6 +275,7 @@ async def _keep(
         try:
             async with client.registered(member, ttl_ms=ttl_ms, **fields) as kept:
                 with staying:
+                    await _warn_of_moved_ranges(client, member, fields["state"])
                     while True:
                         losses = kept.losses
                         with reader_may_leave():

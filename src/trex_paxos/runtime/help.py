@@ -49,18 +49,25 @@ class PlainGroup(_PlainHelp, TyperGroup):
     """A group of commands with plain help."""
 
     sections: Mapping[str, Sequence[str]] = {}
-    """The names of the commands under each heading. Empty: one heading for all."""
+    """The names of the commands under each heading. Empty: each command stands under its
+    ``rich_help_panel``, or else under "Commands"."""
 
     def command_rows(self) -> dict[str, list[tuple[str, str]]]:
         """For each heading, its commands with the first sentence of their help."""
-        sections = self.sections or {
-            "Commands": [name for name, each in self.commands.items() if not each.hidden]
-        }
+        sections = self.sections or self._panels()
         width = max(len(name) for names in sections.values() for name in names)
         return {
             title: [(name.ljust(width), _summary(self.commands[name].help)) for name in names]
             for title, names in sections.items()
         }
+
+    def _panels(self) -> dict[str, list[str]]:
+        panels: dict[str, list[str]] = {"Commands": []}
+        for name, command in self.commands.items():
+            if not command.hidden:
+                title = getattr(command, "rich_help_panel", None) or "Commands"
+                panels.setdefault(title, []).append(name)
+        return panels
 
 
 def _parameters(ctx: Any, kind: str) -> list[Any]:  # noqa: ANN401

@@ -8,6 +8,7 @@ import pytest
 from typer.main import get_command
 from typer.testing import CliRunner
 
+from trex_paxos.core.metadata.commands import MEMBER_STATES
 from trex_paxos.dashboard.cli.__main__ import app as trex
 from trex_paxos.dashboard.cli.commands import COMMANDS, GROUPS
 from trex_paxos.dashboard.tui.main import app as dash
@@ -82,3 +83,18 @@ def test_a_flag_has_no_value_and_an_option_names_its_kind():
     text = help_of("trex config get")
     assert re.search(r"^  --json  +Print", text, re.MULTILINE)
     assert "  --deadline NUMBER  " in text and "  --config PATH  " in text
+
+
+def test_the_commands_of_hand_run_plans_are_the_last_group_of_the_ring():
+    commands = help_of("trex ring").partition("\nOptions:")[0]
+    usual, _, last = commands.partition("\nHand-run plans")
+    assert "use nodes instead" in last.splitlines()[0]
+    assert re.findall(r"^  (\S+)", last, re.MULTILINE) == ["join", "start", "fetched", "finish"]
+    assert {"leave", "move", "run", "cancel"} <= set(re.findall(r"^  (\S+)", usual, re.MULTILINE))
+
+
+@pytest.mark.parametrize("verb", ["join", "update"])
+def test_the_help_explains_each_state_of_a_member(verb):
+    text = " ".join(help_of(f"trex members {verb}").split())
+    assert all(f" {state}: " in text for state in MEMBER_STATES)
+    assert "draining: gives its ranges away at once" in text

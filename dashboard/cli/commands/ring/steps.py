@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 app = typer.Typer()
 
+HAND_RUN: Final = "Hand-run plans (for a new store, use nodes instead)"
+"""The last heading of `trex ring --help`. Nodes need none of its commands."""
 PLANS: Final = "RING_"
 """Part of the environment variables of the options that describe a plan."""
 Wait = Annotated[
@@ -150,7 +152,7 @@ def _waiting_row(call: Call, view: RingView, wait: RingWait) -> dict[str, object
     return row
 
 
-@app.command("join")
+@app.command("join", rich_help_panel=HAND_RUN)
 @on_cluster()
 async def ring_join(
     client: Client,
@@ -282,7 +284,7 @@ async def ring_move(
     )
 
 
-@app.command("start")
+@app.command("start", rich_help_panel=HAND_RUN)
 @on_cluster()
 async def ring_start(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
     """Start the transfer: members that gain ranges in the plan for MEMBER begin to fetch them.
@@ -291,7 +293,7 @@ async def ring_start(client: Client, call: Call, member: MemberId, name: RingNam
     return after_step(call, await client.plans.start(member))
 
 
-@app.command("fetched")
+@app.command("fetched", rich_help_panel=HAND_RUN)
 @on_cluster()
 async def ring_fetched(
     client: Client,
@@ -311,7 +313,7 @@ async def ring_fetched(
     return [_row(call, plan, view.waits_for(plan))]
 
 
-@app.command("finish")
+@app.command("finish", rich_help_panel=HAND_RUN)
 @on_cluster()
 async def ring_finish(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
     """Apply the plan for MEMBER to the ring, once all members have fetched their ranges."""
