@@ -35,6 +35,7 @@ from trex_paxos.dashboard.importers.etcd.difference import (
     obstacles,
     over_quotas,
 )
+from trex_paxos.dashboard.importers.etcd.identity import target_of
 from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, MoveObstacle
 from trex_paxos.dashboard.importers.etcd.source import EtcdAccess, EtcdSource
 from trex_paxos.dashboard.importers.etcd.target import EtcdTarget, OvertakenError
@@ -85,7 +86,7 @@ class EtcdMove:
         await _check_cluster(client)
         copy = await self._read(source, file)
         async with writing.renewing(client, copy) as renewed:
-            target = await self._make_equal(client, copy, renewed)
+            target = await self._make_equal(client, source, copy, renewed)
             changes = await reading.changes_since(source, copy)
             alive = await client.renew(tuple(renewed))
         has_lost_lease = len(alive) < len(renewed)
@@ -119,10 +120,13 @@ class EtcdMove:
             await copy.read(source, told)
         return copy
 
-    async def _make_equal(self, client: Client, copy: EtcdCopy, renewed: set[int]) -> EtcdTarget:
+    async def _make_equal(
+        self, client: Client, source: EtcdSource, copy: EtcdCopy, renewed: set[int]
+    ) -> EtcdTarget:
         """Returns the cluster as a comparison without a difference has found it."""
         for number in range(COMPARISONS_MAX):
-            target, steps = await self._compare(client, copy, is_first=number == 0)
+            target = await target_of(client, source, copy)
+            steps = await self._compare(target, copy, is_first=number == 0)
             if not self._dry_run:
                 renewed.clear()
                 renewed.update(kept_leases(copy, target).values())
@@ -144,10 +148,9 @@ class EtcdMove:
         )
 
     async def _compare(
-        self, client: Client, copy: EtcdCopy, *, is_first: bool
-    ) -> tuple[EtcdTarget, EtcdDifference]:
-        target = EtcdTarget(client, copy.cluster_id)
-        await target.read()
+        self, target: EtcdTarget, copy: EtcdCopy, *, is_first: bool
+    ) -> EtcdDifference:
+        client = target.client
         used = (await client.status(client.driver.leader)).used
 
         def compare() -> tuple[EtcdDifference, list[MoveObstacle]]:
@@ -166,7 +169,7 @@ class EtcdMove:
             _warn_of_revisions(copy, target, stays_empty=self._dry_run and not target.keys)
         if found:
             self._refuse(found, target)
-        return target, steps
+        return steps
 
     def _refuse(self, found: list[MoveObstacle], target: EtcdTarget) -> NoReturn:
         with reader_may_leave():
@@ -181,6 +184,12 @@ class EtcdMove:
                 "An earlier import has finished. If the programs have moved here since, do not "
                 f"import again: it would undo their work. The rest is only for programs that still "
                 f"use etcd. {advice}"
+            )
+        elif target.number and not target.revision:
+            advice = (
+                "An earlier import has read an etcd with the same cluster id. This one does not "
+                "show the same past, so it counts as another. If the programs have moved here from "
+                f"this one, do not import again. {advice}"
             )
         things = plural(len(found), "thing is", "things are")
         end(self.refused, f"{things} in the way. {advice}. {self.so_far()}")

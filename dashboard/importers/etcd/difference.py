@@ -121,7 +121,7 @@ def obstacles(
     """What the ``steps`` would destroy without the user's consent, or leave unequal."""
     if copy.revision < target.revision and not permits.overwrite:
         why = f"is at revision {copy.revision}, and an earlier import read {target.revision}"
-        yield MoveObstacle("etcd", why, "If etcd was restored or replaced, --overwrite follows it")
+        yield MoveObstacle("etcd", why, "Run the same command again")
     for lease in steps.granted:
         if lease in target.leases and lease not in target.own_leases:
             why = "exists in the cluster, and was not granted by this import"

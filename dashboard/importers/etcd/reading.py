@@ -7,8 +7,9 @@ So the values wait in a file, and only the names stay in memory.
 from __future__ import annotations
 
 import hashlib
+import os.path
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing, suppress
 from typing import IO, Final, NamedTuple
@@ -24,10 +25,12 @@ from trex_paxos.voters.client.watch.exchange import LongAnswerError
 
 VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX - (12 << 10)
 """The largest value. The rest of its command is for the key, and for the import's own record."""
-FIRST_PAGE_KEYS: Final = 8
-PAGE_KEYS_MAX: Final = 4000
-PAGE_BYTES: Final = 4 << 20
-"""The size of keys and values that a page should have."""
+PAGE_BYTES: Final = 2 << 20
+"""The size of keys and values that a page should have. etcd needs about ten times that for it."""
+PAGE_KEYS_MAX: Final = 16
+"""etcd limits a page only by count, and tells no size beforehand. Large values may follow small
+ones, so only this bounds the first page that meets them."""
+RECENT_KEYS: Final = 256
 SHOWN_BYTES: Final = 200
 NAMED_KEYS: Final = 10
 EVENTS_MAX: Final = 1000
@@ -118,6 +121,13 @@ def digest_of(value: bytes) -> bytes:
     return hashlib.sha256(value).digest()[:16]
 
 
+def add_to_content(content: int, sent: _EtcdKey) -> int:
+    """``content`` with one more key. From 0 on, that gives a number that stands for all keys of a
+    revision."""
+    fields = msgspec.msgpack.encode(msgspec.structs.astuple(sent))
+    return content ^ int.from_bytes(digest_of(fields)[:8])
+
+
 def row_bytes_of(key: bytes, size: int) -> int:
     """What ``key`` with a value of ``size`` bytes takes of the cluster's quota."""
     return limits.ROW_BYTES + limits.text_bytes(config_key(key) or key) + size
@@ -139,6 +149,9 @@ class EtcdCopy:
     def __init__(self, header: EtcdHeader, file: IO[bytes]) -> None:
         self.cluster_id: Final = header.cluster_id
         self.revision: Final = header.revision
+        self.address = ""
+        self.content = 0
+        """See :func:`add_to_content`."""
         self.keys: list[SourceKey] = []
         """In the order of their creation."""
         self.leases: dict[int, int] = {}
@@ -166,7 +179,8 @@ class EtcdCopy:
 
     async def read(self, source: EtcdSource, told: Callable[[int], None]) -> None:
         """Fill the copy. ``told`` is called with the number of keys so far."""
-        async for page in _pages(source, self.revision):
+        self.address = source.authority
+        async for page in pages(source, self.revision):
             for each in page:
                 self._add(each)
             self.on_lease.update(each.lease for each in page if each.lease)
@@ -185,6 +199,7 @@ class EtcdCopy:
     def _add(self, sent: _EtcdKey) -> None:
         size = len(sent.value)
         self.count += 1
+        self.content = add_to_content(self.content, sent)
         self.row_bytes += row_bytes_of(sent.key, size)
         if why := _why_unfit(sent.key, size):
             self.misfits.append(MoveObstacle(shown(sent.key), why, CHANGE_THERE))
@@ -228,10 +243,12 @@ async def check_shows_all(source: EtcdSource) -> None:
         )
 
 
-async def _pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdKey]]:
-    start, limit = b"\0", FIRST_PAGE_KEYS
+async def pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdKey]]:
+    """All keys of ``revision``, in the order of their names."""
+    start, end, limit = b"\0", TO_LAST, 1
+    recent: deque[bytes] = deque(maxlen=RECENT_KEYS)
     while True:
-        request = {**_ALL, "key": start, "revision": revision, "limit": limit}
+        request = {"key": start, "range_end": end, "revision": revision, "limit": limit}
         try:
             page = await source.call("kv/range", request, _EtcdRange)
         except LongAnswerError:
@@ -240,14 +257,29 @@ async def _pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdK
                     f"A value in etcd is far above the limit of {VALUE_BYTES_MAX} bytes. It is "
                     f"that of the first key from {shown(start)} on. Delete it there"
                 ) from None
-            limit = max(1, limit // 16)
+            limit = 1
             continue
         yield page.kvs
-        if not (page.more and page.kvs):
+        recent.extend(each.key for each in page.kvs)
+        if page.more and page.kvs:
+            start, end = recent[-1] + b"\0", _end_near(recent)
+        elif end != TO_LAST:
+            start, end = end, TO_LAST
+        else:
             return
-        start = page.kvs[-1].key + b"\0"
-        size = sum(len(each.key) + len(each.value) for each in page.kvs)
-        limit = max(1, min(4 * limit, PAGE_KEYS_MAX, limit * PAGE_BYTES // size))
+        if page.kvs:
+            largest = max(len(each.key) + len(each.value) for each in page.kvs)
+            limit = max(1, min(4 * limit, PAGE_KEYS_MAX, PAGE_BYTES // largest))
+
+
+def _end_near(recent: deque[bytes]) -> bytes:
+    """An end for the next page: that of the prefix which the ``recent`` keys share. etcd counts
+    all keys of a range for each page, so ranges up to the last key would keep it busy."""
+    shared = os.path.commonprefix([recent[0], recent[-1]])  # noqa: RUF071 - keys are no paths
+    prefix = shared.rstrip(b"\xff")
+    if len(recent) < RECENT_KEYS or not prefix:
+        return TO_LAST
+    return prefix[:-1] + bytes([prefix[-1] + 1])
 
 
 async def _lease_ids(source: EtcdSource) -> set[int]:

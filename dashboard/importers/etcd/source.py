@@ -26,6 +26,16 @@ SILENCE_S: Final = 30.0
 ANSWER_BYTES_MAX: Final = 32 << 20
 TRIES: Final = 3
 _OLD_TOKEN: Final = ("invalid auth token", "revision of auth store is old")
+_GATEWAY: Final = (
+    "The import needs etcd's JSON gateway, which etcdctl does not use. If etcd has "
+    "--listen-client-http-urls, give that address. Give a member's address, not that of a gRPC "
+    "proxy. etcd must run with --enable-grpc-gateway"
+)
+_GATEWAY_CERTIFICATE: Final = (
+    "Its JSON gateway cannot reach etcd itself. The gateway shows etcd's --cert-file as a client, "
+    "so that must be valid for clients too (clientAuth), and come from the --trusted-ca-file. "
+    "Restart one member with such a certificate, and give its address"
+)
 _ADVICE: Final = {
     "user name is empty": "It has users. Give --user root",
     "permission denied": "Give a --user that may read every key, such as root",
@@ -33,8 +43,9 @@ _ADVICE: Final = {
     "CommonName": "With users, etcd's JSON gateway takes only a certificate without a common name "
     "(CN). Give such a --cert, and --user",
     "has been compacted": "It was compacted during the copy. Run the same command again",
-    "Not Found": "Check the address, and that etcd runs with --enable-grpc-gateway",
-    "page not found": "Check the address, and that etcd runs with --enable-grpc-gateway",
+    "Not Found": _GATEWAY,
+    "page not found": _GATEWAY,
+    "gRPC": _GATEWAY,
 }
 """What to do, by a part of etcd's error."""
 
@@ -71,6 +82,7 @@ class EtcdSource:
         self.url: Final = access.url
         self._access = access
         self._address = _address_of(access)
+        self.authority: Final = self._address.authority
         self._context = _context_of(access) if self._address.is_tls else None
         self._deadline_s = deadline_s
         self._port: PortExchange | None = None
@@ -152,11 +164,19 @@ class EtcdSource:
         body = await port.short_body()
         refusal = failure_in(body).message or body.decode(errors="replace").strip()
         refusal = refusal[:300] or f"HTTP status {status}"
-        advice = next(
-            (advice for part, advice in _ADVICE.items() if part in refusal),
-            "Check it with `etcdctl endpoint health`, and run the same command again",
-        )
+        advice = self._advice_for(status, refusal)
         raise EtcdError(f"etcd at {self.url} answers {refusal!r}. {advice}", refusal)
+
+    def _advice_for(self, status: int, refusal: str) -> str:
+        for part, advice in _ADVICE.items():
+            if part in refusal:
+                return advice
+        # The gateway's words for its own connection differ by version, and from try to try.
+        if status == 503 and self._context and re.search("connection|transport|tls:", refusal):
+            return _GATEWAY_CERTIFICATE
+        if status in (404, 405, 415):
+            return _GATEWAY
+        return "Check it with `etcdctl endpoint health`, and run the same command again"
 
     def _decoded(self, data: bytes, kind: type[T]) -> T:
         try:
@@ -165,7 +185,9 @@ class EtcdSource:
             raise self._no_etcd() from error
 
     def _no_etcd(self) -> EtcdError:
-        return EtcdError(f"{self.url} does not answer as etcd 3.4 or newer does. Check the address")
+        return EtcdError(
+            f"{self.url} does not answer as etcd 3.4 or newer does. Check the address. {_GATEWAY}"
+        )
 
     def _unreachable(self, error: Exception) -> EtcdError:
         if isinstance(error, ConfigError):
@@ -180,6 +202,8 @@ class EtcdSource:
         advice = "whether it needs https://"
         if self._context is not None:
             advice = "whether it needs http://, or another --cert and --key"
+        if not isinstance(error, ConnectionRefusedError):
+            advice += f". If etcdctl works there, the port may serve only gRPC. {_GATEWAY}"
         return EtcdError(
             f"etcd at {self.url} cannot be read: {why or 'it closed the connection'}. Check the "
             f"address, and {advice}"
@@ -210,6 +234,8 @@ def _address_of(access: EtcdAccess) -> PortAddress:
 def _context_of(access: EtcdAccess) -> ssl.SSLContext:
     # Not create_default_context: from Python 3.13 on it refuses certificates that etcdctl accepts.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # As etcdctl does, trust an authority that is no root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if access.insecure_skip_tls_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

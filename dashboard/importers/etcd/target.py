@@ -81,6 +81,9 @@ class _ImportRecord(msgspec.Struct):
     """Whether any run has ended with 0. From then on, the programs may have moved."""
     equal_revision: int = 0
     """The revision with which a run has ended with 0; 0 if a later run has begun to write."""
+    content: int = 0
+    address: str = ""
+    """These two are as in the copy of ``revision``. They tell etcds with one cluster id apart."""
 
 
 # Voters send the lease, the creation and the alias of each row. The client's own types drop them.
@@ -93,10 +96,13 @@ class _AliasedPage(LeasePage, frozen=True, array_like=True, tag=102):
 
 
 class EtcdTarget:
-    """The cluster as :meth:`read` has found it, for the import from the etcd ``source_id``."""
+    """The cluster as :meth:`read` has found it, for the import from one etcd. ``number`` counts
+    the etcds that have the cluster id ``source_id``, from 0."""
 
-    def __init__(self, client: Client, source_id: int) -> None:
-        name = hashlib.sha256(b"etcd %d" % source_id).hexdigest()[:16]
+    def __init__(self, client: Client, source_id: int, number: int) -> None:
+        source = b"etcd %d %d" % (source_id, number) if number else b"etcd %d" % source_id
+        name = hashlib.sha256(source).hexdigest()[:16]
+        self.number: Final = number
         self.client: Final = client
         self.record_key: Final = RECORD_PREFIX + name
         self.mark_key: Final = IMPORTS_PREFIX + name
@@ -113,7 +119,9 @@ class EtcdTarget:
         self.run_out_s: dict[int, int] = {}
         self.has_finished = False
         self.equal_revision = 0
-        """These four are as in the record."""
+        self.content = 0
+        self.address = ""
+        """These six are as in the record."""
         self.slot = 0
         self.record_slot = 0
         self.mark_slot = 0
@@ -128,6 +136,7 @@ class EtcdTarget:
         if mark is not None:
             self._marked, self.mark_slot = [*_parsed(mark, list[int]), mark.slot], mark.slot
         self.revision, self.has_finished = recorded.revision, recorded.has_finished
+        self.content, self.address = recorded.content, recorded.address
         self.run_out_s = dict(zip(recorded.leases, recorded.run_out_s, strict=False))
         self.equal_revision = recorded.equal_revision if mark is None else 0
         self.level = (await self.client.driver.find_leader()).level
@@ -136,6 +145,15 @@ class EtcdTarget:
         in_use = {each.slot for each in self.keys.values()}
         self.own_slots = in_use & {*accumulate(recorded.steps), *self._marked}
         self.own_leases = {each.alias for each in self.leases.values()} & {*recorded.leases}
+
+    def own_keys(self) -> dict[bytes, TargetKey]:
+        """The keys that the import has written last."""
+        return {key: each for key, each in self.keys.items() if each.slot in self.own_slots}
+
+    def follow(self, copy: EtcdCopy) -> None:
+        """Let the next :meth:`save` record that the import's own keys are from ``copy``."""
+        self.revision, self.run_out_s = copy.revision, copy.run_out_s
+        self.content, self.address = copy.content, copy.address
 
     async def _read_leases(self) -> None:
         after = 0
@@ -196,8 +214,8 @@ class EtcdTarget:
         if self.has_finished and before == (copy.revision, copy.run_out_s):
             return
         self.has_finished = True
-        self.revision = self.equal_revision = copy.revision
-        self.run_out_s = copy.run_out_s
+        self.equal_revision = copy.revision
+        self.follow(copy)
         await self.save()
 
     async def write(self, writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:
@@ -229,6 +247,8 @@ class EtcdTarget:
             [self.run_out_s.get(each, 0) for each in leases],
             self.has_finished,
             self.equal_revision,
+            self.content,
+            self.address,
         )
         writes = [do.put(self.record_key, msgspec.json.encode(record))]
         result = await self.client.txn(

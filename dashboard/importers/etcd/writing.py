@@ -96,8 +96,8 @@ async def _write_leases(
     # With a prefix that no key has, the voters refuse to end a lease that holds anything.
     revokes = [KvRevoke(lease, (target.record_key,)) for lease in steps.revoked]
     await _submit_all(target.client, revokes, set())
-    target.own_leases, target.revision = set(copy.leases), copy.revision
-    target.run_out_s = copy.run_out_s
+    target.own_leases = set(copy.leases)
+    target.follow(copy)
     await target.save()  # before the grants, so that a kill leaves no lease unknown
     grants = [KvGrant(copy.leases[lease], lease) for lease in steps.granted]
     await _submit_all(target.client, grants, renewed)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import ipaddress
+import socket
 import ssl
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -17,7 +19,7 @@ import httpx
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from trex_paxos.dashboard.admin.ports import PortBlock
 
@@ -27,24 +29,32 @@ ALL = {"key": b"\0", "range_end": b"\0"}
 
 
 def make_certificates(folder: Path) -> None:
-    """NAME.pem and NAME.key of "ca", "server", "named" and "client", which has no common name."""
+    """NAME.pem and NAME.key of "ca", "server", "named", "client", which has no common name, and
+    "only-server". "ca" is no root, as in many companies."""
     now, day = dt.datetime.now(dt.UTC), dt.timedelta(days=1)
     hosts = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
     issuer = None
-    for name in ("ca", "server", "named", "client"):
+    for name in ("root", "ca", "server", "named", "client", "only-server"):
         key = ec.generate_private_key(ec.SECP256R1())
         field = NameOID.ORGANIZATION_NAME if name == "client" else NameOID.COMMON_NAME
         subject = x509.Name([x509.NameAttribute(field, name)])
         issuer = issuer or (subject, key)
         serial = x509.random_serial_number()
+        is_authority = name in ("root", "ca")
+        uses = [ExtendedKeyUsageOID.SERVER_AUTH]
+        if name != "only-server":
+            uses.append(ExtendedKeyUsageOID.CLIENT_AUTH)
         made = (
             x509.CertificateBuilder(issuer[0], subject, key.public_key(), serial)
             .not_valid_before(now - day)
             .not_valid_after(now + day)
-            .add_extension(x509.BasicConstraints(name == "ca", None), critical=True)
+            .add_extension(x509.BasicConstraints(is_authority, None), critical=True)
+            .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
             .add_extension(hosts, critical=False)
             .sign(issuer[1], hashes.SHA256())
         )
+        if is_authority:
+            issuer = subject, key
         pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
         private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, plain)
         (folder / f"{name}.pem").write_bytes(made.public_bytes(pem))
@@ -127,6 +137,7 @@ def old_etcd(folder: Path) -> Iterator[Gateway]:
     """Run it, with the certificates in ``folder``. "root" may do all, and "app" read ``app/``."""
     make_certificates(folder)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.load_verify_locations(folder / "ca.pem")
     context.load_cert_chain(folder / "client.pem", folder / "client.key")
     with closing(PortBlock()) as block, (folder / "etcd.log").open("wb") as log:
@@ -154,6 +165,48 @@ def old_etcd(folder: Path) -> Iterator[Gateway]:
                 yield old
             finally:
                 process.kill()
+
+
+@contextmanager
+def serving(folder: Path, url: str, *command: str) -> Iterator[None]:
+    """Run ``etcd`` with these arguments, from when it accepts connections at ``url``."""
+    address = "127.0.0.1", int(url.rpartition(":")[2])
+    with (
+        tempfile.TemporaryFile() as log,
+        subprocess.Popen(["etcd", *command], cwd=folder, stdout=log, stderr=log) as process,
+    ):
+        try:
+            ends_s = time.monotonic() + SOON_S
+            while True:
+                with suppress(ConnectionError), socket.create_connection(address):
+                    break
+                assert process.poll() is None and time.monotonic() < ends_s, "etcd has not started"
+                time.sleep(0.02)
+            yield
+        finally:
+            process.kill()
+
+
+@contextmanager
+def twin_etcd(folder: Path, block: PortBlock, number: int, *tls: str) -> Iterator[str]:
+    """The address of an etcd without users. All of one ``block`` have the same cluster id."""
+    url = f"{'https' if tls else 'http'}://127.0.0.1:{block.ports[number]}"
+    peer = f"http://127.0.0.1:{block.ports[0]}"  # a single member never calls it
+    with (
+        closing(PortBlock()) as own,
+        tempfile.TemporaryDirectory() as data,
+        serving(
+            folder,
+            url,
+            *(f"--{each}-client-urls={url}" for each in ("listen", "advertise")),
+            f"--listen-peer-urls=http://127.0.0.1:{own.ports[0]}",
+            *(f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}"),
+            *("--unsafe-no-fsync", "--heartbeat-interval=10", "--election-timeout=100"),
+            f"--data-dir={data}",
+            *tls,
+        ),
+    ):
+        yield url
 
 
 def _answers(old: Gateway) -> bool:

@@ -6,14 +6,17 @@ Both sides are judged by what their JSON gateways show.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import itertools
 import json
 import re
 import shlex
 import shutil
 import signal
+import socketserver
 import subprocess
 import sys
+import threading
 from contextlib import ExitStack, closing
 
 import anyio.from_thread
@@ -21,10 +24,11 @@ import pytest
 
 from tests.dashboard.cli.test_cli import Ran
 from tests.etcd.here import open_here
-from tests.etcd.moving.old import PASSWORD, SOON_S, Gateway, old_etcd
+from tests.etcd.moving.old import PASSWORD, SOON_S, Gateway, old_etcd, serving, twin_etcd
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.state import QUOTAS
+from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.cli import move
 from trex_paxos.dashboard.importers.etcd import difference, reading, source, target, writing
 from trex_paxos.dashboard.local import Child
@@ -69,6 +73,16 @@ def new(monkeypatch):
                 yield gateway
             finally:
                 portal.call(here._stack.aclose)
+
+
+@pytest.fixture
+def twins(tmp_path):
+    """Two new etcds with the same cluster id."""
+    with closing(PortBlock()) as block, ExitStack() as stack:
+        urls = [stack.enter_context(twin_etcd(tmp_path, block, number)) for number in (1, 2)]
+        both = [stack.enter_context(closing(Gateway(url))) for url in urls]
+        assert len({each.call("kv/range", key=b"a")["header"]["cluster_id"] for each in both}) == 1
+        yield both
 
 
 def imported(old, *options):
@@ -217,6 +231,29 @@ def test_a_page_that_is_too_long_is_read_in_smaller_ones(old, new, monkeypatch):
     assert ran.code == 1 and "far above the limit" in ran.err
 
 
+def test_pages_stay_small_where_large_values_follow_small_ones(old, new, monkeypatch):
+    monkeypatch.setattr(reading, "PAGE_BYTES", 10_000)
+    monkeypatch.setattr(reading, "RECENT_KEYS", 20)
+    for prefix in (b"a/", b"a\xff", b"\xff\xff"):
+        old.put_all([prefix + b"%d" % at for at in range(150)])
+    old.put_all([b"a0", b"b"])  # each is the end of a prefix
+    old.put_all([b"b/%d" % at for at in range(60)], bytes(4000))
+    call, sizes, counts = source.EtcdSource.call, [], []
+
+    async def measured(etcd, path, request, kind):
+        answer = await call(etcd, path, request, kind)
+        if "limit" in request:
+            sizes.append(sum(len(each.value) for each in answer.kvs))
+            counts.append(answer.count)
+        return answer
+
+    monkeypatch.setattr(source.EtcdSource, "call", measured)
+    assert moved(old, new) == {"created": 512}
+    *others, largest = sorted(sizes)
+    assert largest <= 16 * 4000 and max(others) <= 10_000
+    assert counts[4] < 150  # etcd does not walk all later keys for each page
+
+
 # --- never 0 unless both sides are equal ----------------------------------------------------------
 
 
@@ -335,6 +372,50 @@ def test_each_refusal_of_etcd_says_what_to_do(old, new, running, monkeypatch):
     assert imported(old, "--user", "root").code == 2 and not new.held()
     monkeypatch.delenv("ETCDCTL_CACERT")
     moved(old, new, "--insecure-skip-tls-verify", "--from-etcd", old.url.removeprefix("https://"))
+
+
+@pytest.mark.usefixtures("old", "new")
+def test_the_advice_for_a_certificate_only_for_servers_leads_on(running):
+    def import_with(name):
+        tls = f"--cert-file={name}.pem", f"--key-file={name}.key", "--trusted-ca-file=ca.pem"
+        with (
+            closing(PortBlock()) as block,
+            twin_etcd(running[1], block, 1, *tls, "--client-cert-auth") as url,
+        ):
+            return Ran("config", "import", "--from-etcd", url, "--user", "")
+
+    ran = import_with("only-server")
+    assert ran.code == 1 and "valid for clients too" in ran.err, ran.err
+    assert import_with("server").code == 0
+
+
+def test_the_advice_at_a_grpc_proxy_leads_on(twins, new, tmp_path):
+    member = twins[0]
+    member.put(b"a")
+    with closing(PortBlock()) as block:
+        address = f"127.0.0.1:{block.ports[0]}"
+        options = f"--endpoints={member.url}", f"--listen-addr={address}"
+        with serving(tmp_path, address, "grpc-proxy", "start", *options):
+            ran = Ran("config", "import", "--from-etcd", f"http://{address}")
+    assert ran.code == 1 and "not that of a gRPC proxy" in ran.err, ran.err
+    moved(member, new)
+
+
+@pytest.mark.usefixtures("new")
+@pytest.mark.parametrize("answer", [b"", b"\0\0\0\4\0\0\0\0\0"], ids=["nothing", "settings"])
+def test_a_port_only_for_grpc_is_told_from_the_gateways(answer):
+    class OnlyGrpc(socketserver.BaseRequestHandler):  # Debian's etcd is too old for such a port
+        def handle(self):
+            self.request.recv(4096)
+            self.request.sendall(answer)
+
+    with socketserver.TCPServer(("127.0.0.1", 0), OnlyGrpc) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            ran = Ran("config", "import", "--from-etcd", f"127.0.0.1:{server.server_address[1]}")
+        finally:
+            server.shutdown()
+    assert ran.code == 1 and "--listen-client-http-urls" in ran.err, ran.err
 
 
 # --- what does not fit ----------------------------------------------------------------------------
@@ -526,6 +607,87 @@ def test_an_etcd_that_has_gone_back_deletes_nothing(old, new, monkeypatch):
     ran = imported(old)
     assert ran.code == 1 and "an earlier import read" in ran.out and b"b" in new.held()
     assert imported(old, "--overwrite").code == 0 and [*new.held()] == [b"a"]
+
+
+# --- two etcds with one cluster id ----------------------------------------------------------------
+
+
+def import_as_released(old, monkeypatch):
+    """Leave a record as 0.3.0 wrote it."""
+    cluster_id = old.call("kv/range", key=b"a")["header"]["cluster_id"]
+    name = hashlib.sha256(f"etcd {cluster_id}".encode()).hexdigest()[:16]
+    fields = "revision", "steps", "leases", "run_out_s", "has_finished", "equal_revision"
+    put = target.do.put
+
+    def released(key, value):
+        assert key == f"trex/etcd-import/{name}"
+        return put(key, json.dumps({each: json.loads(value)[each] for each in fields}).encode())
+
+    with monkeypatch.context() as patch:
+        patch.setattr(target.do, "put", released)
+        assert imported(old).code == 0
+
+
+def compact(old):
+    old.call("kv/compaction", revision=old.revision())
+
+
+@pytest.mark.parametrize("record", ["today", "released"])
+@pytest.mark.parametrize("kind", ["quieter", "busier", "compacted"])
+def test_a_second_etcd_with_the_same_cluster_id_deletes_nothing(
+    twins, new, monkeypatch, kind, record
+):
+    shop, billing = twins
+    for each in twins:
+        each.put(b"version")
+    shop.put(b"shop/1")
+    shop.put(b"shop/2")
+    queue(shop, 0x900)
+    for _ in range(1 if kind == "quieter" else 6):
+        billing.put(b"billing/1")
+    if kind == "compacted":
+        compact(billing)
+    if record == "released":
+        import_as_released(shop, monkeypatch)
+    else:
+        moved(shop, new)
+
+    ran = imported(billing, "--overwrite")
+    assert ran.code == 1 and "counts as another" in ran.err and new.held() == shop.held()
+    assert imported(billing, "--keep-others", "--overwrite").code == 0
+    assert new.held() == shop.held() | billing.held() and new.leases() == shop.leases()
+
+    shop.delete(b"shop/1")
+    billing.put(b"billing/1", b"changed")
+    for each in twins:  # each goes on with its own record
+        assert imported(each, "--keep-others").code == 0
+    assert new.held() == shop.held() | billing.held()
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_second_etcd_with_the_same_names_replaces_nothing(twins, new, is_compacted):
+    first, second = twins
+    first.put(b"config", b"first")
+    second.put(b"config", b"second")
+    second.put(b"config", b"second")
+    if is_compacted:
+        compact(second)
+    moved(first, new)
+    assert imported(second, "--keep-others").code == 1 and new.held() == first.held()
+    moved(second, new, "--overwrite")
+
+
+@pytest.mark.parametrize("record", ["today", "released"])
+def test_it_knows_its_etcd_after_a_compaction(old, new, monkeypatch, record):
+    old.put_all([b"same", b"changed", b"deleted"])
+    if record == "released":
+        import_as_released(old, monkeypatch)
+    else:
+        moved(old, new)
+    old.put(b"changed", b"new")
+    old.delete(b"deleted")
+    compact(old)
+    assert moved(old, new) == {"changed": 1, "deleted": 1}
 
 
 # --- interruptions --------------------------------------------------------------------------------

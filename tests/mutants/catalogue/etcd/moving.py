@@ -7,9 +7,18 @@ READING = "dashboard/importers/etcd/reading.py"
 DIFFERENCE = "dashboard/importers/etcd/difference.py"
 TARGET = "dashboard/importers/etcd/target.py"
 WRITING = "dashboard/importers/etcd/writing.py"
+IDENTITY = "dashboard/importers/etcd/identity.py"
 TEST = "etcd/moving/test_moving.py::test_"
 
 MUTANTS = (
+    one(
+        "move-trusts-the-cluster-id",
+        "a record counts only for the etcd that it was made from",
+        IDENTITY,
+        "not target.revision or await _is_recorded(source, copy, target)",
+        "True",
+        f"{TEST}a_second_etcd_with_the_same_cluster_id_deletes_nothing[busier-today]",
+    ),
     one(
         "move-source-not-asked-again",
         "the import ends with 0 only if etcd has not changed since the copy",
@@ -30,8 +39,8 @@ MUTANTS = (
         "move-pages-of-several-revisions",
         "all pages are read at one revision",
         READING,
-        '"key": start, "revision": revision,',
-        '"key": start,',
+        '"range_end": end, "revision": revision,',
+        '"range_end": end,',
         f"{TEST}it_copies_one_revision_and_a_compaction_costs_a_repeat",
     ),
     one(
