@@ -7,7 +7,6 @@ So the values wait in a file, and only the names stay in memory.
 from __future__ import annotations
 
 import hashlib
-import os.path
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
@@ -275,8 +274,10 @@ async def pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdKe
 def _end_near(recent: deque[bytes]) -> bytes:
     """An end for the next page: that of the prefix which the ``recent`` keys share. etcd counts
     all keys of a range for each page, so ranges up to the last key would keep it busy."""
-    shared = os.path.commonprefix([recent[0], recent[-1]])  # noqa: RUF071 - keys are no paths
-    prefix = shared.rstrip(b"\xff")
+    prefix = recent[0]
+    while not recent[-1].startswith(prefix):
+        prefix = prefix[:-1]
+    prefix = prefix.rstrip(b"\xff")
     if len(recent) < RECENT_KEYS or not prefix:
         return TO_LAST
     return prefix[:-1] + bytes([prefix[-1] + 1])

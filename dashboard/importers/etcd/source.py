@@ -172,7 +172,7 @@ class EtcdSource:
             if part in refusal:
                 return advice
         # The gateway's words for its own connection differ by version, and from try to try.
-        if status == 503 and self._context and re.search("connection|transport|tls:", refusal):
+        if status == 503 and self._context and "etcdserver:" not in refusal:
             return _GATEWAY_CERTIFICATE
         if status in (404, 405, 415):
             return _GATEWAY

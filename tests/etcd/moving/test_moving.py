@@ -674,7 +674,7 @@ def test_a_second_etcd_with_the_same_names_replaces_nothing(twins, new, is_compa
         compact(second)
     moved(first, new)
     assert imported(second, "--keep-others").code == 1 and new.held() == first.held()
-    moved(second, new, "--overwrite")
+    moved(second, new, "--overwrite", "--prune")
 
 
 @pytest.mark.parametrize("record", ["today", "released"])
