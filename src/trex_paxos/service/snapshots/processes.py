@@ -151,6 +151,8 @@ class Channel:
             if not parts[-1]:
                 raise _ended()
             size -= len(parts[-1])
+        if len(parts) > 1:
+            yield b""  # joining copies a large message once more, which is a step of its own
         return b"".join(parts)
 
 
