@@ -98,10 +98,11 @@ async def test_metrics_are_complete_and_come_from_the_process_that_votes(cluster
         assert answer.headers["content-type"].startswith("text/plain; version=")
         text = answer.body.decode()
         described = {line.split()[2] for line in text.splitlines() if line.startswith("# TYPE")}
-        # There is no snapshot yet, and these ports have no TLS.
+        # There is no snapshot yet and no group of workers, and these ports have no TLS.
         absent = {
             "trex_snapshot_age_seconds",
             "trex_http_port_certificate_expiry_timestamp_seconds",
+            *(metric.name for metric in metrics if metric.name.startswith("trex_partitions")),
         }
         assert {metric.name for metric in metrics} - described <= absent
         (started_s,) = re.findall(r"^process_start_time_seconds (\S+)$", text, re.MULTILINE)
