@@ -8,6 +8,7 @@ import select
 import signal
 import socket
 import sqlite3
+import subprocess
 import sys
 import threading
 from contextlib import closing
@@ -20,7 +21,7 @@ from tests.service.local import Local
 from trex_paxos import connect, connect_service
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.service import command
-from trex_paxos.service.snapshots import processes
+from trex_paxos.service.snapshots import forking, processes
 from trex_paxos.service.snapshots.processes import TrialAborted
 from trex_paxos.voters.storage.snapshots import DRAFT_SUFFIX
 
@@ -100,7 +101,7 @@ def test_without_a_fork_a_replica_starts_and_says_why_it_has_no_snapshot(monkeyp
         raise OSError(errno.EAGAIN, "too many")
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fork", refuse)
+        patch.setattr(forking, "fork", refuse)
         live = Local(counter(), level=7)
         with pytest.raises(TrialAborted, match=r"no process could be started.*too many"):
             live.snapshot()
@@ -234,3 +235,37 @@ async def test_a_voter_that_is_killed_during_a_trial_leaves_no_process_and_no_fi
         os.kill(voter, signal.SIGKILL)
         wait_for_end(handles)
         assert not [*temporary.iterdir(), *tmp_path.rglob(f"*{DRAFT_SUFFIX}")]
+
+
+WITH_GRPC = """
+from concurrent.futures import ThreadPoolExecutor
+import grpc
+from trex_paxos.service import command
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.snapshots import processes
+
+class Count:
+    count: int = 0
+
+    @command
+    def add(self) -> None:
+        self.count += 1
+
+processes.LIMIT_S, processes.LIMIT_S_PER_MIB = 20, 0
+server = grpc.server(ThreadPoolExecutor(1))
+port = server.add_insecure_port("127.0.0.1:0")
+server.start()
+with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+    grpc.channel_ready_future(channel).result(60)
+    machine = ServiceMachine(Count)
+    print(len({b"".join(machine.snapshot()) for _ in range(5)}))
+server.stop(0).wait()
+"""
+
+
+@pytest.mark.slow
+def test_a_program_that_uses_grpc_gets_its_snapshots():
+    ran = subprocess.run(
+        [sys.executable, "-c", WITH_GRPC], capture_output=True, text=True, timeout=2 * SOON_S
+    )
+    assert ran.stdout == "1\n", ran.stderr

@@ -89,7 +89,8 @@ def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[st
     played, whole = (f"{ms // 60_000:02}:{ms // 1000 % 60:02}" for ms in progress)
     rate = "paused" if speed <= 0 else f"×{speed:g}"
     where, file = f"{played}/{whole} {rate}", cut(visible(name), 24)
-    return (f"REPLAY {file} {where}", f"REPLAY {where}", f"REPLAY {played} {rate}")
+    forms = f"{file} {where}", where, f"{played} {rate}", rate
+    return tuple(f"REPLAY {each}" for each in forms)
 
 
 class Top(Lines):

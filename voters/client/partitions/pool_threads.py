@@ -1,6 +1,6 @@
 """Finds the threads that a cancelled function has left behind.
 
-Cancelling ``await asyncio.to_thread(...)`` ends only the wait, and the thread goes on. Its
+Cancelling a call of ``asyncio.to_thread`` ends only the wait, and the thread goes on. Its
 partition must not be released meanwhile (rule 1). Python has no call that lists such threads. But
 asyncio and anyio run each in a copy of the caller's context, and the stack of the thread shows it.
 """

@@ -38,6 +38,7 @@ from typing import Any, Final, Self, TypeVar
 from trex_paxos.core.machine import StateUnwritable, message_of
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
 from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.service.snapshots import forking
 
 LIMIT_S = 60.0
 """A child that gives no answer for this long, plus LIMIT_S_PER_MIB, counts as hanging."""
@@ -222,7 +223,7 @@ def _end(end: socket.socket, descriptors: list[int], pids: list[int], parent: in
 def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, lifeline: int) -> int:
     def fork() -> int:
         pass_to_children(kept := (end, lifeline, *keep))
-        if pid := os.fork():
+        if pid := forking.fork():
             return pid
         try:
             gc.disable()  # else the finalisers of the parent's garbage would run here too
@@ -236,7 +237,7 @@ def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, life
             os._exit(0)
 
     # Python warns that another thread may hold a lock. The limit of time covers that.
-    warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning, __name__)
+    warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning, forking.__name__)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, _IGNORED)
     try:
         return Context().run(fork)

@@ -42,6 +42,8 @@ def sync(fd, call="fsync"):
 
 
 def control(fd, command, *more):
+    if command == fcntl.F_GETPATH:
+        return os.fsencode(os.readlink(f"/proc/self/fd/{fd}")).ljust(1024, b"\0")  # noqa: PTH115
     return sync(fd, "F_FULLFSYNC") if command == 51 else real.fcntl(fd, command, *more)
 
 
@@ -87,6 +89,7 @@ for module, starts in LINUX_ONLY.items():
         if f"{name}$".startswith(tuple(starts.split())):
             delattr(module, name)
 fcntl.F_FULLFSYNC, fcntl.fcntl, fcntl.ioctl, os.fsync = 51, control, ioctl, sync
+fcntl.F_GETPATH = 50
 resource.setrlimit = setrlimit
 setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 socket.socket.setsockopt, socket.socket.getsockopt = setsockopt, getsockopt

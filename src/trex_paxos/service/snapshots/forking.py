@@ -1,0 +1,43 @@
+"""A fork that also works in a program that uses gRPC.
+
+gRPC has the C library call it at each fork. In the child it starts its threads again, which then
+use the program's connections, crash the child, or make its next fork hang. A trial never uses gRPC,
+so it forks without those calls. It does so only then: malloc and NumPy's BLAS rely on theirs.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from collections import deque
+from itertools import repeat, tee
+from operator import call
+from typing import Any, Final
+
+_GRPC: Final = "grpc._cython.cygrpc"
+
+
+def fork() -> int:
+    """As ``os.fork``."""
+    if _GRPC not in sys.modules:
+        return os.fork()
+    library = ctypes.PyDLL(None, use_errno=True)  # its calls keep the GIL
+    bare_fork = getattr(library, "_Fork", None)  # glibc has it since 2.34
+    return os.fork() if bare_fork is None else _fork_by(bare_fork)
+
+
+def _fork_by(bare_fork: Any) -> int:  # noqa: ANN401 - a function of C
+    python = ctypes.PyDLL(None, handle=ctypes.pythonapi._handle)  # noqa: SLF001 - with its own types
+    before = python.PyOS_BeforeFork
+    in_child, in_parent = python.PyOS_AfterFork_Child, python.PyOS_AfterFork_Parent
+    before.restype = in_child.restype = in_parent.restype = None
+    # No line of Python may run between the three calls: the child could hand the GIL to a thread
+    # that it does not have. So iterators make them, and pick the last by the result of the fork.
+    results, kept = tee(map(call, (before, bare_fork)))
+    after = {None: bool, 0: in_child}  # nothing follows `before`, whose result is None
+    deque(map(call, map(after.get, results, repeat(in_parent))), maxlen=0)
+    pid: int = list(kept)[-1]
+    if pid < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return pid
