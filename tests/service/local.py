@@ -2,8 +2,13 @@
 
 from trex_paxos.core.metadata.calls import Raised, Returned, decode_call_result
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
-from trex_paxos.service.calls.outcomes import error_of
-from trex_paxos.service.shards.machine import machine_for
+
+try:
+    from trex_paxos.service.calls.outcomes import error_of
+    from trex_paxos.service.shards.machine import machine_for
+except ModuleNotFoundError:  # a test runs this module with the code of an earlier release
+    from trex_paxos.service.outcomes import error_of
+    from trex_paxos.service.sharded import machine_for
 
 
 class Local:

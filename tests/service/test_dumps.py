@@ -28,6 +28,7 @@ from trex_paxos.service.dumps.checking import parsed
 from trex_paxos.service.dumps.dumping import DumpError, SavedService, ServiceDump
 from trex_paxos.service.dumps.loading import seed_of
 from trex_paxos.service.snapshots import typed
+from trex_paxos.service.snapshots.state import StateWriter
 
 
 def backup(local, data=None, **tail):
@@ -93,6 +94,7 @@ def check_round_trip(seed):
 )
 def test_random_classes_come_back_with_the_same_bytes(monkeypatch, seeds):
     monkeypatch.setattr(typed, "PIECE_ITEMS", 3)
+    monkeypatch.setattr(StateWriter, "forks", False)  # so that a hook that runs is seen here
     for seed in seeds:
         print("seed", seed)
         check_round_trip(seed)

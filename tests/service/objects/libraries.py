@@ -14,6 +14,11 @@ class Everything:
 
     state_form = "objects"
     state_packages = ("bidict", "cachetools", "networkx", "numpy", "sortedcontainers")
+    # The copy hooks of these libraries leave out what they can make again.
+    not_state = (
+        *("BidictBase._inv", "BidictBase._invweak", "_Timer._Timer__time"),
+        *("OrderedBidict._node_by_korv", "OrderedBidict._sntl"),
+    )
 
     def __init__(self):
         self.graph = nx.DiGraph()
