@@ -51,7 +51,7 @@ def cluster_of(world: World) -> ClusterConfig:
 
 @contextmanager
 def machines_of(world: World) -> Iterator[None]:
-    """Clocks, randomness and limits come from ``world``, and connections need no TLS."""
+    """Clocks, randomness, names and limits come from ``world``, and connections need no TLS."""
 
     def clock_s() -> float:
         return asyncio.get_running_loop().time()
@@ -66,6 +66,7 @@ def machines_of(world: World) -> Iterator[None]:
             (leadership, "wall_ms", lambda: world.now // 1000),
             (link, "other_end", lambda session, _: session.other_end),
             (locks, "clock_s", clock_s),
+            (locks, "holder_text", lambda *_: "tenant@world pid 1"),
             (connection_state, "clock_s", clock_s),
         ):
             stack.enter_context(patch.object(module, name, ours))
