@@ -23,7 +23,7 @@ SMALL_BYTES: Final = 16_000
 """The size up to which a state, or a bucket, is checked after each command."""
 SMALL_DATABASE_BYTES: Final = 256_000
 """The same for a class with a SQLite database, where an empty table takes 4,096 bytes."""
-CHECKS_MAX: Final = 200
+CHECKS_MAX: Final = 50
 """All checks together read at most this many times that size, so many calls do not take long.
 Each counts as at least half that size, because it starts two processes."""
 

@@ -21,7 +21,7 @@ from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import ClientReply
 from trex_paxos.voters.client import api, leases, locks
 from trex_paxos.voters.driver import connection as link
-from trex_paxos.voters.driver import connection_state, driver
+from trex_paxos.voters.driver import connection_state, dialer, driver
 from trex_paxos.voters.server import leadership
 
 if TYPE_CHECKING:
@@ -59,9 +59,11 @@ def machines_of(world: World) -> Iterator[None]:
     with ExitStack() as stack:
         for module, name, ours in (
             (api, "clock_s", clock_s),
+            (dialer, "_random", Random(f"dialers {world.seed}")),
             (driver, "_random", Random(f"clients {world.seed}")),
             (driver, "Credentials", lambda *_: NoTls),
             (leases, "clock_s", clock_s),
+            (leases, "_random", Random(f"leases {world.seed}")),
             (leadership, "window_left", world.core.window_left),
             (leadership, "wall_ms", lambda: world.now // 1000),
             (link, "other_end", lambda session, _: session.other_end),

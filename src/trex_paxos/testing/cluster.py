@@ -80,7 +80,7 @@ class NotRestorable(AssertionError, BaseTrexError):  # noqa: N818 - a finding, n
     and the value.
 
     The check runs after each command until the state, or a bucket, has about 16 kB (256 kB with
-    SQLite), or for 200 to 400 commands: the smaller the state, the more. A test cluster then checks
+    SQLite), or for 50 to 100 commands: the smaller the state, the more. A test cluster then checks
     once more at its end, but cannot name the method. The check calls your own ``snapshot``, and
     ``restore`` in another process."""
 

@@ -122,7 +122,7 @@ class GroupSet:
 async def group_set(*services: type, founders: int = 2) -> AsyncIterator[GroupSet]:
     """A group for each of ``services``. The first ``founders`` of them have the buckets."""
     async with AsyncExitStack() as stack:
-        opened = (open_cluster(service=each, buckets=False) for each in services)
+        opened = (open_cluster(service=each, buckets=False, check_state=False) for each in services)
         clusters = [await stack.enter_async_context(each) for each in opened]
         if len(set(services)) == 1:
             clusters.sort(key=lambda each: read_cluster(each.config_path)[0].cluster_id_bytes)

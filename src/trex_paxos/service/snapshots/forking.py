@@ -11,6 +11,7 @@ import ctypes
 import os
 import sys
 from collections import deque
+from collections.abc import Iterator
 from itertools import repeat, tee
 from operator import call
 from typing import Any, Final
@@ -36,7 +37,8 @@ def _fork_by(bare_fork: Any) -> int:  # noqa: ANN401 - a function of C
     # that it does not have. So iterators make them, and pick the last by the result of the fork.
     results, kept = tee(map(call, (before, bare_fork)))
     after = {None: bool, 0: in_child}  # nothing follows `before`, whose result is None
-    deque(map(call, map(after.get, results, repeat(in_parent))), maxlen=0)
+    following: Iterator[Any] = map(after.get, results, repeat(in_parent))
+    deque(map(call, following), maxlen=0)
     pid: int = list(kept)[-1]
     if pid < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
