@@ -3,6 +3,7 @@
 import ctypes
 import errno
 import gc
+import importlib.util
 import os
 import select
 import signal
@@ -27,12 +28,20 @@ from trex_paxos.voters.storage.snapshots import DRAFT_SUFFIX
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 SOON_S = 60
+SYS_PIDFD_OPEN = 434
 FAULTS = {
     "ended without an answer": lambda: os.kill(os.getpid(), signal.SIGKILL),
     "gave no answer for": lambda: threading.Event().wait(),
     "ran out of memory": lambda: bytearray(1 << 60),
     "raised SystemExit": sys.exit,
 }
+
+
+def handle_of(pid):
+    """What `os.pidfd_open` returns. Some builds of Python lack that function."""
+    handle = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)
+    assert handle >= 0, f"there is no process {pid}"
+    return handle
 
 
 def children(pid):
@@ -116,7 +125,7 @@ def test_a_template_outlasts_signals_is_replaced_if_killed_and_ends_with_its_las
     live.snapshot()
     before = children(os.getpid())
     assert template in before
-    handle = os.pidfd_open(template)
+    handle = handle_of(template)
     os.kill(template, signal.SIGKILL)
     wait_for_end([handle])
     unread = live.machine.snapshot()
@@ -230,7 +239,7 @@ async def test_a_voter_that_is_killed_during_a_trial_leaves_no_process_and_no_fi
             await trap.set("commands go on")
             group.cancel_scope.cancel()
         voter = cluster.voter(1).pid
-        handles = list(map(os.pidfd_open, descendants(voter)))
+        handles = list(map(handle_of, descendants(voter)))
         assert len(handles) >= 3
         os.kill(voter, signal.SIGKILL)
         wait_for_end(handles)
@@ -264,6 +273,10 @@ server.stop(0).wait()
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(
+    importlib.util.find_spec("grpc") is None,
+    reason="the environments of the other Pythons have no grpcio",
+)
 def test_a_program_that_uses_grpc_gets_its_snapshots():
     ran = subprocess.run(
         [sys.executable, "-c", WITH_GRPC], capture_output=True, text=True, timeout=2 * SOON_S
