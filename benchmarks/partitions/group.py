@@ -59,7 +59,7 @@ class Group:
             child.kill()
 
     def start(self, workers: int = 1) -> Child:
-        """Start a process with so many workers."""
+        """Start one process that runs the given number of workers."""
         names = list(itertools.islice(self._names, workers))
         settings = json.dumps(self._settings | {"names": names})
         command = [sys.executable, "-c", PROGRAM, self._program, settings]

@@ -24,7 +24,7 @@ SMALL_BYTES: Final = 16_000
 SMALL_DATABASE_BYTES: Final = 256_000
 """The same for a class with a SQLite database, where an empty table takes 4,096 bytes."""
 CHECKS_MAX: Final = 50
-"""All checks together read at most this many times that size, so many calls do not take long.
+"""All checks together read at most this many times that size, which keeps long runs fast.
 Each counts as at least half that size, because it starts two processes."""
 
 

@@ -35,7 +35,7 @@ _NOTICES: Final = {
     "client.worker.refused": "a request of worker {worker!r} has failed, and is repeated: {why}",
     "client.partition.overdue": "partition {partition!r}: the command has not ended in time",
 }
-"""The events of the worker that its user is told."""
+"""The worker's events that the command prints."""
 
 Join: TypeAlias = Callable[
     [Client, Callable[[Partition], Awaitable[None]]], AbstractAsyncContextManager[Worker]

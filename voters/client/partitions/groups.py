@@ -72,7 +72,7 @@ class Partitions:
         partition is released when the task has ended. ``work`` is started again if it raises, but
         not if it returns. It is reported if it takes over ``stop_s`` to stop.
 
-        Shares follow ``weight``. Routers are told ``address``. The partitions of a dead worker move
+        Shares follow ``weight``. Routers send to ``address``. The partitions of a dead worker move
         after ``ttl_ms``, and those of a dead or stopped one wait another ``grace_s`` for a worker
         of the same ``name`` (default: host and process id). After a lost lease it joins again.
 

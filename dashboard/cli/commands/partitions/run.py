@@ -37,7 +37,7 @@ Address = Annotated[
         "--address",
         envvar="TREX_PARTITIONS_ADDRESS",
         show_default=False,
-        help="The address that routers are told for this worker.",
+        help="The address at which routers reach this worker.",
     ),
 ]
 Weight = Annotated[
