@@ -134,7 +134,7 @@ class _Plan(NamedTuple):
 
 
 class _ByMemory(View):
-    """A view of the attributes of objects, and at their items if they are containers."""
+    """A view of the attributes of objects, and of their items if they are containers."""
 
     def __init__(self, cls: type, views: Views, ignored: Collection[str] = ()) -> None:
         self._cls, self._views = cls, views
