@@ -63,8 +63,8 @@ class ListenerOptions(msgspec.Struct, frozen=True):
     - ``learner`` replaces the learner's configuration. Its name and voters are filled in.
     - With ``helps``, the listener serves repairs and catch-up to other listeners from its memory,
       on its own TCP port on the stream's interface.
-    - Without ``reports``, it sends no reports, so other nodes do not know it. This is for a process
-      that runs beside a listener that does report.
+    - Without ``reports``, it sends no reports, so voters and other listeners do not know it. This
+      is for a process that runs beside a listener that does report.
     - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", an approximate
       number of the newest slots, or a size on the disk such as "2GiB".
     - ``memory`` limits DuckDB's memory for the store and its queries: a size such as "1GiB", or a

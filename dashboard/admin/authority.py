@@ -2,8 +2,8 @@
 
 ``trex init`` creates one for each cluster, in the folder ``authority`` beside the cluster file. The
 folder holds the authority's certificate, its private key and all datagram keys. Anyone who has it
-can grant access to the cluster; a running cluster does not need it. Each node's credentials are
-issued into a separate folder (see ``trex_core.credentials``), to be copied to the node's machine.
+can grant access to the cluster; a running cluster does not need it. Each holder's credentials
+are issued into a separate folder (see ``trex_core.credentials``), to be copied to its machine.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ AUTHORITY_KEY_FILE: Final = "ca.key"
 AUTHORITY_DAYS: Final = 3650
 """How long an authority's certificate is valid, in days."""
 DAYS: Final = 365
-"""How long a node's certificate is valid by default, in days."""
+"""How long a holder's certificate is valid by default, in days."""
 SPREAD: Final = 0.02
 """Each voter's certificate expires earlier than the previous voter's by this fraction of DAYS (a
 week). If they are not renewed, the voters then do not all fail at once."""
@@ -89,7 +89,7 @@ def _write_private(path: Path, text: str | bytes) -> None:
     data = text.encode() if isinstance(text, str) else text
     like = None
     if os.geteuid() == 0 and path.exists():
-        # If root renews the files of a node that runs as another user, it must still read them.
+        # If root renews the files of a process that runs as another user, it must still read them.
         before = path.stat()
         if not why_exposed(before.st_mode, before.st_uid, before.st_uid):
             like = before
@@ -117,7 +117,7 @@ def _host(text: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(text.removeprefix("[").removesuffix("]")))
     if not text.isascii() or not _HOST.fullmatch(text.lower()):
         raise ConfigError(
-            f"--host {text!r}: write one name or address without a port, such as node1.example.com"
+            f"--host {text!r}: write one name or address without a port, such as host1.example.com"
         )
     return x509.DNSName(text.lower())
 
@@ -286,7 +286,7 @@ class Authority:
 
     def _prolong(self) -> None:
         """Renew the authority's own certificate with the same key. Issued certificates stay valid,
-        and each node gets the new one with its next renewal."""
+        and each holder gets the new one with its next renewal."""
         self._certificate = _authority_certificate(self._certificate.subject, self._key)
         _write_private(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
 
@@ -476,11 +476,12 @@ def _next_step(ring: KeyRing) -> tuple[KeyRing, str]:
     if len(ring.keys) == 1:
         new = Key(next_epoch(ring), secrets.token_bytes(KEY_BYTES))
         words = (
-            f"step 1 of 3: nodes can decrypt with key {new.epoch}, and encrypt with {newest.epoch}"
+            f"step 1 of 3: processes can decrypt with key {new.epoch}, and encrypt with "
+            f"{newest.epoch}"
         )
         return KeyRing((newest, new)), words
     if ring.keys[0].epoch != (ring.keys[1].epoch % EPOCH_MAX) + 1:
-        words = f"step 2 of 3: nodes encrypt with key {newest.epoch}, and can decrypt with both"
+        words = f"step 2 of 3: processes encrypt with key {newest.epoch}, and can decrypt with both"
         return KeyRing((newest, *ring.keys[:-1])), words
     return KeyRing((ring.first,)), f"step 3 of 3: only key {ring.first.epoch} is left"
 

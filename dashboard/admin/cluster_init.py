@@ -1,8 +1,8 @@
 """Creating a cluster: its cluster file, which lists every setting with its unit and default.
 
 ``trex_core.cluster`` defines the settings. A test checks that none is missing here and that the
-defaults match. Settings with their default value are written as comments, because nodes refuse
-settings that their version does not know.
+defaults match. Settings with their default value are written as comments, because programs
+refuse settings that their version does not know.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ VOTER_KNOBS: Final = {
     "host": "name or address at which other machines reach the voter",
     "peer_port": "for other voters, UDP and TCP",
     "client_port": "for clients, TCP",
-    "archive_port": "for nodes that download what they missed, TCP",
+    "archive_port": "for voters and listeners that download what they missed, TCP",
     "directory": "data of the voter, relative to this file",
     "journal_directory": 'a separate disk for the journal (default: "", inside directory)',
     "listen_host": "the address to listen on if it is not host: behind NAT or in a container, "
@@ -225,7 +225,7 @@ def init_cluster(
     mode: str | None = None,
 ) -> tuple[Path, ClusterConfig]:
     """Write ``directory/cluster.toml``, and beside it the cluster's authority and the credentials
-    of all nodes.
+    of all holders.
 
     ``hosts`` is empty (all voters on 127.0.0.1), one host for all voters, or one for each. ``life``
     encodes the initial data of the cluster, which is written to LIFE_FILE. ``mode`` is as in

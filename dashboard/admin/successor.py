@@ -97,7 +97,7 @@ def read_old(place: Path) -> OldCluster:
     if not file.exists():
         raise ConfigError(
             f"there is no {file}. --like needs a folder with the old cluster file and the folder "
-            f"`{AUTHORITY_FOLDER}`. Every node has a copy of that file"
+            f"`{AUTHORITY_FOLDER}`. Every machine of the cluster has a copy of that file"
         )
     config, base = read_cluster(file)
     folder = base / AUTHORITY_FOLDER

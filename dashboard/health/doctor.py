@@ -412,9 +412,9 @@ def _archives(evidence: Evidence) -> Iterator[Finding]:
                 "archives", "warn", f"voter {reply.voter}",
                 f"its archive does not answer at {with_port(entry.host, entry.archive_port)}: "
                 f"{reply.archive}",
-                "Nodes that are behind download missing slots from this port. Any voter's archive "
-                "will do. Check the firewall and archive_port; the voter restarts its archive "
-                "process by itself.",
+                "Voters and listeners that are behind download missing slots from this port. Any "
+                "voter's archive will do. Check the firewall and archive_port; the voter restarts "
+                "its archive process by itself.",
             )  # fmt: skip
     answered = sum(not each.archive for each in evidence.replies if each.status is not None)
     if answered:
@@ -440,7 +440,7 @@ def _stream(evidence: Evidence) -> Iterator[Finding]:
     if evidence.has_copy:
         yield Finding(
             name, "note", "cluster",
-            "a copy of this cluster uses the same multicast group. The nodes of this cluster "
+            "a copy of this cluster uses the same multicast group. The processes of this cluster "
             "ignore it",
             "To keep the two apart, give the copy another [stream] group in its cluster file.",
         )  # fmt: skip

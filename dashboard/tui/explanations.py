@@ -194,9 +194,10 @@ def explain_slot(view: View, slot: int) -> str:
     elif slot <= view.tip_slot:
         lines.append(f"SQL shows what it holds: `SELECT * FROM commits WHERE slot = {slot}`.")
     lines.append(
-        "A slot holds one command, and all nodes apply the slots in the same order. It is first "
-        "*proposed* (by the leader), then *accepted* (on a voter's disk), then *fixed* (on the "
-        "disks of a majority: it can never change, and only then does the client get its answer)."
+        "A slot holds one command, and all voters and listeners apply the slots in the same "
+        "order. It is first *proposed* (by the leader), then *accepted* (on a voter's disk), then "
+        "*fixed* (on the disks of a majority: it can never change, and only then does the client "
+        "get its answer)."
     )
     return "\n\n".join(lines)
 

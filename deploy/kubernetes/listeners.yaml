@@ -1,4 +1,4 @@
-# A listener on each node. docs/kubernetes.md describes how to install it.
+# A listener on each machine. docs/kubernetes.md describes how to install it.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -76,7 +76,7 @@ spec:
         - name: etcd
           secret: {secretName: trex-etcd, defaultMode: 0440, optional: true}
 ---
-# A program finds the listener of its own node at https://trex-listener.trex:8270, and its etcd
+# A program finds the listener of its own machine at https://trex-listener.trex:8270, and its etcd
 # endpoint at port 2379.
 apiVersion: v1
 kind: Service
@@ -85,7 +85,7 @@ metadata:
   labels: {app: trex}
 spec:
   internalTrafficPolicy: Local
-  # Without voters a listener is not ready, but still answers reads. Its node has no other.
+  # Without voters a listener is not ready, but still answers reads. Its machine has no other.
   publishNotReadyAddresses: true
   selector: {app: trex, part: listener}
   ports:

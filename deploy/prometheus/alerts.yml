@@ -72,7 +72,7 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: Nodes have run different versions for a day
+          summary: Voters and listeners have run different versions for a day
           description: '`trex upgrade status` says which ones are left to upgrade.'
       - alert: TrexManyLeaderChanges
         expr: increase(trex_leader_changes_total[10m]) > 3

@@ -155,6 +155,6 @@ def _url(text: str) -> str:
     if not _URL.fullmatch(url):
         raise ConfigError(
             f"--etcd-advertise {text}: write a URL with a port and without a path, such as "
-            "https://node1.example.com:2379"
+            "https://host1.example.com:2379"
         )
     return url

@@ -659,7 +659,7 @@ class Client:
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that the leader
         supports, and the level of its service too). Returns the resulting feature level. Rejected
-        names the nodes that are too old."""
+        names the voters and listeners that are too old."""
         return await self.driver.raise_level(level, deadline_s)
 
     async def change_voters(

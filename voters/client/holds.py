@@ -64,7 +64,7 @@ async def _take_step(
     if level < STAMPS_LEVEL:
         raise Rejected(
             Reason.LEVEL,
-            f"Holds need feature level {STAMPS_LEVEL}, because older nodes would ignore them. "
+            f"Holds need feature level {STAMPS_LEVEL}, because older versions would ignore them. "
             "Upgrade all voters and listeners (`trex upgrade` lists them), then run "
             "`trex upgrade raise`",
         )

@@ -398,8 +398,8 @@ class Plans:
         if level < STAMPS_LEVEL:
             raise Rejected(
                 "level",
-                f"{what} needs feature level {STAMPS_LEVEL}, because older nodes cannot read it. "
-                f"The cluster is at {level}. Raise it with `trex upgrade raise`",
+                f"{what} needs feature level {STAMPS_LEVEL}, because older versions cannot read "
+                f"it. The cluster is at {level}. Raise it with `trex upgrade raise`",
             )
 
     async def _tokens_outside(self, ring: str, deadline_s: float | None) -> int:

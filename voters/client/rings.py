@@ -97,7 +97,7 @@ class Rings:
             if await self._lacks_level(level, ends_s):
                 raise Rejected(
                     Reason.LEVEL,
-                    f"{subject} feature level {level}, because older nodes {why}. Upgrade all "
+                    f"{subject} feature level {level}, because older versions {why}. Upgrade all "
                     "voters and listeners (`trex upgrade` lists them), then run "
                     "`trex upgrade raise`",
                 ) from error

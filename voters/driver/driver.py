@@ -683,7 +683,7 @@ class Driver:
         supports, and the level of its service too). Returns the resulting feature level. It is safe
         to repeat.
 
-        Raises Rejected (naming the nodes that do not support the level, and what to do),
+        Raises Rejected (naming the processes that do not support the level, and what to do),
         Unauthorized, Unavailable, NoQuorum, and OutcomeUnknown if it may still be raised."""
         return await self._admin.raise_level(level, self._left_s(deadline_s))
 

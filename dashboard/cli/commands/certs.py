@@ -475,11 +475,11 @@ def keys_rotate(
 ) -> None:
     """Take the next of the three steps of a key rotation. The cluster keeps running.
 
-    Step 1: every node can decrypt with the new key. Step 2: every node encrypts with it. Step 3:
-    the old key is removed. Each step writes the folders in `credentials`. Copy them to their
-    machines, and take the next step when all are there. Running processes read them within seconds.
-    Folders that were issued elsewhere with --out are not written: issue into them again after each
-    step.
+    Step 1: every process can decrypt with the new key. Step 2: every process encrypts with it.
+    Step 3: the old key is removed. Each step writes the folders in `credentials`. Copy them to
+    their machines, and take the next step when all are there. Running processes read them within
+    seconds. Folders that were issued elsewhere with --out are not written: issue into them again
+    after each step.
     """
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority

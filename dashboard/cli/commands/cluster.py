@@ -187,9 +187,9 @@ def init(
         path, config = _init_like(directory, old, witnesses, renamed, life, format_)
     print(path)
     typer.echo(
-        f"Certificates and keys are in {path.parent / FOLDER}, a folder for each node. Copy each "
+        f"Certificates and keys are in {path.parent / FOLDER}, a folder for each holder. Copy each "
         f"folder to its machine and keep it secret. Keep {path.parent / AUTHORITY_FOLDER} offline: "
-        "it can issue new credentials, and no running node needs it.",
+        "it can issue new credentials, and no running process needs it.",
         err=True,
     )
     if format_:
@@ -228,7 +228,7 @@ def _init_like(
         )
     running = anyio.run(_ask_old, old)
     made = init_like(directory, old, [*witnesses, *running], name, life)
-    say(f"Every node and client needs {made.path}, and its own folder:")
+    say(f"Every voter, listener and client needs {made.path}, and its own folder:")
     for line in made.copies:
         say(f"  {line}")
     for note in made.notes:
@@ -357,7 +357,7 @@ def status(
     Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
     not answer. It is about the voters only. That of `trex doctor` counts the rings too.
 
-    Without credentials/admin, it uses the credentials of this machine's node.
+    Without credentials/admin, it uses the credentials of this machine's voter or listener.
 
     With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """
@@ -494,7 +494,7 @@ def doctor(
 
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
 
-    Without credentials/admin, it uses the credentials of this machine's node.
+    Without credentials/admin, it uses the credentials of this machine's voter or listener.
 
     With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """

@@ -34,8 +34,8 @@ def upgrade(call: Call) -> None:
     """Show the feature level of the cluster, the highest level that each voter and listener
     supports, and what to do next.
 
-    New commands need a new level. Raise it once all nodes support it. A service has a level of its
-    own, which is shown too.
+    New commands need a new level. Raise it once all voters and listeners support it. A service has
+    a level of its own, which is shown too.
 
     With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """
@@ -45,7 +45,7 @@ def upgrade(call: Call) -> None:
 @upgrade_app.command("status")
 @on_cluster(groups=True, cluster_wins=True)
 def status(call: Call) -> None:
-    """The same as `trex upgrade`: versions, levels, and which nodes to upgrade first."""
+    """The same as `trex upgrade`: versions, levels, and which processes to upgrade first."""
     for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))
 
 
@@ -136,7 +136,7 @@ def raise_(
     can be used. This cannot be undone: versions that lack a level can no longer be used.
 
     It is refused while a voter, listener or read replica does not support a level. The error names
-    those nodes.
+    those processes.
 
     With --group, or with TREX_GROUP and no other cluster file, it covers each group. It raises
     none unless all are ready for the same levels.

@@ -122,7 +122,7 @@ class MembersPane(ListPane):
     ORDERS = ("share", "id", "state")
     ASCENDING = ("id", "state")
     HELP = """\
-A **member** is a node that the cluster's metadata knows: an id, perhaps an address and a zone, a
+A **member** is a server that the cluster's metadata knows: an id, perhaps an address and a zone, a
 weight, a state. The **ring** says which member keeps which data. Every listener derives the same
 ring from the same members, so nobody has to be asked.
 
