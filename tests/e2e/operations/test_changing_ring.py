@@ -14,14 +14,14 @@ BEGIN = """
 trex init rex --voters 1 --format
 trex-voter run --id 1 &
 trex-listener run --name here --dir rex/here &
-for name in node-1 node-4; do python node.py $name & done
+for name in server-1 server-4; do python member.py $name & done
 trex config put ring/replication_factor 1 --deadline 60
-trex members join node-1
+trex members join server-1
 """
 GO_ON = """
-trex ring leave node-1 --json
+trex ring leave server-1 --json
 until trex sql --listener here "QUERY"; do sleep 0.2; done
-trex ring run node-1 --json
+trex ring run server-1 --json
 trex members
 kill $(jobs -p); wait
 """
@@ -31,7 +31,7 @@ def test_the_commands_of_the_page_move_the_data_first(tmp_path):
     (program,) = blocks("python", PAGE)
     (commands,) = blocks("sh", PAGE)
     (query,) = re.findall(r"`(SELECT [^`]*)`", PAGE.read_text())
-    (tmp_path / "node.py").write_text(program)
+    (tmp_path / "member.py").write_text(program)
     said = run_block(
         "\n".join([BEGIN, commands, GO_ON.replace("QUERY", query)]),
         tmp_path,
@@ -39,7 +39,7 @@ def test_the_commands_of_the_page_move_the_data_first(tmp_path):
         TREX_CONFIG="rex/cluster.toml",
     )
     joined, left = re.split(r"\bfinished\b", said, maxsplit=1)  # a log line may say "unfinished"
-    fetched = r"node-4 fetches \d+ to \d+ from one of \('node-1',\)"
+    fetched = r"server-4 fetches \d+ to \d+ from one of \('server-1',\)"
     assert re.search(fetched, joined) and re.search(fetched, left), said
-    assert re.search(r"ring-plans/node-1 +prepared", left)
-    assert "node-1" not in left.rpartition('"finished"')[2], "it has left"
+    assert re.search(r"ring-plans/server-1 +prepared", left)
+    assert "server-1" not in left.rpartition('"finished"')[2], "it has left"
