@@ -1,4 +1,4 @@
-"""A client of many memcached servers, which asks the one that owns the key."""
+"""A client of many memcached servers, which asks the first owner of each key."""
 
 import anyio
 from anyio.streams.buffered import BufferedByteStream
@@ -11,7 +11,7 @@ CLOSED = (anyio.BrokenResourceError, anyio.EndOfStream, anyio.IncompleteRead)
 
 
 class Cache:
-    """The listener has the ring in memory, so it costs no request to find the owner of a key."""
+    """The listener has the ring in memory, so it costs no request to find a key's first owner."""
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
@@ -22,11 +22,11 @@ class Cache:
         return self._listener.state.members[self._listener.ring.owner(key) or ""]
 
     async def get(self, key: str) -> bytes | None:
-        """The value of ``key``, or None. Raises OSError if its owner does not answer."""
+        """The value of ``key``, or None. Raises OSError if its server does not answer."""
         return await self._ask(key, f"mg {key} v\r\n".encode())
 
     async def set(self, key: str, value: bytes) -> None:
-        """Store a value. Raises OSError if the owner of ``key`` does not answer."""
+        """Store a value. Raises OSError if the server of ``key`` does not answer."""
         await self._ask(key, b"ms %b %d\r\n%b\r\n" % (key.encode(), len(value), value))
 
     async def _ask(self, key: str, request: bytes) -> bytes | None:

@@ -107,8 +107,8 @@ class MembersAnswer(msgspec.Struct, frozen=True):
 
 
 class RingRange(msgspec.Struct, frozen=True):
-    """The tokens from `start` to `end`, both included, and the members that hold them, the owner
-    first."""
+    """The tokens from `start` to `end`, both included, and their owners: the members that hold
+    them, beginning with the first owner."""
 
     start: Token
     end: Token
@@ -141,7 +141,7 @@ class RingsAnswer(msgspec.Struct, frozen=True):
 
 
 class OwnerAnswer(msgspec.Struct, frozen=True):
-    """The members that hold a key, the owner first. `owner` is null if the ring is empty.
+    """The members that hold a key. `owner` is the first owner, or null if the ring is empty.
 
     `owner` and `replicas` also name members that are down. `owners` has the same members in the
     same order, with their addresses, and says which are current."""

@@ -301,7 +301,7 @@ def probe_key(member: str) -> str:
 
 
 def writers(key: str | bytes, ring: Ring, plans: Iterable[Plan]) -> tuple[str, ...]:
-    """The members that must get a write of ``key``: its holders, owner first, then future ones."""
+    """The members that must get a write of ``key``: its owners in order, then future ones."""
     token = key_token(key)
     found = ring.replicas_at(token)
     for plan in plans:

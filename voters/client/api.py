@@ -385,7 +385,7 @@ class Client:
         deadline_s: float | None = None,
         ring: str = "",
     ) -> Placement:
-        """The members that hold ``key`` on the ring (the owner first), and the key's token.
+        """The owners of ``key`` on the ring, beginning with the first owner, and the key's token.
         ``ring`` is the name of a named ring. Rejected: not_found."""
         question = RingOwner(key) if ring == "" else NamedOwner(ring, key)
         reply = None

@@ -129,8 +129,8 @@ ring from the same members, so nobody has to be asked.
 ## How the ring works
 A key is hashed to a **token**, a number from 0 to 2^64 - 1. Each member has some tokens too, more
 with a higher weight. A key belongs to the first member's token at or above its own, and wraps
-round at the end: that member is the **owner**. Going on upward, members of other zones follow
-until there are `ring/replication_factor` **replicas**, the copies.
+round at the end: that member is the **first owner**. Going on upward, members of other zones follow
+until there are `ring/replication_factor` **owners**. Each has a copy of the key, a replica.
 
 So a member that comes or goes only moves the ranges next to its tokens.
 
@@ -140,10 +140,10 @@ form the ring `default`. This tab shows one ring at a time, and `n` goes to the 
 the first ring that has nodes of a store, if there is one.
 
 ## The picture
-Tokens run clockwise from the top. The letter on the band is the owner (the first column of the
-table), the digit inside it the owner's zone; `●` marks what the selected member owns and `○` what
-it keeps a copy of. Where there are more ranges than can be told apart, the band shows **shares**
-instead: of each member, of each zone, or of the largest owners.
+Tokens run clockwise from the top. The letter on the band is the first owner (the first column of
+the table), the digit inside it that member's zone; `●` marks where the selected member is the first
+owner, and `○` where it is another owner. Where there are more ranges than can be told apart, the
+band shows **shares** instead: of each member, of each zone, or of the largest members.
 
 ## States
 | State | |
@@ -178,14 +178,14 @@ up: from whom, to whom, how much of the ring (a part that two members must copy 
 from members to others while you looked. TRex says who must copy what; copying is the members' task.
 
 ## The table
-**share** of the ring owned, in so many **ranges**; **copies** counts all it keeps, so it adds up to
-the replication factor. For nodes that column is called **stores**. **lease**: the member leaves by
-itself if that lease expires. A node goes down instead.
+**share** of the ring of which it is the first owner, in so many **ranges**; **copies** counts all
+it keeps, so it adds up to the replication factor. For nodes that column is called **stores**.
+**lease**: the member leaves by itself if that lease expires. A node goes down instead.
 
 ## Keys
 `o` sort by share, id or state, `r` reverse, `/` only ids that begin so, `k` who owns a key,
 `n` the next ring, `p` with or without the picture, `escape` back, `enter` or `e` explain the one
-selected. A click on the band selects its owner.
+selected. A click on the band selects the first owner there.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -483,7 +483,7 @@ selected. A click on the band selects its owner.
     def _key_lines(self, width: int) -> list[tuple[str, str]]:
         key = self._key.value
         if not key:
-            return [("type a key: who owns it and who keeps copies", "dim")]
+            return [("type a key to see its owners", "dim")]
         replicas = self._placement.ring.replicas(key)
         lines = [(f"token {token_text(key_token(key))}", "")]
         if not replicas:
@@ -493,7 +493,9 @@ selected. A click on the band selects its owner.
             zone = f" in {line_of(member.zone)}" if member and member.zone else ""
             state = f" {self._status_cell(member)[0]}" if member else " left"
             letter, _ = self._picture.mark(name)
-            words = f"{'owner  ' if at == 0 else 'replica'} {letter} {line_of(name)}{zone}{state}"
+            words = (
+                f"{'first owner' if at == 0 else 'owner':11} {letter} {line_of(name)}{zone}{state}"
+            )
             lines.append((cut(words, width), "strong" if at == 0 else ""))
         return lines
 
@@ -598,7 +600,7 @@ selected. A click on the band selects its owner.
         self._work()
 
     def action_key(self) -> None:
-        """Open the input line for looking up a key's owner."""
+        """Open the input line for looking up a key's owners."""
         self._key.ask()
         self._draw_detail()
 

@@ -33,7 +33,9 @@ ATTEMPTS: Final = 5
 async def ring_owner(
     client: Client, call: Call, key: Key, name: RingName = None, local: Local = False
 ) -> Rows:
-    """Show which member owns KEY, which members hold its replicas, and their addresses.
+    """Show the owners of KEY, which are the members that hold it, and their addresses.
+
+    The column owner has the first owner, and replicas has all owners.
 
     A member that is down or returning keeps its ranges, so it is listed too, and named under "not
     current". Send no requests to it. In JSON, owners has each member's id, address, zone, status
