@@ -324,9 +324,8 @@ def config_apply(
     numbers, true and false are stored as written in FILE, and a list is stored as JSON.
 
     A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
-    and 1 MiB in total are written atomically, if the cluster has feature level 2 (`trex upgrade`).
-    Otherwise, or with keys below trex/bytes/, the keys are written in parts. If that is
-    interrupted, run the same command again to complete it.
+    and 1 MiB in total are written atomically. If there are more, or keys below trex/bytes/, the
+    keys are written in parts. If that is interrupted, run the same command again to complete it.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import formats
@@ -399,8 +398,7 @@ def config_import(
     to do with them.
 
     With FILE, it shows and writes the difference like `trex config apply`, and removes nothing.
-    Values that are not UTF-8 text need feature level 3 (`trex upgrade`), and such keys level 4.
-    Otherwise nothing is written, unless --skip-binary leaves those keys out.
+    Keys and values that are not UTF-8 text are written too, unless --skip-binary leaves them out.
     """
     if from_etcd is None:
         if file is None or format_ is None:

@@ -203,8 +203,8 @@ Ask the store of the dashboard's own listener: it holds everything the voters fi
 costs them nothing. One SELECT at a time; it can only read, and is interrupted after 10 s.
 
 - as of the newest stored slot: `members`, `config`, `leases`, `ring` (the default one)
-- all rings, from feature level 5 on: `rings`, `ring_members`, `ring_ranges`, `ring_shares`
-- nodes, from feature level 7 on: `ring_nodes`, `ring_health`, `ring_zone_loss`, `ring_plans`
+- all rings: `rings`, `ring_members`, `ring_ranges`, `ring_shares`
+- nodes of a store: `ring_nodes`, `ring_health`, `ring_zone_loss`, `ring_plans`
 - groups of workers: `partitions`, and `partition_of(key, count)` for the partition of a key
 - the past: `commits` (every slot one row), `history` (every change, old and new row), `ballots`
   (who led when)

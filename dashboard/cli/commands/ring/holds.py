@@ -34,7 +34,7 @@ def ring_hold_out(
     """Take NODE out of the writes and reads until `trex ring let-in`, also if it is restarted.
 
     It keeps its ranges. This is refused if some keys could not be written without it. The command
-    waits until the node is down. If you stop it, the hold stays. It needs feature level 8.
+    waits until the node is down. If you stop it, the hold stays.
     """
     undo = f"`trex ring let-in {shlex.quote(node)}` ends the hold"
 
@@ -56,7 +56,7 @@ def ring_hold_out(
 async def ring_let_in(client: Client, node: NodeId, name: RingName = None) -> Rows:
     """End the hold on NODE, or its pause after a report. If it is running, it returns at once.
 
-    `trex ring` shows when it is current again. It needs feature level 8.
+    `trex ring` shows when it is current again.
     """
     await check_ring(client, node, name)
     changed = await client.plans.let_in(node)

@@ -205,7 +205,7 @@ async def ring_create(
             "--spread",
             envvar="TREX_RING_SPREAD",
             help="How the copies of a key are spread over zones: zone (default), none, or "
-            "balanced, where no zone holds more than it must (from feature level 7).",
+            "balanced, where no zone holds more than it must.",
         ),
     ] = None,
     min_current: Annotated[
@@ -231,13 +231,12 @@ async def ring_create(
             "--report-after-ms",
             envvar="TREX_RING_REPORT_AFTER_MS",
             help="For nodes: take an owner out of the writes if it has not answered one for this "
-            "many milliseconds, after enough others have (default: 2000; from feature level 8).",
+            "many milliseconds, after enough others have (default: 2000).",
         ),
     ] = None,
 ) -> Rows:
     """Create the ring NAME. The members whose ids begin with --prefix form it, and are not in the
-    default ring. There must be no such member yet. It needs feature level 5, and the settings for
-    nodes need at least level 7."""
+    default ring. There must be no such member yet."""
     done = await client.rings.create(
         name,
         prefix=prefix,
