@@ -22,8 +22,9 @@ from tests.service.local import Local
 from trex_paxos import connect, connect_service
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.service import command
-from trex_paxos.service.snapshots import forking, processes
+from trex_paxos.service.snapshots import forking, processes, trial
 from trex_paxos.service.snapshots.processes import TrialAborted
+from trex_paxos.service.snapshots.state import StateWriter
 from trex_paxos.voters.storage.snapshots import DRAFT_SUFFIX
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
@@ -164,17 +165,97 @@ def test_init_may_read_the_program_s_files_whose_offsets_stay(tmp_path):
         assert rates.tell() == 1
 
 
-def test_a_class_that_needs_a_module_s_connection_starts_and_the_advice_helps():
+@pytest.fixture
+def connection():
+    """Stands for one that a module has opened."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        yield ours
+
+
+@pytest.mark.parametrize("form", ["typed", "objects"])
+def test_init_may_use_a_module_s_connection(form, connection):
+    cls = counter(lambda: connection.send(b"a"))
+    if form == "objects":
+        cls.state_form = form
+    live = Local(cls, level=7)
+    for count in (1, 2):
+        live("add")
+        assert live.restored().machine.instance.count == count
+    assert live.machine.service.initial.instance.count == 0 and not live.machine.notices.texts
+
+
+def test_each_bucket_of_such_a_class_is_restored_into_an_unused_instance(connection):
+    cls = counter(lambda: connection.send(b"a"))
+    live = Local(cls, level=7)
+    restore = trial.restoring
+
+    def checked(service, loaded, new):
+        assert new.count == 0
+        return restore(service, loaded, new)
+
+    instances = [cls(), cls(), cls()]
+    for count, each in enumerate(instances, 1):
+        each.count = count
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trial, "restoring", checked)
+        live.machine.writer._template.process().close()  # the next one has the patch
+        states = [b"".join(filter(None, it)) for it in live.machine.writer.captured(instances, 7)]
+    assert len(set(states)) == 3 and not live.machine.notices.texts
+
+
+def test_a_trial_in_this_process_leaves_the_unused_instance_alone(monkeypatch):
+    faults = []
+    live = Local(counter(lambda: [1 / each for each in faults]), level=7)
+    live("add")
+    faults.append(0)
+    monkeypatch.setattr(StateWriter, "forks", False)
+    with pytest.raises(TrialAborted, match="ZeroDivisionError"):
+        live.snapshot()
+    assert live.machine.service.initial.instance.count == 0
+
+
+def test_an_own_restore_that_uses_a_module_s_connection_is_warned_of_and_the_advice_helps(
+    connection,
+):
+    def with_own_snapshot(on_restore):
+        class Own(counter()):
+            def snapshot(self):
+                return b"%d" % self.count
+
+            def restore(self, data):
+                on_restore()
+                self.count = int(data)
+
+        live = Local(Own, level=7)
+        live("add")
+        assert live.restored().machine.instance.count == 1
+        return " ".join(live.machine.notices.texts)
+
     def connect_anew():
         for each in socket.socketpair():
             each.close()
 
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        live = Local(counter(lambda: ours.send(b"a")), level=7)
-        with pytest.raises(TrialAborted, match=r"__init__ fails.*another process.*Open a conn"):
-            live.snapshot()
-    Local(counter(connect_anew), level=7).snapshot()
+    warning = with_own_snapshot(lambda: connection.send(b"a"))
+    assert "without a trial" in warning and "Open a connection in the method" in warning
+    assert not with_own_snapshot(connect_anew)
+
+
+def test_a_fork_that_hangs_at_its_start_is_replaced(monkeypatch):
+    live = Local(counter(), level=7)
+    before, own = live.snapshot(), children(os.getpid())
+    real_fork, forks = forking.fork, []
+
+    def hang_once():
+        forks.append(pid := real_fork())
+        if forks == [0]:
+            threading.Event().wait()
+        return pid
+
+    monkeypatch.setattr(forking, "fork", hang_once)
+    monkeypatch.setattr(processes, "_limit_s", lambda: SOON_S)
+    assert live.snapshot() == before
+    assert len(forks) >= 2 and children(os.getpid()) <= own
 
 
 def test_the_program_may_ignore_its_children():
@@ -282,3 +363,40 @@ def test_a_program_that_uses_grpc_gets_its_snapshots():
         [sys.executable, "-c", WITH_GRPC], capture_output=True, text=True, timeout=2 * SOON_S
     )
     assert ran.stdout == "1\n", ran.stderr
+
+
+WITH_A_THREAD_IN_MALLOC = """
+import ctypes, os, queue, sys, threading
+from trex_paxos.service.snapshots import forking, processes
+
+processes.LIMIT_S, processes.LIMIT_S_PER_MIB = 20, 0
+sys.modules[forking._GRPC] = sys
+library = ctypes.CDLL(None)
+library.malloc.restype = ctypes.c_void_p
+blocks = queue.SimpleQueue()
+
+def keep_an_arena():
+    blocks.put(library.malloc(2000))
+    threading.Event().wait()
+
+def free_the_block(channel):
+    library.free(ctypes.c_void_p(block))
+    channel.send("freed")
+
+threading.Thread(target=keep_an_arena, daemon=True).start()
+block = blocks.get()
+# A thread's heap is aligned to 64 MiB. Its first word points to the lock of its arena.
+arena = ctypes.c_void_p.from_address(block - block % (64 << 20)).value
+lock = ctypes.c_int.from_address(arena)
+lock.value = 1  # as if that thread were in malloc during the first fork
+os.register_at_fork(after_in_parent=lambda: setattr(lock, "value", 0))
+print(processes.Child.forked(free_the_block).receive())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(ctypes.CDLL(None), "_Fork"), reason="it needs glibc 2.34")
+def test_a_fork_beside_grpc_does_not_keep_a_lock_of_malloc():
+    program = [sys.executable, "-c", WITH_A_THREAD_IN_MALLOC]
+    ran = subprocess.run(program, capture_output=True, text=True, timeout=2 * SOON_S)
+    assert ran.stdout == "freed\n", ran.stderr

@@ -51,6 +51,22 @@ _ROWS = {
             _SINGLETON,
         ),
     ),
+    "a trial restores only into an instance that nothing has used, or will use": (
+        (
+            "uses-an-instance-twice",
+            "snapshots/trial.py",
+            "if any(each is instance for each in _restored):",
+            "if False:",
+            _PROCESSES + "each_bucket_of_such_a_class_is_restored_into_an_unused_instance",
+        ),
+        (
+            "uses-the-replica-s-instance",
+            "snapshots/trial.py",
+            " or not is_in_worker()",
+            "",
+            _PROCESSES + "a_trial_in_this_process_leaves_the_unused_instance_alone",
+        ),
+    ),
     "an aborted trial decides no form, and its processes hold and leave nothing": (
         (
             "abort-falls-back",

@@ -3,6 +3,9 @@
 gRPC has the C library call it at each fork. In the child it starts its threads again, which then
 use the program's connections, crash the child, or make its next fork hang. A trial never uses gRPC,
 so it forks without those calls. It does so only then: malloc and NumPy's BLAS rely on theirs.
+
+Without them, another thread may hold one of malloc's locks at the fork. Such a child hangs before
+the fork returns in it, so that its parent can notice that, and fork again.
 """
 
 from __future__ import annotations
@@ -19,13 +22,25 @@ from typing import Any, Final
 _GRPC: Final = "grpc._cython.cygrpc"
 
 
+class _MemoryCounts(ctypes.Structure):
+    """glibc's ``struct mallinfo2``."""
+
+    _fields_ = (("counts", ctypes.c_size_t * 10),)
+
+
 def fork() -> int:
     """As ``os.fork``."""
     if _GRPC not in sys.modules:
         return os.fork()
     library = ctypes.PyDLL(None, use_errno=True)  # its calls keep the GIL
     bare_fork = getattr(library, "_Fork", None)  # glibc has it since 2.34
-    return os.fork() if bare_fork is None else _fork_by(bare_fork)
+    if bare_fork is None:
+        return os.fork()
+    pid = _fork_by(bare_fork)
+    if pid == 0 and (count_memory := getattr(library, "mallinfo2", None)):
+        count_memory.restype = _MemoryCounts
+        count_memory()  # it takes the lock of each of malloc's arenas
+    return pid
 
 
 def _fork_by(bare_fork: Any) -> int:  # noqa: ANN401 - a function of C

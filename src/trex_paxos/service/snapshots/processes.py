@@ -48,6 +48,8 @@ LIMIT_S_PER_MIB = 1.0
 _WAIT: Final = struct.pack("ll", 0, 5000)
 """A ``timeval``: how long a reader waits before it gives its caller a turn."""
 _START_MS: Final = 1000
+_FORKS_MAX: Final = 4
+"""So often a process forks for one child, if the forks do not start in time."""
 _HEAD: Final = struct.Struct("?Q")
 """Of a message: whether it is pickled, and its size."""
 _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -58,6 +60,7 @@ _VOTERS_FILE: Final = re.compile(r"^\d{16}\b|\.journal\b")
 _MORE_MEMORY: Final = "Give this replica more memory"
 
 _T = TypeVar("_T")
+_is_worker = False
 
 
 class TrialAborted(StateUnwritable):
@@ -177,7 +180,7 @@ class Child(Channel):
                     # Until it has started, the child holds this process's ports and locks.
                     poll = select.poll()
                     poll.register(ours, select.POLLIN)
-                    poll.poll(_START_MS)
+                    self._is_late = not poll.poll(_START_MS)
                 finally:
                     os.close(lifeline)
             ours.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _WAIT)
@@ -188,7 +191,15 @@ class Child(Channel):
     @classmethod
     def forked(cls, work: Callable[[Channel], None], keep: Collection[int] = ()) -> Self:
         """A fork of this process, which does ``work``. It also has the descriptors ``keep``."""
-        return cls(partial(_fork, work, keep))
+        start = partial(_fork, work, keep)
+        # A fork hangs on a lock that another thread held at that moment. Only now can another one
+        # take its place, since the caller's state has not changed yet.
+        for _ in range(_FORKS_MAX - 1):
+            child = cls(start)
+            if not child._is_late:
+                return child
+            child.close()
+        return cls(start)
 
     @property
     def is_running(self) -> bool:
@@ -381,7 +392,15 @@ def _fork_workers(subject: object, channel: Channel) -> None:
         os.close(lifeline)
 
 
+def is_in_worker() -> bool:
+    """Whether this process is a :class:`Worker`, whose objects are only copies."""
+    return _is_worker
+
+
 def _serve(subject: object, channel: Channel) -> None:
+    global _is_worker  # noqa: PLW0603 - it belongs to the process
+    _is_worker = True
+
     def answer() -> None:
         function, args = channel.receive()
         channel.send(function(subject, *args))

@@ -125,14 +125,15 @@ def decoding(
     return objects
 
 
-def restoring(service: Service, loaded: Loaded) -> Steps[Any]:
+def restoring(service: Service, loaded: Loaded, new: object = None) -> Steps[Any]:
     """A new instance with a decoded state. What that lacks stays as ``__init__`` made it. Raises
-    ``StateError``, or whatever the user's code raises."""
+    ``StateError``, or whatever the user's code raises. ``new`` is that instance, if the caller has
+    made it already."""
     if isinstance(loaded, StoredObjects):
         if loaded.instance is not None:
             return loaded.instance
-        return (yield from _from_objects(service, loaded))
-    instance = service.cls()
+        return (yield from _from_objects(service, loaded, new))
+    instance: Any = service.cls() if new is None else new
     if isinstance(loaded, bytes):
         instance.restore(loaded)
     else:
@@ -140,10 +141,10 @@ def restoring(service: Service, loaded: Loaded) -> Steps[Any]:
     return instance
 
 
-def _from_objects(service: Service, stored: StoredObjects) -> Steps[object]:
+def _from_objects(service: Service, stored: StoredObjects, new: object) -> Steps[object]:
     migrator = Migrator(service)
     try:
-        instance, digest = yield from _read_objects(migrator, stored)
+        instance, digest = yield from _read_objects(migrator, stored, new)
         if migrator.calls:
             instance, again = yield from _read_objects(Migrator(service), stored)
             migrator.check_repeated(digest, again)
@@ -157,10 +158,12 @@ def _from_objects(service: Service, stored: StoredObjects) -> Steps[object]:
     return instance
 
 
-def _read_objects(migrator: Migrator, stored: StoredObjects) -> Steps[tuple[object, bytes]]:
+def _read_objects(
+    migrator: Migrator, stored: StoredObjects, new: object = None
+) -> Steps[tuple[object, bytes]]:
     """A new instance. If the hook has had a part in it, also a hash of its state."""
     service = migrator.service
-    instance = service.cls()
+    instance = service.cls() if new is None else new
     for name, image in stored.images.items():
         if image:
             load_pages(getattr(instance, name), image)

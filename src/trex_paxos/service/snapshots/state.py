@@ -38,7 +38,8 @@ from trex_paxos.service.snapshots.sqlite_pages import scrubbing
 from trex_paxos.service.snapshots.trial import LiveState, Passed, Trial
 from trex_paxos.service.values.kinds import Walk
 
-_AS_OBJECTS, _CONVERTED, _OWN, _LOST = "kept as objects", "converted", "own snapshot", "lost"
+_AS_OBJECTS, _CONVERTED, _LOST = "kept as objects", "converted", "lost"
+_OWN, _UNTRIED = "own snapshot", "untried"
 """The keys of warnings."""
 _LOSSES_MAX: Final = 6
 """So many lost attributes get a warning, which leaves room for other warnings."""
@@ -180,6 +181,7 @@ class StateWriter:
         def chunks(data: bytes) -> Iterator[bytes]:
             passed = yield from child.receiving()
             self._warn_of_losses(passed)
+            self._warn(_UNTRIED, passed.why_untried, "Snapshots are written without a trial: {}.")
             if passed.own_difference:
                 self._has_own_difference = True
                 self._notices.add(

@@ -10,6 +10,7 @@ objects. Which that is depends only on the state, so equal replicas write equal 
 
 from __future__ import annotations
 
+import errno
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -36,7 +37,13 @@ from trex_paxos.service.snapshots.pieces import (
     piece,
     unwritable,
 )
-from trex_paxos.service.snapshots.processes import Child, TrialAborted, Worker, worker_of
+from trex_paxos.service.snapshots.processes import (
+    Child,
+    TrialAborted,
+    Worker,
+    is_in_worker,
+    worker_of,
+)
 from trex_paxos.service.snapshots.restoring import StoredObjects, decoding, finished, restoring
 from trex_paxos.service.snapshots.verify.attributes import Held, held_in
 from trex_paxos.service.snapshots.verify.record import (
@@ -72,6 +79,8 @@ class Passed(NamedTuple):
     """Why the typed form of a class that does not ask for objects has failed, if it has."""
     own_difference: str = ""
     """What a class's own ``snapshot`` and ``restore`` do not bring back."""
+    why_untried: str = ""
+    """Why a class's own ``restore`` could not be tried."""
 
 
 class LiveState:
@@ -120,14 +129,30 @@ _restored: Final[list[object]] = []
 """The instances of all buckets stay, as they do after a start."""
 
 
-def _check_init(service: Service) -> None:
-    """After a failed restore. The replica could make an instance, so if this process cannot, the
-    state is not at fault."""
+class _NoInstanceLeft(TrialAborted):
+    """This worker cannot make another instance. A new worker has one."""
+
+
+def _new_instance(service: Service) -> object:
+    """``__init__`` may need a connection of the program, which a worker lacks. Then it takes its
+    copy of the unused instance that the replica has made to learn about the class."""
     try:
-        service.cls()
+        instance = service.cls()
     except Exception as error:
-        fault = unwritable(service, "__init__", "fails in the trial of the snapshot", error)
-        raise TrialAborted(f"{fault}. {_APART}") from error
+        if isinstance(error, MemoryError) or not is_in_worker():
+            raise TrialAborted.of(error) from error
+        instance = service.initial.instance
+        if any(each is instance for each in _restored):
+            raise _NoInstanceLeft(str(TrialAborted.of(error))) from None
+    _restored.append(instance)
+    return instance
+
+
+def _lacks_a_socket(error: BaseException | None) -> bool:
+    """Whether ``error`` comes from the use of a socket of the program."""
+    while error is not None and getattr(error, "errno", None) != errno.ENOTSOCK:
+        error = error.__cause__ or error.__context__
+    return error is not None
 
 
 def _verify(
@@ -135,13 +160,14 @@ def _verify(
 ) -> Findings:
     """Restore ``chunks``, and compare. Raises ``StateUnwritable``."""
     constants = constants_of(service).unchanged()
+    instance = _new_instance(service)
     try:
         pieces = (each for chunk in chunks for each in named_pieces(chunk))
         loaded = finished(decoding(service, pieces, is_newer=False))
         chunks.clear()
         if isinstance(loaded, StoredObjects):
             loaded.is_read_once = True
-        _restored.append(instance := finished(restoring(service, loaded)))
+        instance = finished(restoring(service, loaded, instance))
         ranks = loaded.numbers if isinstance(loaded, StoredObjects) else {}
         found = service.initial.given_in(instance) | constants
         side = _side(service, instance, map(found.get, given), ranks)
@@ -159,7 +185,6 @@ def _verify(
     except StateError as error:
         raise StateUnwritable(str(error)) from error
     except Exception as error:  # whatever the user's code raises
-        _check_init(service)
         raise unwritable(service, "", "cannot be restored", error) from error
 
 
@@ -169,10 +194,12 @@ def _own_side(service: Service, instance: object) -> TrialSide:
 
 def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
     """The class says what its state is, so a difference is only a warning."""
+    instance = _new_instance(service)
     try:
-        _restored.append(instance := finished(restoring(service, data)))
+        finished(restoring(service, data, instance))
     except Exception as error:
-        _check_init(service)
+        if _lacks_a_socket(error):
+            return Passed(why_untried=f"{service.cls.__name__}.restore uses a socket. {_APART}")
         fault = unwritable(service, "restore", "cannot load the snapshot", error)
         if isinstance(error, OSError):
             raise TrialAborted(f"{fault}. {_APART}") from error
@@ -316,6 +343,9 @@ class Trial:
         worker, self._worker = self._worker or worker_of(self._template), None
         try:
             answer = worker.call(function, *args)
+        except _NoInstanceLeft:
+            worker.close()
+            return self._ask(function, *args)
         except StateUnwritable:
             worker.close()
             raise
