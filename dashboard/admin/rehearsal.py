@@ -47,6 +47,10 @@ _EFFECTS: Final = {
 _PLAIN_DATA: Final = (
     "What your methods expect inside plain dicts and lists. The object form has no types for that"
 )
+_LIBRARY_CODE: Final = (
+    "Whether a command changes the state in the same way with both versions of {}. If it does not, "
+    "voters with the two would differ: stop them all, and then deploy"
+)
 _IDLE_HOOK: Final = (
     "The @migration function was never asked, because nothing stored looks unfit. To convert what "
     "is inside plain dicts and lists, mark it @migration(always=True)"
@@ -130,6 +134,8 @@ class Rehearsal:
             {"class": cls, "attribute": name, "change": effect, "objects": count, "by_hook": hook}
             for (cls, name, effect, hook), count in sorted(self._changes.items())
         ]
+        if libraries := [each["package"] for each in found.versions if each["package"] != "Python"]:
+            _extend(found.unchecked, _LIBRARY_CODE.format(", ".join(map(str, libraries))))
         if self._service.keys and (missing := BUCKETS - len(self._buckets)):
             text = f"{missing} of the {BUCKETS} buckets are in none of these groups. Name all"
             _extend(found.unchecked, text)

@@ -111,6 +111,15 @@ class Careless:
         return vars(self)
 
 
+class Tidy:
+    def __init__(self, *pending):
+        self.pending = list(pending)
+
+    def __getstate__(self):
+        self.pending.clear()
+        return vars(self)
+
+
 def warned(value, **settings):
     live = holding([Sketch(), value], holder(**settings))
     live.snapshot(), live.snapshot()
@@ -124,6 +133,8 @@ def warned(value, **settings):
         (lambda: Sketch(in_slot=1, added=None), ["Sketch.added", "Sketch.in_slot"]),
         (lambda: Sketch(index={"a": [Sketch()]}), ["Sketch.index"]),
         (Careless, ["Careless.note"]),
+        (lambda: Tidy("an order"), ["Tidy.pending"]),
+        (Tidy, []),
         (lambda: Sketch(count=5, double=10, log=logging.getLogger("other")), []),
     ],
 )

@@ -94,6 +94,13 @@ _ROWS = {
     ),
     "what a copy hook loses is named": (
         ("trusts-hooks", "snapshots/verify/record.py", "self._with_hooks += alike", "pass", _LOSS),
+        (
+            "misses-an-emptied-list",
+            "snapshots/verify/attributes.py",
+            "len(value) < before.lengths[name]",
+            "False",
+            _LOSS,
+        ),
         ("asks-too-late", "snapshots/trial.py", "self.held = live.held", "pass", _LOSS),
         (
             "names-locks",

@@ -14,7 +14,7 @@ import marshal
 import sys
 import threading
 import types
-from collections import defaultdict
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
 from itertools import compress
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -22,9 +22,20 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from trex_paxos.service.snapshots.verify.leaves import is_leaf, name_of, portable
 from trex_paxos.service.snapshots.verify.views import Views, is_value
 
-Held: TypeAlias = dict[int, tuple[object, dict[str, Any]]]
-"""Objects with their attributes, by id."""
 
+class Before(NamedTuple):
+    """An object before any hook ran. It is kept, so that its id is not used again."""
+
+    value: object
+    attributes: dict[str, Any]
+    lengths: dict[str, int]
+    """Of the attributes that are containers, which a hook may empty in place."""
+
+
+Held: TypeAlias = dict[int, Before]
+"""By id."""
+
+_CONTAINERS: Final = frozenset((list, dict, set, bytearray, deque, defaultdict, OrderedDict))
 _WITHOUT_DATA: Final = (
     *(type(threading.Lock()), type(threading.RLock()), threading.Condition),
     *(logging.Logger, logging.LoggerAdapter),
@@ -59,8 +70,14 @@ def held_in(instance: object, views: Views) -> Held:
         met.update(new)
         if hooked := set(filter(views.may_hide, followed)):
             found = (each for each in level if type(each) in hooked)
-            held.update((id(each), (each, views.attributes(each))) for each in found)
+            held.update((id(each), _before(each, views)) for each in found)
     return held
+
+
+def _before(value: object, views: Views) -> Before:
+    attributes = views.attributes(value)
+    lengths = {name: len(it) for name, it in attributes.items() if type(it) in _CONTAINERS}
+    return Before(value, attributes, lengths)
 
 
 class AttributeHashes:
@@ -77,8 +94,11 @@ class AttributeHashes:
         exempt = set()
         without_data = (*_WITHOUT_DATA, getattr(sys.modules.get("asyncio"), "Lock", ()))
         for at, each in enumerate(objects):
+            before = self._held.get(id(each))
             for name, value in self._attributes(each).items():
                 hashes[type(each), name].update(marshal.dumps((at, self._of(value, 0)), 2))
+                if before and name in before.lengths and len(value) < before.lengths[name]:
+                    hashes[type(each), name].update(b"a hook has taken items out")
                 if isinstance(value, without_data):
                     exempt.add((type(each), name))
         return {
@@ -90,7 +110,7 @@ class AttributeHashes:
 
     def _attributes(self, value: object) -> dict[str, Any]:
         before = self._held.get(id(value))
-        return before[1] if before else self._views.attributes(value)
+        return before.attributes if before else self._views.attributes(value)
 
     def _of(self, value: object, depth: int) -> Any:  # noqa: ANN401 - marshal takes it
         cls = type(value)
