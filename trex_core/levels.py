@@ -12,8 +12,8 @@ service (``@command(level=2)``) is another number.
 from typing import Final
 
 LEVEL: Final = 8
-"""The highest feature level this program knows. Version 0.1.0 knows 1, 0.2.0 knows 6, and 0.3.0
-knows 7."""
+"""The highest feature level this program knows. Version 0.1.0 knows 1, 0.2.0 knows 6, 0.3.0
+knows 7, and 0.4.0 knows 8."""
 
 TXN_LEVEL: Final = 2
 """Transactions, locks, elections, and keys on a lease."""
