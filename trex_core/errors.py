@@ -1,4 +1,4 @@
-"""The root of the errors that TRex defines.
+"""The root of the errors that TRex defines, and the quoting in their advice.
 
 An error that is also a built-in one names the root last, as in ``(ValueError, BaseTrexError)``.
 So it is still created and printed as the built-in one.
@@ -11,3 +11,10 @@ class BaseTrexError(Exception):
 
     A wrong argument may still raise a plain ``ValueError`` or ``TypeError``, and the operating
     system an ``OSError``."""
+
+
+def quoted(word: str) -> str:
+    """``word`` as one argument of a command that a message advises."""
+    if word.isascii() and all(each.isalnum() or each in "/._-" for each in word):
+        return word
+    return "'" + word.replace("'", "'\\''") + "'"

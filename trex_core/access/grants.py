@@ -11,6 +11,7 @@ import msgspec
 from cryptography import x509
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.errors import quoted
 from trex_paxos.core.metadata.commands import ConfigEntry, range_of
 
 Role: TypeAlias = Literal["voter", "listener", "reader", "writer", "admin"]
@@ -137,16 +138,10 @@ def why_unreadable(grant: Grant, what: str) -> str:
 
 def issue_command(grant: Grant) -> str:
     """The shell command that issues a certificate for ``grant``."""
-    limits = "".join(f"--prefix {_typed(prefix)} " for prefix in grant.prefixes)
-    limits += "".join(f"--read-prefix {_typed(prefix)} " for prefix in grant.read_prefixes)
+    limits = "".join(f"--prefix {quoted(prefix)} " for prefix in grant.prefixes)
+    limits += "".join(f"--read-prefix {quoted(prefix)} " for prefix in grant.read_prefixes)
     limits += "--follow " if grant.follows else ""
-    return f"trex cert issue --role {grant.role} {limits}{_typed(grant.name)}"
-
-
-def _typed(word: str) -> str:
-    if word.isascii() and all(each.isalnum() or each in "/._-" for each in word):
-        return word
-    return "'" + word.replace("'", "'\\''") + "'"
+    return f"trex cert issue --role {grant.role} {limits}{quoted(grant.name)}"
 
 
 def why_no_stream(grant: Grant) -> str:

@@ -10,10 +10,10 @@ import re
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
-from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.errors import BaseTrexError, quoted
 from trex_paxos.core.metadata.commands import RENAMED_TOKENS_MAX, Member
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing, typed
+from trex_paxos.core.metadata.nodes.view import NodeRing
 
 _LABEL: Final = re.compile(
     r"trex:cluster=([0-9a-f]+):ring=([^:]*):node=([^:]+):disk=([^:]+):slot=([0-9]{1,19})"
@@ -160,5 +160,5 @@ def _of_another_node(name: str, holder: Member, *, may_rename: bool = False) -> 
     why = f"{has}. {_UNTOUCHED}. Start it under that name. {_OR_EMPTY}"
     if not may_rename:
         return why
-    command = f"trex ring replace {typed(holder.id)} {typed(name)}"
+    command = f"trex ring replace {quoted(holder.id)} {quoted(name)}"
     return f"{why}. To rename it, run `{command}`, and start {name} again"

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.errors import quoted
 from trex_paxos.core.metadata.commands import (
     Compare,
     ConfigCompare,
@@ -25,7 +26,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.nodes.asked_settings import settings_unchanged
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
-from trex_paxos.core.metadata.nodes.view import NodeRing, typed
+from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX
 from trex_paxos.core.metadata.rings.specs import key_of
@@ -75,7 +76,7 @@ def fault_of(view: NodeRing, name: str) -> Fault | None:
 def in_words(name: str, fault: Fault) -> str:
     """Why the node ``name`` is out of the writes, or should be."""
     if fault.is_held:
-        let_in = f"trex ring let-in {typed(name)}"
+        let_in = f"trex ring let-in {quoted(name)}"
         return f"An operator holds {name} out: {fault.why}. `{let_in}` ends that"
     if fault.by == name:
         return f"{name} has reported itself: {fault.why}"

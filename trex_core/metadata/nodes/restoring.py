@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from trex_paxos.core.errors import quoted
 from trex_paxos.core.metadata.commands import entry_of, row_bytes, with_node
 from trex_paxos.core.metadata.nodes.status import state_of_node
-from trex_paxos.core.metadata.nodes.view import NodeRing, typed
+from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, KeptPlans
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 from trex_paxos.core.metadata.rows import without_keys, without_lease
@@ -26,7 +27,7 @@ def why_not_deleting(view: NodeRing) -> str:
         return ""
     return (
         "The cluster was restored from a backup, so the nodes delete nothing. When you have "
-        f"checked that all keys can be read, end that: `trex config delete {typed(key)}`"
+        f"checked that all keys can be read, end that: `trex config delete {quoted(key)}`"
     )
 
 

@@ -219,13 +219,6 @@ def named(members: Iterable[str]) -> str:
     return f"{', '.join(most)} and {last}" if most else last
 
 
-def typed(word: str) -> str:
-    """``word`` as one argument of a command that a message advises."""
-    if word.isascii() and all(each.isalnum() or each in "/._-" for each in word):
-        return word
-    return "'" + word.replace("'", "'\\''") + "'"
-
-
 def plans_of_nodes(plans: Iterable[Plan], specs: RingSpecs, ring: str) -> tuple[Plan, ...]:
     """Those of ``plans`` that belong to the nodes of ``ring``."""
     return tuple(
