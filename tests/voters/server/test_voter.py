@@ -115,32 +115,30 @@ def opening(number):
 
 
 class Asker:
-    """A client's connection at its barest."""
+    """A client's connection at its barest. Without ``reads`` it leaves all replies unread."""
 
-    def __init__(self, cluster, voter):
+    def __init__(self, cluster, voter, *, reads=True):
+        self.reads = reads
         self.cluster = cluster
         self.entry = cluster.voter(voter)
         self.waiting = {}
         self.number = 0
 
     async def __aenter__(self):
-        self.reader, self.writer = await self.connect()
+        self.reader, self.writer = await asyncio.open_connection(
+            self.entry.host, self.entry.client_port, ssl=papers(self.cluster).client
+        )
         self.task = asyncio.create_task(self._read())
         return self
 
-    async def connect(self):
-        return await asyncio.open_connection(
-            self.entry.host, self.entry.client_port, ssl=papers(self.cluster).client
-        )
-
     async def __aexit__(self, *exc):
         self.task.cancel()
-        self.writer.transport.abort()
+        self.writer.transport.abort()  # with unread data, TLS's `close` may outlast the test's loop
         self.writer.close()
 
     async def _read(self):
         buffer = FrameBuffer(self.cluster.cluster_id_bytes, Channel.CLIENT)
-        while data := await self.reader.read(1 << 18):
+        while self.reads and (data := await self.reader.read(1 << 18)):
             for held in buffer.feed(data):
                 reply = decode_frame_reply(held.body)
                 self.waiting.pop(reply.id).set_result(reply)
@@ -1057,17 +1055,30 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
         for sequence in range(1, 6):
             await client.put(session, sequence, f"k{sequence}", "v" * 200_000)
         page = encode_question(ConfigList("", ""))
-        rude = Asker(here.cluster, me)
-        _, rude.writer = await rude.connect()
-        for linearizable in (True, False) * 50:
-            rude.begin(lambda i, sure=linearizable: Query(i, page, sure))
-        while not leader.counters.get("client.slow_reader"):
-            assert (await client.put(session, sequence + 1)).status == OutcomeStatus.APPLIED
-            sequence += 1
-        rude.writer.close()
+        async with Asker(here.cluster, me, reads=False) as rude:
+            for linearizable in (True, False) * 50:
+                rude.begin(lambda i, sure=linearizable: Query(i, page, sure))
+            while not leader.counters.get("client.slow_reader"):
+                assert (await client.put(session, sequence + 1)).status == OutcomeStatus.APPLIED
+                sequence += 1
     one_answer = 5 * 200_000 + 1000
     most = 2 * (requests.ANSWERS_BYTES_PER_TURN + one_answer)  # reads local, and linearizable
     assert max(held) < most, "replies of one turn, in bytes"
+
+
+@pytest.mark.slow
+async def test_an_asker_that_does_not_read_leaves_no_socket_open(here):
+    """The garbage collector would report it, and so fail whichever test is running then."""
+    await here.start()
+    me = (await here.leader()).config.voter
+    async with Asker(here.cluster, me) as client:
+        await client.put(await client.open_session(), 1, "k", "v" * 200_000)
+    async with Asker(here.cluster, me, reads=False) as rude:
+        sock = rude.writer.get_extra_info("socket")
+        rude.begin(lambda i: Query(i, encode_question(ConfigGet("k")), True))
+        await until_async(lambda: not rude.writer.transport.is_reading())
+        await here.crash()
+    await until_async(lambda: sock.fileno() < 0, within_s=5)
 
 
 @pytest.mark.slow
