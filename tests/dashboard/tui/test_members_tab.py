@@ -293,7 +293,7 @@ async def test_k_says_who_owns_a_key():
         detail = words(stage, "detail").splitlines()
         assert detail[0] == f"token {key_token('user42'):016x}"
         replicas = ring_of(state).replicas("user42")
-        assert [line.split()[2] for line in detail[1:]] == list(replicas)
+        assert [line.removeprefix("first ").split()[2] for line in detail[1:]] == list(replicas)
         assert detail[1].startswith("first owner") and detail[2].startswith("owner")
         await pilot.press("escape")
         assert "token " not in words(stage, "detail").splitlines()[0]
