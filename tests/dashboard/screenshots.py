@@ -86,7 +86,9 @@ async def live() -> None:
             async with app.run_test(size=(110, 30)) as pilot:
                 for number, zone in enumerate("abcabc", 1):
                     await anyio.sleep(LIVE_S / 6)
-                    await client.join(f"node-{number}", zone=zone, address=f"10.0.0.{number}:9000")
+                    await client.join(
+                        f"server-{number}", zone=zone, address=f"10.0.0.{number}:9000"
+                    )
                 await settle(app, pilot)
                 found = verdict(app.view)
                 assert found.state == "healthy", f"use an idle machine: {found.words}"
