@@ -16,8 +16,7 @@ Message tree::
     ClientReply      voter  -> client     TCP
 """
 
-from __future__ import annotations
-
+# No `from __future__ import annotations`: msgspec would compile each field's type at every start.
 import functools
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Final, TypeAlias

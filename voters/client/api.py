@@ -72,8 +72,6 @@ from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_vote
 from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, hold
 from trex_paxos.voters.client.recipes import Barrier, Counter
-from trex_paxos.voters.client.registration import Callback, Registration, registered
-from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, grant_held_by
 from trex_paxos.voters.driver.errors import (
@@ -88,6 +86,7 @@ from trex_paxos.voters.driver.errors import (
 if TYPE_CHECKING:
     from trex_paxos.voters.client.partitions.groups import Partitions
     from trex_paxos.voters.client.plans import Plans
+    from trex_paxos.voters.client.registration import Callback, Registration
     from trex_paxos.voters.client.rings import Rings
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import PrefixWatch
@@ -316,6 +315,9 @@ class Client:
         If the id is on another lease, the first join waits for the end of that lease, or for
         ``deadline_s``. Rejected: exists. Raises ``ValueError`` if ``ttl_ms`` is too short.
         """
+        # Not at the top: it loads the rules of nodes and plans, and slows every command's start.
+        from trex_paxos.voters.client.registration import registered
+
         join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
         _encoded(join, encode_command, decode_command)
         return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
@@ -427,6 +429,8 @@ class Client:
 
         Raises Behind at the deadline (None: no deadline).
         """
+        from trex_paxos.voters.client.wait_applied import wait_applied  # as in registered()
+
         await wait_applied(self, slot, where, deadline_s=deadline_s, ring=ring)
 
     # --- leases -----------------------------------------------------------------------------

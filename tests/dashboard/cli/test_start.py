@@ -50,6 +50,7 @@ def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert Ran("config", "put", "a", "b").code == 0
     modules = loaded("config", "get", "a")
     assert not modules & {*NEVER, "rich", "nacl", "opentelemetry", "trex_paxos.dashboard.health"}
+    assert not modules & {f"trex_paxos.core.metadata.{each}" for each in ("nodes", "transitions")}
     prefix = f"{commands.__name__}."
     assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}
 
