@@ -100,8 +100,8 @@ def apply(
         else:
             done, (after, changes) = Done(slot), _apply_write(before, decoded)  # type: ignore[arg-type]
         keys = [each for each in changes if each.kind == "config"]
-        if keys:
-            check_settings(after, [each.key for each in keys])
+        if settings := [each.key for each in keys if each.key.startswith(SETTING_PREFIX)]:
+            check_settings(after, settings)
         if command[1] >= STAMPS_LEVEL and isinstance(decoded, Txn):
             asked_settings.check_not_asked_again(after, decoded)
         if before.nodes or after.nodes:

@@ -71,6 +71,11 @@ def apply_kv(
 ) -> tuple[MetadataState, KvDone, tuple[Change, ...]]:
     """The state after ``command`` in ``state.slot``, its result and its changes. The caller sets
     the state's revision. Raises :class:`Rejection`."""
+    if isinstance(command, KvPut):  # the most frequent command needs no plan of steps
+        if command.lease:
+            _lease(state, command.lease)  # outside of a transaction, etcd checks this first
+        after, changes = _put(state, command)
+        return after, KvDone(state.slot, state.slot), changes
     work, lease = KvWork(state), 0
     match command:
         case KvGrant():
@@ -107,12 +112,10 @@ class KvWork:
         checked first, then the reads."""
         if isinstance(operation, KvTxn):
             _check_size(operation)
-        elif isinstance(operation, KvPut) and operation.lease:
-            _lease(self.state, operation.lease)  # outside of a transaction, etcd checks this first
         steps = list(self._chosen(operation))
         for step in steps:
             if isinstance(step, KvPut):
-                self._put_of(step)
+                _put_of(self.state, step)
         for step in steps:
             if isinstance(step, KvRead):
                 check_readable(self.state, step.revision)
@@ -122,9 +125,7 @@ class KvWork:
         """Run one step, and return its changes."""
         changes: tuple[Change, ...] = ()
         if isinstance(step, KvPut):
-            name, value, lease = self._put_of(step)
-            rows.check_room_on_lease(self.state, lease, name)
-            self.state, changes = rows.with_key(self.state, name, value, lease)
+            self.state, changes = _put(self.state, step)
         elif isinstance(step, KvDelete):
             gone = tuple([entry for _, entry in entries_in(self.state, step.key, step.end)])
             if self.state.level < LARGE_DELETES_LEVEL:
@@ -163,24 +164,32 @@ class KvWork:
         number: int = getattr(entry, target)
         return number
 
-    def _put_of(self, put: KvPut) -> tuple[str, str | bytes, int]:
-        """The configuration key, the value and the lease's slot that ``put`` writes."""
-        if not 0 < len(put.key) <= limits.KEY_BYTES_MAX:
-            raise Rejection(Reason.INVALID, KEY_LIMIT)
-        if (name := config_key(put.key)) is None:
-            raise Rejection(Reason.DENIED, "this is one of the cluster's own keys")
-        old = self.state.config.get(name)
-        if old is None and (put.keeps_value or put.keeps_lease):
-            raise Rejection(Reason.NOT_FOUND, "no such key")
-        lease = _lease(self.state, put.lease) if put.lease else 0
-        value = rows.value_of(old) if old and put.keeps_value else limits.text_or_bytes(put.value)
-        return name, value, old.lease if old and put.keeps_lease else lease
-
     def _count(self, count: int) -> None:
         self._rows += count
         if self._rows > limits.TXN_ROWS_MAX:
             is_old = self.state.level < LARGE_DELETES_LEVEL
             raise Rejection(Reason.INVALID, ROWS_LIMIT if is_old else COMPARED_LIMIT)
+
+
+def _put_of(state: MetadataState, put: KvPut) -> tuple[str, str | bytes, int]:
+    """The configuration key, the value and the lease's slot that ``put`` writes."""
+    if not 0 < len(put.key) <= limits.KEY_BYTES_MAX:
+        raise Rejection(Reason.INVALID, KEY_LIMIT)
+    if (name := config_key(put.key)) is None:
+        raise Rejection(Reason.DENIED, "this is one of the cluster's own keys")
+    old = state.config.get(name)
+    if old is None and (put.keeps_value or put.keeps_lease):
+        raise Rejection(Reason.NOT_FOUND, "no such key")
+    lease = _lease(state, put.lease) if put.lease else 0
+    value = rows.value_of(old) if old and put.keeps_value else limits.text_or_bytes(put.value)
+    return name, value, old.lease if old and put.keeps_lease else lease
+
+
+def _put(state: MetadataState, put: KvPut) -> rows.Applied:
+    name, value, lease = _put_of(state, put)
+    if lease:
+        rows.check_room_on_lease(state, lease, name)
+    return rows.with_key(state, name, value, lease)
 
 
 def _check_size(txn: KvTxn) -> None:

@@ -75,7 +75,7 @@ MUTANTS = (
         "rings-leave-settings",
         "no setting is without its ring",
         CORE + "transitions.py",
-        "check_settings(after, [each.key for each in keys])",
+        "check_settings(after, settings)",
         "pass",
         CASE + "a_setting_never_outlives_its_ring",
     ),
