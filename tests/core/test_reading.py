@@ -7,7 +7,7 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
-from tests.core.metadata.test_metadata import Log
+from tests.core.metadata.applied import Log
 from tests.core.test_access import CALL
 from trex_paxos.core.access import Grant, may_read, why_denied
 from trex_paxos.core.access.reading import (

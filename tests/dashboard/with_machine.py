@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import anyio.from_thread
 import anyio.lowlevel
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.voters.here import SOON_S
 from trex_paxos import open_driver, open_voter
 from trex_paxos.core.machine import Machine

@@ -7,13 +7,44 @@ import sys
 from contextlib import asynccontextmanager
 
 import anyio
+import pytest
 
+from tests.releases import ROOT, WITH_SERVICES, check_out, environment_of
 from trex_paxos import connect_service
 from trex_paxos.dashboard.local import LOGS_FOLDER, LocalCluster
 from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 DEADLINE_S = 90
+BOOKING = ROOT / "examples" / "booking"
+SHOP = """
+from dataclasses import dataclass
+from trex_paxos.service import command, query
+
+@dataclass
+class Item:
+    name: str
+    {field}
+
+    def __post_init__(self) -> None:
+        self.label = self.name.upper()
+
+class Shop:
+    level_known = {level}
+    items: list[Item]
+
+    def __init__(self) -> None:
+        self.items = []
+
+    @command
+    def add(self, item: Item) -> str:
+        self.items.append(item)
+        return self.items[0].label + item.label
+
+    @query
+    def labels(self) -> list[str]:
+        return [item.label for item in self.items]
+"""
 
 
 class Voters:
@@ -74,3 +105,17 @@ async def three_voters(tmp_path, folder):
     with LocalCluster(tmp_path / "cluster", voters=3) as cluster:
         async with open_driver(cluster.config_path, deadline_s=DEADLINE_S) as driver:
             yield Voters(cluster, driver, folder)
+
+
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory):
+    return environment_of(check_out(WITH_SERVICES, tmp_path_factory.mktemp("release")))
+
+
+@pytest.fixture(scope="module")
+def shops(tmp_path_factory):
+    """A folder with two versions of a class."""
+    folder = tmp_path_factory.mktemp("shops")
+    (folder / "shop_1.py").write_text(SHOP.format(field="", level=1))
+    (folder / "shop_2.py").write_text(SHOP.format(field="price: int = 0", level=2))
+    return folder

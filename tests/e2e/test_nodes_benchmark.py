@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from tests.e2e.test_client import run
+from tests.command import run
 
 
 def cases_of(part, *options):

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from tests.e2e.test_client import run
+from tests.command import run
 
 
 def lines_of(*parts):

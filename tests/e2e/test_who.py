@@ -9,9 +9,10 @@ import anyio
 import pytest
 
 from examples.accounts import Accounts
-from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start
+from tests.command import trex_user
+from tests.etcd.processes import SOON_S, event, start
+from tests.etcd.test_process import client, cluster, ports, put
 from tests.releases import ROOT, WITH_SERVICES, check_out, environment_of
-from tests.runtime.test_users import trex_user
 from trex_paxos import connect_blocking, connect_service_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.voters.driver.driver import open_driver

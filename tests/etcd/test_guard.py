@@ -15,7 +15,8 @@ import httpx
 import pytest
 
 from tests.etcd.here import endpoint_of, open_here
-from tests.etcd.test_process import SOON_S, until
+from tests.etcd.processes import SOON_S
+from tests.etcd.test_process import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError

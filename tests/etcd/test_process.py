@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import json
 import os
 import resource
 import shutil
@@ -20,6 +19,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, wait_until_gone
+from tests.etcd.processes import SOON_S, event, start
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
@@ -34,7 +34,6 @@ from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.store import errors
 
 pytestmark = pytest.mark.e2e
-SOON_S = 60.0
 
 
 @pytest.fixture
@@ -50,15 +49,6 @@ def cluster():
 def ports():
     with closing(PortBlock()) as block:
         yield block.ports
-
-
-def start(cluster, *options, **environment):
-    place = ("--name", "here", "--dir", cluster.directory / "here")
-    return cluster.start("here", "trex_paxos.listeners", "run", *place, *options, extra=environment)
-
-
-def event(listener, name, since=0):
-    return json.loads(listener.wait_for_line(f'.*"{name}".*', SOON_S, since)[0])
 
 
 def put(web, key=b"colour", **options):

@@ -18,7 +18,7 @@ from tests.core.metadata.partitions.records import (
     state_of,
     working,
 )
-from tests.core.monitoring.test_vitals import LISTENER_A
+from tests.core.monitoring.samples import LISTENER_A
 from tests.waiting import until_async
 from trex_paxos.core.metadata.partitions.layout import PARTITIONS_MAX, Troubles
 from trex_paxos.core.metadata.partitions.observer import GroupObserver

@@ -6,8 +6,8 @@ import anyio.to_thread
 import pytest
 
 from tests.credentials import folder
+from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following  # noqa: F401
 from tests.listeners.nodes import BackboneFeed
-from tests.listeners.test_listener import DEADLINE_S, QUICK, backbone, following  # noqa: F401
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, MemberUpdate
 from trex_paxos.listeners import BlockingListener, NoRingError, Owner
 

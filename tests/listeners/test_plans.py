@@ -7,7 +7,7 @@ import anyio.to_thread
 import pytest
 
 from tests.credentials import folder
-from tests.listeners.test_listener import DEADLINE_S, QUICK, backbone, following  # noqa: F401
+from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following  # noqa: F401
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import ConfigDelete, MemberJoin, MemberLeave
 from trex_paxos.core.metadata.plans import Plan, fetched_key, plan_text

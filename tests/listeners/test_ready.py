@@ -8,9 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.credentials import folder
-from tests.listeners.backbone import BALLOT, DIGEST
-from tests.listeners.test_listener import DEADLINE_S, cluster, cut_snapshot, following
-from tests.listeners.workload import put
+from tests.listeners.backbone import BALLOT, DEADLINE_S, DIGEST, cluster, following
+from tests.listeners.workload import cut_snapshot, put
 from trex_paxos.core.wire.messages import StreamTip
 from trex_paxos.listeners import DeadlineError
 from trex_paxos.listeners.listener import Listener, replica_for

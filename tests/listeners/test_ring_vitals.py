@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import asdict, replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.core.monitoring.test_vitals import LISTENER_A
+from tests.core.monitoring.samples import LISTENER_A
 from tests.listeners.nodes import NodeFeed
 from tests.waiting import until_async
 from trex_paxos.core.metadata.nodes import faults, health

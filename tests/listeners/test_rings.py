@@ -7,14 +7,12 @@ import anyio.to_thread
 import pytest
 
 from tests.credentials import folder
-from tests.listeners.test_listener import (  # noqa: F401
-    DEADLINE_S,
-    QUICK,
-    backbone,
+from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following  # noqa: F401
+from tests.listeners.workload import (
     cut_snapshot,
-    following,
+    engine,
+    put,
 )
-from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import ConfigDelete, LevelRaise, MemberJoin, MemberLeave
 from trex_paxos.core.metadata.plans import Plan, plan_text
 from trex_paxos.core.metadata.ring import TOKEN_MAX, Move

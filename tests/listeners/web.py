@@ -6,6 +6,7 @@ import asyncio
 import json
 import socket
 import ssl
+import time
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -131,3 +132,16 @@ async def _head(reader: asyncio.StreamReader) -> Answer:
 def listening() -> socket.socket:
     """A socket on any port of 127.0.0.1."""
     return socket.create_server(("127.0.0.1", 0))
+
+
+async def becomes(web, status, path="/readyz"):
+    """The first answer with ``status``."""
+    until_s = time.monotonic() + DEADLINE_S
+    while True:
+        try:
+            answer = await web.ask(path)
+        except OSError:
+            answer = None
+        if answer is not None and answer.status == status:
+            return answer
+        assert time.monotonic() < until_s, answer

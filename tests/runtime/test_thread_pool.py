@@ -13,8 +13,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
-from tests.listeners.test_listener import cut_snapshot
-from tests.listeners.workload import put
+from tests.listeners.workload import cut_snapshot, put
 from trex_paxos.listeners.listener import open_listener
 from trex_paxos.listeners.sql.queries import SqlDeadlineError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async

@@ -17,10 +17,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
-from typer.testing import CliRunner
 
+from tests.command import trex_user
 from trex_paxos.core.access import Grant, uri_of
-from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.runtime.http import logins, users
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
@@ -55,11 +54,6 @@ def verdict(guard, shown=None, token=""):
         return guard.admit(Presented(session, None, None, authorization=token)).grant
     except RefusedError as refusal:
         return refusal.status
-
-
-def trex_user(file, words, password=None):
-    more = ["--users", str(file)] + ["--password-stdin"] * (password is not None)
-    return CliRunner().invoke(app, ["user", *words.split(), *more], password)
 
 
 @pytest.fixture

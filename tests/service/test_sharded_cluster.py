@@ -3,17 +3,10 @@
 import pytest
 
 from tests.command import Ran
-from tests.dashboard.admin.test_restore_machines import (
-    PATIENT,
-    in_a_new_life,
-    refusal,
-    salvaged,
-    state_in,
-)
+from tests.dashboard.admin.restoring import PATIENT, in_a_new_life, refusal, salvaged, state_in
 from tests.dashboard.with_machine import running
 from tests.service.groups import BUCKET, KEY, Diaries, LocalGroup, cut, value_in
-from tests.voters.here import SOON_S
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, no_archive
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import BucketPlace, ShardsInit
 from trex_paxos.service.shards.buckets import StepResult

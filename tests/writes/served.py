@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import json
 from contextlib import asynccontextmanager
@@ -17,6 +18,7 @@ from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.voters.driver.pipeline import Pipeline
 
 PATIENT_S = 50
 _numbers = itertools.count(1)
@@ -81,3 +83,22 @@ async def serving(cluster, directory, writer=None, *, tls=False, tokens=None, ce
             web = Caller(sock.getsockname()[1])
             web.listener, web.watch = listener, writes.watch
             yield web
+
+
+@asynccontextmanager
+async def answers_withheld(monkeypatch):
+    """During the block no driver hears of its commands. Yields an event: one was applied."""
+    receive, held, applied = Pipeline.receive, [], asyncio.Event()
+
+    def withhold(pipeline, reply):
+        if reply.id == pipeline._open_id:
+            return receive(pipeline, reply)
+        held.append((pipeline, reply))
+        applied.set()
+        return True
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Pipeline, "receive", withhold)
+        yield applied
+    for pipeline, reply in held:
+        receive(pipeline, reply)

@@ -13,9 +13,8 @@ import schemathesis
 from schemathesis import GenerationMode
 
 from tests.service.groups import Diaries
-from tests.writes.served import PATIENT_S, Caller, holding, issued, serving
-from tests.writes.test_errors import table_of
-from tests.writes.test_once import answers_withheld
+from tests.writes.answers import table_of
+from tests.writes.served import PATIENT_S, Caller, answers_withheld, holding, issued, serving
 from tests.writes.test_openapi import ask
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import BucketStep, encode_request

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-import re
-from pathlib import Path
 
 import pytest
 
@@ -14,8 +12,8 @@ from tests.etcd.here import endpoint_of
 from tests.etcd.lagging import late_outcome
 from tests.etcd.wire.served import staged
 from tests.etcd.wire.test_gateway import http
-from tests.writes.served import PATIENT_S
-from tests.writes.test_once import answers_withheld
+from tests.writes.answers import table_of
+from tests.writes.served import PATIENT_S, answers_withheld
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.store import errors, ranges
 from trex_paxos.listeners.etcd.wire import calls
@@ -23,12 +21,6 @@ from trex_paxos.listeners.etcd.wire.messages import METHODS
 from trex_paxos.listeners.writes import orders, sender
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
-
-
-def table_of(page):
-    text = (Path(__file__).parents[2] / "docs" / page).read_text()
-    lines = re.search(r"### When a write fails.*?((\n\|[^\n]*)+)", text, re.DOTALL)[1]
-    return [[cell.strip() for cell in row.split("|")[1:-1]] for row in lines.split("\n")[3:]]
 
 
 async def logged(client, listener, since):

@@ -8,8 +8,8 @@ import itertools
 import pytest
 
 from tests.node.stores import SOON_S, open_stores
+from tests.writes.answers import has_copies, is_current
 from tests.writes.stamped_nodes import open_stamped
-from tests.writes.test_nodes import has_copies, is_current
 from trex_paxos.core.metadata.nodes import faults, notes
 from trex_paxos.voters.client import may_stop
 from trex_paxos.voters.client.plan_steps import look

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from tests.node.stores import KEYS, open_stores
+from tests.writes.answers import FORBIDDEN, INVALID, has_copies, is_current, prefixes_of
 from tests.writes.http_nodes import REFUSED, HttpNode, HttpStore, is_in
 from tests.writes.served import holding, issued, serving
 from trex_paxos.core.access import Grant
@@ -17,7 +18,6 @@ from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.listeners.writes.sender import WriteSender
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
-INVALID, FORBIDDEN = (400, "invalid"), (403, "forbidden")
 _numbers = itertools.count(1)
 
 
@@ -38,14 +38,6 @@ async def store(stores, web):
     made = HttpStore(stores, web)
     yield made
     await made.close()
-
-
-def has_copies(answer):
-    return answer["copies"]
-
-
-def is_current(answer):
-    return answer["status"] == "current"
 
 
 async def returning(store):
@@ -347,11 +339,6 @@ async def test_bad_input_is_refused(store, web):
 
 
 # --- rights ------------------------------------------------------------------------------------
-
-
-def prefixes_of(ring):
-    """As docs/security.md gives them."""
-    return tuple(sorted(f"{start}{ring}/" for start in ("", "ring-plans/", "ring-fetched/")))
 
 
 async def test_a_caller_that_may_not_write_a_node_neither_holds_nor_reports(store, secure, cluster):

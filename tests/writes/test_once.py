@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import shutil
 import ssl
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 
 import pytest
 
-from tests.listeners.http.test_service import token_file
-from tests.writes.served import PATIENT_S, holding, serving
+from tests.listeners.http.served import token_file
+from tests.writes.served import PATIENT_S, answers_withheld, holding, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.credentials import AUTHORITY_FILE
 from trex_paxos.listeners.writes import receipts
@@ -18,30 +18,10 @@ from trex_paxos.listeners.writes.orders import Receipt
 from trex_paxos.listeners.writes.receipts import KeyedRequest, Receipts
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.testing.cluster import open_cluster
-from trex_paxos.voters.driver.pipeline import Pipeline
 
 pytestmark = pytest.mark.anyio
 UNKNOWN = (504, "outcome_unknown")
 LEASE = {"ttl_ms": 3_600_000}
-
-
-@asynccontextmanager
-async def answers_withheld(monkeypatch):
-    """During the block no driver hears of its commands. Yields an event: one was applied."""
-    receive, held, applied = Pipeline.receive, [], asyncio.Event()
-
-    def withhold(pipeline, reply):
-        if reply.id == pipeline._open_id:
-            return receive(pipeline, reply)
-        held.append((pipeline, reply))
-        applied.set()
-        return True
-
-    with monkeypatch.context() as patch:
-        patch.setattr(Pipeline, "receive", withhold)
-        yield applied
-    for pipeline, reply in held:
-        receive(pipeline, reply)
 
 
 async def until_unknown(web, key):

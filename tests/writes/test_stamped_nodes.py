@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from tests.node.stores import KEYS, SOON_S, open_stores
+from tests.writes.answers import FORBIDDEN, INVALID, has_copies, is_current, prefixes_of
 from tests.writes.served import holding, serving
 from tests.writes.stamped_nodes import body_of, open_stamped
-from tests.writes.test_nodes import FORBIDDEN, INVALID, has_copies, is_current, prefixes_of
 from trex_paxos.core.access import Grant
 from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata.commands import NodeUpdate

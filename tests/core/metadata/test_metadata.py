@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.core.metadata.applied import Log
 from tests.core.records import decode_row
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata import commands, encoding, queries
@@ -61,31 +62,6 @@ from trex_paxos.core.metadata.queries import answer, ring_of
 from trex_paxos.core.metadata.ring import Ring, key_token
 from trex_paxos.core.metadata.state import EMPTY, StateError, state_of
 from trex_paxos.core.metadata.transitions import apply
-
-
-class Log:
-    """Applies commands in ascending slots; keeps the newest changes."""
-
-    def __init__(self):
-        self.state = EMPTY
-        self.changes = ()
-
-    def do(self, command):
-        self.state, result, self.changes = apply(
-            self.state, self.state.slot + 1, encode_command(command)
-        )
-        return decode_result(result)
-
-    def reason(self, command):
-        before = self.state
-        result = self.do(command)
-        assert isinstance(result, RejectedResult) and self.changes == ()
-        assert msgspec.structs.replace(self.state, slot=before.slot) == before
-        return result.reason
-
-    def ask(self, question):
-        return decode_reply(answer(self.state, encode_question(question)))
-
 
 # --- configuration
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
+from tests.core.metadata.applied import member
 from trex_paxos.core.metadata import ordered, ring
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered
@@ -23,10 +24,6 @@ from trex_paxos.core.metadata.ring import (
     member_tokens,
     moves,
 )
-
-
-def member(name, zone=None, weight=1, state="up", tokens=None, slot=1):
-    return Member(name, None, zone, weight, state, {}, tokens, 0, slot, slot)
 
 
 def change(old, new):

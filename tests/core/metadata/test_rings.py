@@ -9,7 +9,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from tests.core.metadata.test_metadata import Log
+from tests.core.metadata.applied import create, log_of, together
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata import plans, ring
 from trex_paxos.core.metadata.commands import Reason
@@ -33,21 +33,6 @@ from trex_paxos.core.metadata.state import EMPTY, StateError, state_of, tokens_o
 from trex_paxos.voters import do
 
 LAST = "\U0010ffff"
-
-
-def create(name, prefix):
-    return c.ConfigPut(f"ring/{name}/prefix", prefix)
-
-
-def together(*operations):
-    return c.Txn((), operations)
-
-
-def log_of(*commands, level=5):
-    log = Log()
-    for command in (c.LevelRaise(level), *commands):
-        assert isinstance(result := log.do(command), c.Done), result
-    return log
 
 
 def ranges(placed):

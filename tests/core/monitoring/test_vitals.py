@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.core.monitoring.samples import LISTENER_A, NOW_S
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER, tables
 from trex_paxos.core.monitoring.vitals import (
     DEAD_MS,
@@ -18,7 +19,6 @@ from trex_paxos.core.monitoring.vitals import (
     EtcdState,
     EtcdVitals,
     Histogram,
-    ListenerVitals,
     VoterVitals,
     checks,
     decode_etcd_vitals,
@@ -38,7 +38,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.http.monitor import Monitor
 
-NOW_S = 1_000.0
 STATUS = Status(
     id=0, voter=2, role="follower", leader=1, ballot=Ballot(1, 7, 1), promised=NO_BALLOT,
     first_slot=0, last_accepted=12, fixed=11, applied=10, chain=b"c", boot=1, incarnation=5,
@@ -52,12 +51,6 @@ VOTER_2 = VoterVitals(
     sessions=1, listeners=3, free_bytes_min=5, syncs=Histogram().durations,
     commits=Histogram().durations, snapshot_bytes=99, snapshot_ms=50_000,
     quotas={"keys": (3, 10)},
-)  # fmt: skip
-LISTENER_A = ListenerVitals(
-    at_s=NOW_S, pid=7, name="a", version="1.0", uptime_s=1, applied=10, stored=9, tip=12, filled=4,
-    ready=True, behind_ms=1_500, heard_ms=30, stream="unicast through voter 1: no multicast",
-    store_error=None, certificate_until_s=61, time_ms=60_000,
-    counters={"repair_requested": 2, "gap_closed_by_stream": 1},
 )  # fmt: skip
 
 

@@ -7,30 +7,25 @@ import subprocess
 import sys
 
 import pytest
-from msgspec.structs import replace
 
 from tests.command import Ran
+from tests.dashboard.admin.restoring import PATIENT, in_a_new_life, refusal, salvaged, state_in
 from tests.dashboard.with_machine import Counter, running
 from tests.releases import SECOND, check_out, environment_of
-from tests.voters.here import SOON_S
-from tests.voters.server.test_voter import no_archive
-from trex_paxos.core.metadata.calls import ServiceCall, encode_request, joined_state, split_state
-from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from tests.voters.here import no_archive
+from trex_paxos.core.metadata.calls import ServiceCall, encode_request, split_state
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.seed import LIFE_SLOTS, decode_seed, split_seed
+from trex_paxos.core.seed import split_seed
 from trex_paxos.core.snapshot import DIGEST_BYTES
-from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import command, current
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.__main__ import app as trex_voter
-from trex_paxos.voters.config import StartError, voter_paths
+from trex_paxos.voters.config import StartError
 from trex_paxos.voters.driver.errors import Unauthorized
-from trex_paxos.voters.recovery.salvage import salvage
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.storage.machine_file import MACHINE_FILE
 
 pytestmark = pytest.mark.slow
-PATIENT = ("--deadline", str(SOON_S))
 COUNTER = "tests.dashboard.with_machine:Counter"
 DIARY = f"{__name__}:Diary"
 
@@ -69,34 +64,8 @@ def diary():
 NOTE = encode_request(ServiceCall("note", 1, {}))
 
 
-def state_in(path):
-    return decode_seed("", path.read_bytes()).snapshot.machine
-
-
-def in_a_new_life(state):
-    """The ``state`` of a machine after a restore: only the revisions of a service begin anew."""
-    head, metadata, own = split_state(state)
-    if head is None:
-        return state
-    anew = dict.fromkeys(("slot", "revision", "compacted"), LIFE_SLOTS)
-    chunks = state_chunks(replace(state_from(metadata), **anew, deleted=()))
-    return b"".join(joined_state(head, chunks, [own]))
-
-
 def tail_of(seed):
     return seed[len(split_seed(seed)[0]) : -DIGEST_BYTES]
-
-
-def salvaged(cluster, voter=1, machine=None):
-    config, out = read_cluster(cluster.config)[0], cluster.base / f"{voter}.seed"
-    salvage(config, voter, voter_paths(config, voter, cluster.base), out, machine)
-    return str(out)
-
-
-def refusal(tmp_path, *options):
-    ran = Ran("init", str(tmp_path / "refused"), *options)
-    assert (ran.code, (tmp_path / "refused").exists()) == (1, False), ran.err
-    return ran.err
 
 
 def refuses_other_machines(cluster, *machines):

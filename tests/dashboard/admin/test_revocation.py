@@ -13,8 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.dashboard.with_machine import running
-from tests.voters.here import SOON_S
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, no_archive
 from trex_paxos.core.wire.messages import SnapshotRequest, StatusRequest
 from trex_paxos.dashboard.cli.commands import certs
 from trex_paxos.dashboard.health.revoked import ask_lists

@@ -15,8 +15,7 @@ import pytest
 from tests.command import Ran
 from tests.credentials import folder
 from tests.voters.client.test_proxies import Accounts
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.cli.commands import call
 from trex_paxos.dashboard.cli.commands.voters import tables_of

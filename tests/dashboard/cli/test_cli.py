@@ -1,5 +1,6 @@
 """The command ``trex``: its messages, its JSON, its exit codes and its imports."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 # ruff: noqa: ARG001 - asking for a fixture is having a cluster that runs
@@ -19,9 +20,9 @@ import msgspec
 import pytest
 import typer.main
 
-from tests.command import Ran, trex
-from tests.credentials import folder
-from tests.voters.fake_gateway import Do, FakeCluster
+from tests.command import Ran, patient, trex
+from tests.dashboard.clusters import fake, portal  # noqa: F401
+from tests.voters.fake_gateway import Do
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_serials, revoked_text
 from trex_paxos.core.cluster import (
     ClusterConfig,
@@ -41,28 +42,6 @@ from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli import common, suggestions, tables
 from trex_paxos.listeners.sql.queries import QueryResult, SqlRefusedError
 from trex_paxos.listeners.sql.unix_socket import serve_sql
-
-
-@pytest.fixture
-def portal():
-    with anyio.from_thread.start_blocking_portal() as portal:
-        yield portal
-
-
-@pytest.fixture
-def fake(portal, tmp_path, monkeypatch):
-    """A scripted cluster in a thread of its own, named by TREX_CONFIG."""
-
-    async def made() -> FakeCluster:
-        return FakeCluster(5)
-
-    cluster = portal.call(made)
-    with portal.wrap_async_context_manager(cluster):
-        (tmp_path / "cluster.toml").write_text(cluster.text)
-        monkeypatch.setenv("TREX_CONFIG", str(tmp_path / "cluster.toml"))
-        monkeypatch.setenv("TREX_CREDENTIALS", str(folder(cluster.config)))
-        yield cluster
-
 
 # --- init -----------------------------------------------------------------------------------
 
@@ -231,17 +210,6 @@ def test_what_may_not_be_issued_is_told_and_rotation_says_what_it_does_not_know(
 
 
 # --- exit codes -----------------------------------------------------------------------------
-
-
-def patient(*words: str, until) -> Ran:
-    """A run that ends at its deadline, which is longer each time: a busy machine may not even have
-    connected at a short one."""
-    at = words.index("--") if "--" in words else len(words)
-    for deadline in ("0.2", "1", "5", "25"):
-        ran = Ran(*words[:at], "--deadline", deadline, *words[at:])
-        if until(ran):
-            break
-    return ran
 
 
 @pytest.mark.slow

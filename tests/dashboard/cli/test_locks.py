@@ -1,5 +1,6 @@
 """``trex lock``, ``trex elect`` and ``trex locks``, as real processes with a real voter."""
 
+# ruff: noqa: F811 - fixtures are imported
 import os
 import pty
 import re
@@ -17,6 +18,7 @@ import pytest
 
 from tests import waiting
 from tests.command import Ran
+from tests.dashboard.clusters import client  # noqa: F401
 from tests.voters.here import SOON_S
 from trex_paxos.dashboard.cli import common
 from trex_paxos.dashboard.cli.wrapper.job import LOST
@@ -34,12 +36,6 @@ while (got := signal.sigtimedwait(numbers, 100)) and got.si_signo != signal.SIGR
 """A command that prints each signal that it gets. SIGRTMAX, which is delivered last, ends it."""
 STUBBORN = "setsid sh -c 'trap \"echo term\" TERM; echo $$; for n in $(seq 999); do sleep .1; done'"
 """A process that leaves the session, prints its id, and goes on after SIGTERM."""
-
-
-@pytest.fixture
-def client(trex_cluster):
-    """A client of the cluster that ``trex`` uses."""
-    return trex_cluster.client(deadline_s=SOON_S)
 
 
 until = partial(waiting.until, within_s=SOON_S, every_s=0.01)

@@ -6,9 +6,8 @@ import re
 
 import pytest
 
-from tests.command import Ran
-from tests.dashboard.cli.test_cli import patient
-from tests.dashboard.cli.test_locks import client  # noqa: F401 - a fixture
+from tests.command import Ran, patient
+from tests.dashboard.clusters import client  # noqa: F401 - a fixture
 
 
 def step(*arguments):

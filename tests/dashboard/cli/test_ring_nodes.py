@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
-import shlex
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -16,8 +14,7 @@ from types import SimpleNamespace
 import anyio.from_thread
 import pytest
 
-from tests.command import Ran
-from tests.dashboard.cli.test_cli import patient
+from tests.command import Ran, advised, patient, said
 from tests.dashboard.with_machine import running
 from tests.node.stores import SOON_S, open_stores
 from trex_paxos import connect
@@ -59,17 +56,6 @@ def stores(portal, monkeypatch):
         portal.call(stores.current, *"abc")
         portal.call(stores.put_all, "a", "old")
         yield stores
-
-
-def said(*words):
-    ran = Ran(*words)
-    assert ran.code == 0, ran.err
-    return " ".join(ran.out.split())
-
-
-def advised(text, verb):
-    """The words of the first `trex ring VERB` in ``text``."""
-    return shlex.split(re.search(rf"`trex (ring {verb}\b[^`]*)`", text)[1])
 
 
 def doctor():

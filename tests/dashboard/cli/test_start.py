@@ -14,7 +14,7 @@ import typer.main
 from typer.testing import CliRunner
 
 from tests.command import Ran
-from tests.dashboard.cli.test_cli import fake, portal  # noqa: F401 - fixtures
+from tests.dashboard.clusters import fake, portal  # noqa: F401 - fixtures
 from tests.versions import REQUIRED
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli import commands, tables

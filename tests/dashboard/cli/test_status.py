@@ -9,7 +9,7 @@ import pytest
 
 from tests.command import Ran
 from tests.credentials import folder
-from tests.dashboard.cli.test_cli import fake, portal  # noqa: F401 - fixtures
+from tests.dashboard.clusters import fake, portal  # noqa: F401 - fixtures
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.cluster_file import reading_credentials
 

@@ -1,5 +1,6 @@
 """Pipes, devices and terminals mean the same to every command, and errors have their own codes."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 # ruff: noqa: ARG001 - asking for a fixture is having a cluster that runs
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.command import Ran, trex
-from tests.dashboard.cli import test_cli
+from tests.dashboard.clusters import fake, portal  # noqa: F401
 from trex_paxos.core.seed import decode_seed
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli.common import BROKEN, CRASHED, REFUSED, USAGE
@@ -20,7 +21,6 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.main import _recording
 from trex_paxos.dashboard.tui.recording import Recording
 
-fake, portal = test_cli.fake, test_cli.portal
 BIN = Path(sys.executable).parent
 READERS = [
     ("config apply", REFUSED),

@@ -17,8 +17,7 @@ import typer.main
 
 from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, FakeListener
-from tests.dashboard.tui.test_app import settled, staged
-from tests.dashboard.tui.test_members_tab import after
+from tests.dashboard.tui.staging import after, settled, staged
 from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant, MemberJoin
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.cli import __main__ as cli

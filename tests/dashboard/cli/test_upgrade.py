@@ -5,9 +5,8 @@ import anyio.from_thread
 import pytest
 from msgspec.structs import replace
 
-from tests.command import Ran
+from tests.command import Ran, patient
 from tests.credentials import folder
-from tests.dashboard.cli.test_cli import patient
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (

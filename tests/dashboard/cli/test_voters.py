@@ -13,9 +13,8 @@ import anyio.from_thread
 import msgspec
 import pytest
 
-from tests.command import Ran
+from tests.command import Ran, patient
 from tests.credentials import folder
-from tests.dashboard.cli.test_cli import patient
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.seed import LIFE_SLOTS

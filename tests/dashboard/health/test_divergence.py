@@ -7,8 +7,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from tests.dashboard.health.test_doctor import VOTERS, evidence, replies, said, tip, view
-from tests.dashboard.health.test_status import Cluster
+from tests.dashboard.health.evidence import VOTERS, evidence, replies, said, tip, view
+from tests.dashboard.health.scripted import Cluster
 from trex_paxos.core.wire.messages import (
     ComparedSoFar,
     Divergence,

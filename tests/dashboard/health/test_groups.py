@@ -10,7 +10,7 @@ from tests.core.metadata.partitions.records import (
     group,
     working,
 )
-from tests.dashboard.health.test_doctor import evidence, said
+from tests.dashboard.health.evidence import evidence, said
 from trex_paxos.core.metadata.partitions.layout import Mark, Troubles
 from trex_paxos.core.metadata.partitions.view import info_of
 from trex_paxos.dashboard.health import doctor, group_words

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from tests.dashboard.health.test_doctor import CLUSTER, VOTERS, evidence, said, tip, view
+from tests.dashboard.health.evidence import CLUSTER, VOTERS, evidence, said, tip, view
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG

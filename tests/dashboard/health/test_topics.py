@@ -9,15 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.dashboard.health.test_doctor import (
-    CLUSTER,
-    NOW_MS,
-    VOTERS,
-    evidence,
-    status,
-    tip,
-    view,
-)
+from tests.dashboard.health.evidence import CLUSTER, NOW_MS, VOTERS, evidence, status, tip, view
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport

@@ -16,9 +16,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from tests.command import trex_user
 from tests.etcd.here import PATIENT_S
 from tests.etcd.judge import real_etcd
-from tests.runtime.test_users import trex_user
 from trex_paxos.core.access import may_read
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvRevoke
 from trex_paxos.dashboard.cli.move_users import _asked, move_users

@@ -1,5 +1,6 @@
 """``trex config apply``, ``import``, ``export``, ``delete --prefix``: what they show and write."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 # ruff: noqa: ARG001 - asking for a fixture is having a cluster that runs
@@ -7,32 +8,29 @@ import functools
 import json
 import os
 
-import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.dashboard.cli import test_cli
+from tests.dashboard.clusters import fake, portal  # noqa: F401
+from tests.dashboard.keyfiles.keys import (
+    config,
+    file,  # noqa: F401
+    put,
+    raised_to,
+    stored,
+)
 from tests.dashboard.keyfiles.test_formats import EXPORTS
 from tests.voters.fake_gateway import Do
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import (
     BytesEntry,
     ConfigEntry,
-    LevelRaise,
-    encode_command,
-    text_or_bytes,
 )
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Kind
-from trex_paxos.dashboard.cli.commands.config import config_app
 from trex_paxos.dashboard.cli.common import REFUSED, UNKNOWN, USAGE
 from trex_paxos.dashboard.keyfiles import bulk
-from trex_paxos.voters import do
 from trex_paxos.voters.client import connect
-
-fake, portal = test_cli.fake, test_cli.portal
-config = functools.partial(test_cli.Ran, app=config_app)
-"""Runs a verb of ``trex config``."""
 
 NOTES = {"trex/revoked": "1f", "import/0123456789abcdef": "done 7", "ring-plans/a": "{}"}
 RING = {"ring/spread": "none"}
@@ -42,36 +40,6 @@ STORES = st.dictionaries(KEYS, st.sampled_from(["", "1", "none"]))
 
 
 RAW = b"\x89PNG\0\xff"
-
-
-def put(fake, **values):
-    for key, value in values.items():
-        fake.slot += 1
-        fake.machine.apply(fake.slot, encode_command(do.put(key, value)))
-
-
-def stored(fake) -> dict[str, str | bytes]:
-    return {key: text_or_bytes(entry.raw) for key, entry in fake.machine.state.config.items()}
-
-
-@pytest.fixture
-def file(tmp_path):
-    """Writes a file of keys; its path."""
-
-    def write(text: str, name: str = "keys.toml") -> str:
-        (tmp_path / name).write_text(text)
-        return str(tmp_path / name)
-
-    return write
-
-
-def raised_to(level, fake, monkeypatch):
-    fake.slot += 1
-    fake.machine.apply(fake.slot, encode_command(LevelRaise(level)))
-    status = fake.status
-    monkeypatch.setattr(
-        fake, "status", lambda *asked: msgspec.structs.replace(status(*asked), level=level)
-    )
 
 
 @pytest.fixture

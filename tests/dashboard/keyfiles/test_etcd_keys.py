@@ -1,5 +1,6 @@
 """``trex config`` and ``trex watch`` with the keys that etcd's commands write."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 import base64
@@ -7,15 +8,14 @@ import json
 
 import pytest
 
-from tests.dashboard.keyfiles import test_bulk
-from tests.dashboard.keyfiles.test_bulk import config, put, raised_to, stored
+from tests.dashboard.clusters import fake, portal  # noqa: F401
+from tests.dashboard.keyfiles.keys import config, put, raised_to, stored
 from trex_paxos.core.metadata.commands import AliasedLease, Lease, encode_command, entry_of
 from trex_paxos.core.metadata.kv.commands import KvDelete, KvPut
 from trex_paxos.dashboard.cli.common import REFUSED
 from trex_paxos.dashboard.fmt import plain
 from trex_paxos.dashboard.keyfiles import bulk
 
-fake, portal = test_bulk.fake, test_bulk.portal
 LARGE = 3 << 19
 KEYS = {b"a\0b": b"\0", b"\xff" * 1024: b"text", b"\xfe": b"\xfe", b"large": b"\xff" * LARGE}
 

@@ -1,15 +1,20 @@
 """Files of keys leave groups of partitions to their workers."""
 
+# ruff: noqa: F811 - fixtures are imported
 import json
 
 import pytest
 
 from tests.core.metadata.partitions.records import assigned, below, group, working
-from tests.dashboard.keyfiles import test_bulk
-from tests.dashboard.keyfiles.test_bulk import config, put, stored
+from tests.dashboard.clusters import fake, portal  # noqa: F401
+from tests.dashboard.keyfiles.keys import (
+    config,
+    file,  # noqa: F401
+    put,
+    stored,
+)
 from trex_paxos.core.metadata.partitions.layout import Mark, Troubles
 
-fake, portal, file = test_bulk.fake, test_bulk.portal, test_bulk.file
 DEFINED = group("g", names="a") | below("g", {"drained/x": Mark(1)})
 LIVE = working("g", "w", "a") | below("g", {"changed": Mark(1), "troubles/w": Troubles()})
 OWNERS = "partitions/g/owners/"

@@ -12,7 +12,7 @@ from textual.widgets import Input, Markdown
 
 from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, opens
-from tests.dashboard.pictures import screen_text
+from tests.dashboard.tui.staging import settled, staged
 from tests.listeners.nodes import NodeFeed
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.topics import SIGNS
@@ -26,46 +26,6 @@ from trex_paxos.dashboard.tui.widgets.header import Tabs, Top
 from trex_paxos.dashboard.tui.widgets.lines import STYLES, look
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.voters.driver.errors import NoQuorum
-
-
-class Stage:
-    """A dashboard on a fake feed, and what was asked of the cluster."""
-
-    def __init__(self, *, feed=None, view=None, admin=False, answer="done", **how):
-        self.feed = feed or FakeFeed()
-        self.asked = []
-        self.answer = answer
-        self.app = DashApp(opens(self.feed, **how), admin=admin, act=self.act)
-        self.app.NOTIFICATION_TIMEOUT = 3600  # a busy machine may take longer than a reader
-        self.app.view = samples.healthy() if view is None else view
-
-    async def act(self, cluster, action):
-        assert cluster is self.feed.cluster
-        self.asked.append(action)
-        if isinstance(self.answer, Exception):
-            raise self.answer
-        return self.answer
-
-    def text(self):
-        return screen_text(self.app)
-
-    def notes(self):
-        return [each.message for each in self.app._notifications]
-
-
-def staged(size=(80, 24), **how):
-    stage = Stage(**how)
-    return stage, stage.app.run_test(size=size)
-
-
-async def settled(stage, pilot):
-    """The feed is open, and what it gave is drawn."""
-    with anyio.fail_after(90):
-        while stage.app.feed is None:
-            await pilot.pause()
-    stage.app.fold()
-    await pilot.pause()
-
 
 # --- opening and leaving --------------------------------------------------------------------------
 

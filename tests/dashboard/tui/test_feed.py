@@ -17,8 +17,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.listeners.backbone import BALLOT, DIGEST, Backbone, make_cluster
-from tests.listeners.test_listener import cut_snapshot
-from tests.listeners.workload import engine, put, workload
+from tests.listeners.workload import cut_snapshot, engine, put, workload
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import (

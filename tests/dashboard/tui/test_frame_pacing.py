@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from textual import events
 
-from tests.dashboard.tui.test_app import settled, staged
+from tests.dashboard.tui.staging import settled, staged
 from trex_paxos.dashboard.tui import app as app_module
 from trex_paxos.dashboard.tui.frame_pacing import LATE_S, LOST_S, QUESTION, Delay
 

@@ -11,8 +11,8 @@ from rich.cells import cell_len
 from tests.dashboard.fakes import FakeListener
 from tests.dashboard.pictures import screen_text
 from tests.dashboard.stage import Stage
+from tests.dashboard.tui.staging import after
 from tests.dashboard.tui.test_key_tree import SHAPES
-from tests.dashboard.tui.test_members_tab import after
 from tests.work import Work
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from tests.dashboard.stage import on_stage, shown
-from tests.dashboard.tui.test_members_tab import after
+from tests.dashboard.tui.staging import after
 from trex_paxos.core.metadata.commands import ClaimEnd, ClaimPut, LeaseGrant
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.health.view import View

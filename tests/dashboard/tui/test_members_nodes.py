@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tests.dashboard.pictures import screen_text
 from tests.dashboard.stage import on_stage, shown
-from tests.dashboard.tui.test_members_tab import after, ids, joined, words
+from tests.dashboard.tui.staging import after, ids, joined, words
 from tests.listeners.nodes import NOW_MS, NodeFeed
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, MemberUpdate, NodeUpdate, Txn
 from trex_paxos.core.metadata.nodes import faults, health, notes

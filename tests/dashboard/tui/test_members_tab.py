@@ -3,6 +3,7 @@
 import pytest
 
 from tests.dashboard.stage import Stage, on_stage, shown
+from tests.dashboard.tui.staging import after, ids, joined, words
 from tests.work import Work
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
@@ -22,7 +23,6 @@ from trex_paxos.dashboard.health.view import LogLine, View
 from trex_paxos.dashboard.importers.machine_events import commands, examine
 from trex_paxos.dashboard.tui.placement import SPACE, place
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
-from trex_paxos.dashboard.tui.widgets.lines import Lines
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import (
     LETTERS,
@@ -37,35 +37,8 @@ from trex_paxos.dashboard.tui.widgets.rows import RowTable
 SIZES = [(80, 24), (160, 50)]
 
 
-def after(state, *given):
-    for command in given:
-        state, _, changes = apply(state, state.slot + 1, encode_command(command))
-        assert changes, f"{command} was refused"
-    return state
-
-
-def joined(count, zones=3):
-    return after(
-        EMPTY,
-        *(
-            MemberJoin(
-                f"node-{at:03}", f"10.0.0.{at}:7000", f"zone-{at % zones}" if zones else None
-            )
-            for at in range(count)
-        ),
-    )
-
-
-def ids(stage):
-    return list(stage.query_one(RowTable)._rows)
-
-
 def picture(stage):
     return stage.query_one(RingPicture).text()
-
-
-def words(stage, name):
-    return stage.query_one(f".{name}", Lines).text()
 
 
 @pytest.fixture(scope="module")

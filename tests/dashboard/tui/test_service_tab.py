@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tests.dashboard import samples
 from tests.dashboard.pictures import screen_text
 from tests.dashboard.stage import on_stage, shown
-from tests.dashboard.tui.test_app import settled, staged
+from tests.dashboard.tui.staging import settled, staged
 from tests.dashboard.tui.test_pictures import RECORDINGS
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.state import EMPTY, state_of

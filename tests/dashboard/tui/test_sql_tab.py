@@ -18,8 +18,7 @@ from textual.widgets import OptionList
 
 from tests.credentials import folder
 from tests.dashboard.fakes import FakeFeed, FakeListener, opens
-from tests.listeners.backbone import Backbone, make_cluster
-from tests.listeners.test_listener import QUICK
+from tests.listeners.backbone import QUICK, Backbone, make_cluster
 from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.e2e.docs.test_pages import anchors
+from tests.e2e.docs.manual import anchors
 from tests.readme import README
 
 FOLDER = README.parent / "benchmarks"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.company import certificate
-from tests.etcd.test_process import SOON_S
+from tests.etcd.processes import SOON_S
 from tests.readme import README, blocks, run_block
 from tests.waiting import until
 from trex_paxos import connect_blocking

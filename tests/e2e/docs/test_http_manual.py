@@ -7,21 +7,19 @@ import re
 import signal
 import socket as sockets
 import subprocess
-import sys
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
+from tests.e2e.docs.manual import BIN, DEADLINE_S
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = pytest.mark.e2e
 MANUAL = README.parent / "docs" / "http.md"
-DEADLINE_S = 60
-BIN = Path(sys.executable).parent
 
 
 @pytest.fixture(scope="module")

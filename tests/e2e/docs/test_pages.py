@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from functools import cache
 from pathlib import Path
 
 import pytest
 
+from tests.e2e.docs.manual import anchors, prose
 from tests.readme import README
 
 ROOT = README.parent
@@ -16,11 +16,6 @@ FOLDERS = ("benchmarks", "deploy", "docs", "examples", "tests")
 PAGES = sorted([*ROOT.glob("*.md"), *(p for each in FOLDERS for p in ROOT.glob(f"{each}/**/*.md"))])
 INDEX = ROOT / "docs" / "README.md"
 CELL_WORDS_MAX = 30
-
-
-def prose(text: str) -> str:
-    """``text`` without its blocks of code."""
-    return re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
 
 
 def links(page: Path) -> list[tuple[Path, str]]:
@@ -36,13 +31,6 @@ def dead(found: list[tuple[Path, str]]) -> list[str]:
         for file, anchor in found
         if not file.exists() or (anchor and anchor not in anchors(file.read_text()))
     ]
-
-
-@cache
-def anchors(text: str) -> set[str]:
-    """The anchors that GitHub makes of the headings in ``text``."""
-    headings = re.findall(r"^#+ (.*)", prose(text), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
 
 
 def test_a_missing_file_or_heading_is_noticed(tmp_path):

@@ -25,7 +25,7 @@ import yaml
 
 from tests import test_deploy, waiting
 from tests.company import certificate
-from tests.e2e.operations.test_kubernetes import KUBECTL, finished, give_to_group, project
+from tests.e2e.operations.pods import KUBECTL, finished, give_to_group, project
 from tests.linear.hosts import Hosts, why_not
 from tests.network import own_network
 from tests.readme import README, blocks, run_block

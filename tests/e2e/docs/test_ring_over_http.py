@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from tests.e2e.docs.test_http_manual import BIN, DEADLINE_S
+from tests.e2e.docs.manual import BIN, DEADLINE_S
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster

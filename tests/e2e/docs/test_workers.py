@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.e2e.docs.test_pages import anchors
+from tests.e2e.docs.manual import anchors
 from tests.readme import README, blocks, run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start
+from tests.etcd.processes import SOON_S, event, start
+from tests.etcd.test_process import client, cluster, ports, put
 from tests.waiting import until
 from trex_paxos.core.access import Grant
 

@@ -9,23 +9,29 @@ import sys
 import anyio
 import pytest
 
-from tests.e2e.harness import config_of
-from tests.e2e.operations.test_machines import run, trex
-from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S, start
+from tests.e2e.harness import (
+    DEADLINE_S,
+    PATIENT,
+    config_of,
+    run,
+    start,
+    state_in,
+    stop,
+    stored_rows,
+    trex,
+)
 from tests.releases import SECOND, check_out, environment_of
 from trex_paxos.core.metadata.commands import LEVEL, encode_command
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.kv.commands import TTL_S_MAX, KvDelete, KvGrant, KvPut
-from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
+from trex_paxos.core.seed import LIFE_SLOTS
 from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
-from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.listeners.store.file import FORMAT_MAX
 from trex_paxos.voters.client import Rejected, TooLarge, connect
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
-PATIENT = ("--deadline", str(DEADLINE_S))
 LARGE = b"\xff" * (3 << 19)
 WRITES = (
     KvGrant(TTL_S_MAX, -7),
@@ -52,20 +58,6 @@ async def main():
 
 asyncio.run(main())
 """
-
-
-def state_in(data):
-    return decode_seed("backup", data).snapshot.machine
-
-
-async def stop(cluster, name):
-    assert await anyio.to_thread.run_sync(cluster.children[name].terminate, DEADLINE_S) == 0
-
-
-async def stored_rows(cluster, sql, slot):
-    socket = cluster.directory / "l" / "sql.sock"
-    answer = await query_socket_async(socket, sql, at_least_slot=slot, deadline_ms=60_000)
-    return [tuple(row) for row in answer.rows]
 
 
 async def write_all(client):

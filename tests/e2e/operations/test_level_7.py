@@ -7,12 +7,19 @@ import shutil
 import anyio
 import pytest
 
-from tests.e2e.harness import config_of
-from tests.e2e.operations.test_level_4 import PATIENT, state_in, stop, stored_rows
-from tests.e2e.operations.test_machines import run, trex
-from tests.e2e.operations.test_monitoring import becomes
-from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S, start
-from tests.listeners.web import Web
+from tests.e2e.harness import (
+    DEADLINE_S,
+    FORMAT,
+    PATIENT,
+    config_of,
+    run,
+    start,
+    state_in,
+    stop,
+    stored_rows,
+    trex,
+)
+from tests.listeners.web import Web, becomes
 from tests.releases import THIRD, check_out, environment_of
 from trex_paxos.core.metadata.commands import NodeHold, Txn, encode_command
 from trex_paxos.core.metadata.encoding import state_from
@@ -21,7 +28,6 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import Rejected, connect
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
-FORMAT = "SELECT format FROM internal.identity"
 
 
 async def test_version_0_2_0_works_beside_this_one_until_the_raise(tmp_path, tmp_path_factory):

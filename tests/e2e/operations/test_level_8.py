@@ -7,11 +7,18 @@ import shutil
 import anyio
 import pytest
 
-from tests.e2e.harness import config_of
-from tests.e2e.operations.test_level_4 import PATIENT, state_in, stop, stored_rows
-from tests.e2e.operations.test_level_7 import FORMAT
-from tests.e2e.operations.test_machines import run, trex
-from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S, start
+from tests.e2e.harness import (
+    DEADLINE_S,
+    FORMAT,
+    PATIENT,
+    config_of,
+    run,
+    start,
+    state_in,
+    stop,
+    stored_rows,
+    trex,
+)
 from tests.releases import FOURTH, check_out, environment_of
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.dashboard.local import LocalCluster

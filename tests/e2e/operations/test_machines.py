@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import anyio
 import pytest
 from typer.testing import CliRunner
 
+from tests.e2e.harness import DEADLINE_S, run, trex
 from tests.releases import ROOT, SECOND, check_out, environment_of
 from trex_paxos import open_driver
 from trex_paxos.core.machine import OWN_MACHINE
@@ -17,7 +15,6 @@ from trex_paxos.voters.__main__ import app
 from trex_paxos.voters.storage.machine_file import read_machine
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-DEADLINE_S = 90
 OWN_PROGRAM = "your program, which calls `open_voter(voter_id={}, machine=...)`"
 SHOP = """
 from trex_paxos.service import command
@@ -35,20 +32,6 @@ class Shop:
 class Unmarked:
     pass
 """
-
-
-def run(cluster, module, *words, extra=None):
-    """The exit code of a program that runs in the cluster's folder, and its output in one line."""
-    ran = subprocess.run(
-        [sys.executable, "-P", "-m", module, *words],
-        env=cluster.environment | (extra or {}), cwd=cluster.directory, timeout=2 * DEADLINE_S,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-    )  # fmt: skip
-    return ran.returncode, " ".join(ran.stdout.split())
-
-
-def trex(cluster, *words):
-    return run(cluster, "trex_paxos.dashboard.cli", *words)
 
 
 def start_own(cluster, voter, release=None):

@@ -7,7 +7,7 @@ import asyncio
 import anyio
 import pytest
 
-from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S, start
+from tests.e2e.harness import DEADLINE_S, start
 from tests.releases import SECOND, check_out, environment_of
 from tests.voters.server.test_divergence import agreed_at_the_end, logged
 from trex_paxos.dashboard.local import LocalCluster

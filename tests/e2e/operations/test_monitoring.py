@@ -6,17 +6,15 @@ import os
 import re
 import signal
 import socket
-import time
 from pathlib import Path
 
 import pytest
 
-from tests.listeners.web import Web
+from tests.listeners.web import DEADLINE_S, Web, becomes
 from trex_paxos.core.monitoring.metrics import LISTENER, VOTER
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
-DEADLINE_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -43,19 +41,6 @@ def start_voter(cluster, voter, **extra):
 
 def at(cluster, voter):
     return cluster.directory / f"health-{voter}"
-
-
-async def becomes(web, status, path="/readyz"):
-    """The first answer with ``status``."""
-    until_s = time.monotonic() + DEADLINE_S
-    while True:
-        try:
-            answer = await web.ask(path)
-        except OSError:
-            answer = None
-        if answer is not None and answer.status == status:
-            return answer
-        assert time.monotonic() < until_s, answer
 
 
 async def test_probes_tell_who_has_a_quorum_and_who_is_stopped(cluster):

@@ -11,8 +11,7 @@ import sys
 import anyio
 import pytest
 
-from tests.e2e.operations.test_machines import trex
-from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S
+from tests.e2e.harness import DEADLINE_S, trex
 from tests.releases import ROOT, THIRD, check_out, environment_of
 from tests.service.local import Local
 from tests.service.objects.libraries import Everything

@@ -7,13 +7,20 @@ from functools import partial
 import anyio
 import pytest
 
-from tests.e2e.harness import Ledger, all_config, config_of, missing, write_for_ever
+from tests.e2e.harness import (
+    DEADLINE_S,
+    Ledger,
+    all_config,
+    config_of,
+    missing,
+    start,
+    write_for_ever,
+)
 from tests.releases import FIRST, FOURTH, SECOND, THIRD, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.driver.driver import Driver
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
-DEADLINE_S = 90
 LONG = [pytest.param(commit, marks=pytest.mark.long) for commit in (THIRD, FOURTH)]
 
 
@@ -21,16 +28,6 @@ LONG = [pytest.param(commit, marks=pytest.mark.long) for commit in (THIRD, FOURT
 def earlier(request, tmp_path_factory):
     """The environment that runs the programs of an earlier release."""
     return environment_of(check_out(request.param, tmp_path_factory.mktemp("release")))
-
-
-async def start(cluster, name, release):
-    """Start a voter or the listener ``l`` in an earlier release, or (None) in this one."""
-    package = "listeners" if name == "l" else "voters"
-    own = ("--name", "l", "--dir", cluster.directory / "l") if name == "l" else ("--id", name[-1])
-    module = package if release else f"trex_paxos.{package}"
-    child = cluster.start(name, module, "run", *own, extra=release)
-    line = r"listener\.started" if name == "l" else r"voter\.ready"
-    await anyio.to_thread.run_sync(child.wait_for_line, line, DEADLINE_S)
 
 
 async def test_all_nodes_are_upgraded_and_taken_back_without_a_failed_write(tmp_path, earlier):

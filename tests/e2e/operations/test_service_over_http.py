@@ -11,10 +11,9 @@ import httpx
 import pytest
 from anyio.to_thread import run_sync
 
-from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S
-from tests.e2e.operations.test_service_upgrades import BOOKING, earlier, shops
-from tests.e2e.service_voters import Voters, three_voters
-from tests.etcd.test_process import event, start
+from tests.e2e.harness import DEADLINE_S
+from tests.e2e.service_voters import BOOKING, Voters, earlier, shops, three_voters
+from tests.etcd.processes import event, start
 from tests.releases import ROOT
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.ports import PortBlock

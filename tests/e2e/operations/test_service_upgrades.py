@@ -1,6 +1,7 @@
 """A service keeps what it has acknowledged through crashes, and new versions of its class and of
 TRex. Its voters are processes."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 import asyncio
@@ -12,54 +13,10 @@ import anyio
 import pytest
 
 from tests.e2e.harness import Ledger
-from tests.e2e.service_voters import DEADLINE_S, three_voters
-from tests.releases import ROOT, WITH_SERVICES, check_out, environment_of
+from tests.e2e.service_voters import BOOKING, DEADLINE_S, SHOP, earlier, shops, three_voters  # noqa: F401
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
-BOOKING = ROOT / "examples" / "booking"
-SHOP = """
-from dataclasses import dataclass
-from trex_paxos.service import command, query
-
-@dataclass
-class Item:
-    name: str
-    {field}
-
-    def __post_init__(self) -> None:
-        self.label = self.name.upper()
-
-class Shop:
-    level_known = {level}
-    items: list[Item]
-
-    def __init__(self) -> None:
-        self.items = []
-
-    @command
-    def add(self, item: Item) -> str:
-        self.items.append(item)
-        return self.items[0].label + item.label
-
-    @query
-    def labels(self) -> list[str]:
-        return [item.label for item in self.items]
-"""
-
-
-@pytest.fixture(scope="module")
-def earlier(tmp_path_factory):
-    return environment_of(check_out(WITH_SERVICES, tmp_path_factory.mktemp("release")))
-
-
-@pytest.fixture(scope="module")
-def shops(tmp_path_factory):
-    """A folder with two versions of a class."""
-    folder = tmp_path_factory.mktemp("shops")
-    (folder / "shop_1.py").write_text(SHOP.format(field="", level=1))
-    (folder / "shop_2.py").write_text(SHOP.format(field="price: int = 0", level=2))
-    return folder
 
 
 async def test_no_booking_is_lost_in_a_crash_a_backup_and_an_upgrade(tmp_path, monkeypatch):

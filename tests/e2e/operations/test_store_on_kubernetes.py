@@ -18,8 +18,8 @@ from http.client import HTTPConnection
 import kubernetes_validate
 import pytest
 
-from tests.e2e.operations import test_kubernetes
-from tests.e2e.operations.test_kubernetes import (
+from tests.e2e.operations import pods as pods_module
+from tests.e2e.operations.pods import (
     DEADLINE_S,
     GUIDE,
     KUBECTL,
@@ -218,7 +218,7 @@ def cluster(tmp_path, monkeypatch):
     if not shutil.which("openssl"):
         pytest.skip("openssl is not installed")
     made = StoreCluster(tmp_path)
-    monkeypatch.setattr(test_kubernetes, "spec_of", made.spec_of)
+    monkeypatch.setattr(pods_module, "spec_of", made.spec_of)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     with own_network():
         ip("link add pods type veth peer name nodes")

@@ -11,9 +11,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.command import Ran
+from tests.command import Ran, advised, said
 from tests.conftest import ROOT
-from tests.dashboard.cli.test_ring_nodes import advised, said
 from tests.dashboard.with_machine import running
 from tests.e2e.harness import Child, kill_all
 from tests.e2e.ring_store.ledger import SOON_S, answer, send

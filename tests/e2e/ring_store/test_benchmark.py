@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks.availability.faults import FAULTS
 from benchmarks.availability.load import Sample, figures_of
-from tests.e2e.test_client import run
+from tests.command import run
 
 
 def test_requests_that_wait_together_are_one_hold():

@@ -12,8 +12,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.operations.test_level_4 import PATIENT
-from tests.e2e.operations.test_machines import trex
+from tests.e2e.harness import PATIENT, trex
 from tests.e2e.ring_store.ledger import SOON_S
 from tests.e2e.ring_store.store import PROBES, PROGRAM, USERS, edited, running_store
 from tests.releases import FOURTH, check_out, environment_of

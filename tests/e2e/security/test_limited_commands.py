@@ -13,8 +13,7 @@ import anyio
 import pytest
 
 from tests.dashboard.cli.test_cli import Ran
-from tests.e2e.harness import config_of
-from tests.e2e.operations.test_rolling_upgrade import start
+from tests.e2e.harness import config_of, start
 from tests.e2e.security.test_security import SOON_S, in_thread, trex
 from tests.releases import SECOND, check_out, environment_of
 from trex_paxos.core.access import Grant

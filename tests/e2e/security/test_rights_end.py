@@ -26,12 +26,13 @@ import grpc
 import pytest
 from typer.testing import CliRunner
 
+from tests.command import trex_user
 from tests.company import Issued, replaced
 from tests.e2e.harness import config_of
 from tests.e2e.security.ways import method_named
-from tests.etcd.test_process import SOON_S, client, cluster, event, ports, start, until  # noqa: F401
+from tests.etcd.processes import SOON_S, event, start
+from tests.etcd.test_process import client, cluster, ports, until  # noqa: F401
 from tests.runtime.test_authorities import as_mounted
-from tests.runtime.test_users import trex_user
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.dashboard.cli.__main__ import app

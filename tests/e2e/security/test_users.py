@@ -9,8 +9,9 @@ import subprocess
 import httpx
 import pytest
 
-from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start, until  # noqa: F401
-from tests.runtime.test_users import trex_user
+from tests.command import trex_user
+from tests.etcd.processes import SOON_S, event, start
+from tests.etcd.test_process import client, cluster, ports, put, until  # noqa: F401
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 

@@ -22,7 +22,7 @@ from contextlib import ExitStack, closing
 import anyio.from_thread
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.etcd.here import open_here
 from tests.etcd.moving.old import PASSWORD, SOON_S, Gateway, old_etcd, serving, twin_etcd
 from trex_paxos.core.access import Grant

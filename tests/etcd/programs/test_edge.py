@@ -15,7 +15,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.etcd.test_process import SOON_S, until
+from tests.etcd.processes import SOON_S
+from tests.etcd.test_process import until
 from tests.network import own_network
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import asynccontextmanager
 
-import anyio
 import pytest
 
 from tests.credentials import folder
-from tests.listeners.http.test_http import DEADLINE_S, backbone, serving
-from tests.listeners.test_listener import cut_snapshot
+from tests.listeners.http.served import DEADLINE_S, backbone, followed, serving, storing
 from tests.listeners.web import Web, listening
-from tests.listeners.workload import engine, put, workload
+from tests.listeners.workload import cut_snapshot, engine, put, workload
 from trex_paxos.core.metadata.commands import (
     BytesPut,
     ClaimPut,
@@ -26,40 +23,13 @@ from trex_paxos.core.metadata.commands import (
     Txn,
 )
 from trex_paxos.core.metadata.kv.commands import KvGrant, KvPut
-from trex_paxos.listeners import ListenerOptions, open_listener
+from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.http import application, history, queries
 from trex_paxos.runtime.http import server
 
 __all__ = ["backbone"]
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 ODD = "it's {ä}\u2028%"
-
-
-@asynccontextmanager
-async def storing(backbone, tmp_path, **options):
-    """A listener that has stored all slots, and its SQL socket."""
-    async with (
-        open_listener(
-            backbone.cluster,
-            folder(backbone.cluster, "listener"),
-            name="store",
-            directory=tmp_path / "s",
-            options=ListenerOptions(**options),
-        ) as store,
-        anyio.create_task_group() as tasks,
-    ):
-        await store.wait_stored(backbone.tip, DEADLINE_S)
-        yield store, await tasks.start(store.serve_sql)
-        tasks.cancel_scope.cancel()
-
-
-async def followed(web, query, last):
-    """The events up to the one of slot ``last``."""
-    async with web.open(f"/v1/changes?{query}") as stream:
-        found = [await stream.event()]
-        while found[-1][1] < last:
-            found.append(await stream.event())
-        return found
 
 
 async def test_after_a_restart_the_events_are_those_that_a_connected_follower_got(

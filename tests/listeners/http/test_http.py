@@ -1,13 +1,11 @@
 """The HTTP API over real sockets: answers, waiting, and changes without a gap."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 import asyncio
 import base64
 import json
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
-from pathlib import Path
 from urllib.parse import quote
 
 import anyio
@@ -15,10 +13,10 @@ import pytest
 
 from tests.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
-from tests.listeners.test_listener import cut_snapshot
+from tests.listeners.http.served import DEADLINE_S, Here, backbone, here, serving  # noqa: F401
 from tests.listeners.web import Web
 from tests.listeners.web import listening as listening_on_loopback
-from tests.listeners.workload import engine, put
+from tests.listeners.workload import cut_snapshot, engine, put
 from trex_paxos.core.metadata.commands import (
     BytesPut,
     ClaimPut,
@@ -26,71 +24,16 @@ from trex_paxos.core.metadata.commands import (
     KeyPut,
     LeaseGrant,
     LeaseRevoke,
-    LevelRaise,
     MemberJoin,
     MemberLeave,
     MemberUpdate,
 )
 from trex_paxos.core.metadata.ring import key_token
-from trex_paxos.listeners import DeadlineError, Listener, ListenerOptions, open_listener
-from trex_paxos.listeners.children.launcher import HttpSetup
-from trex_paxos.listeners.http import application, events, responses, service, watch
+from trex_paxos.listeners import DeadlineError, open_listener
+from trex_paxos.listeners.http import application, events, responses, watch
 from trex_paxos.runtime.http import server
-from trex_paxos.runtime.http.binding import listening
 
 pytestmark = pytest.mark.anyio
-DEADLINE_S = 60
-
-
-@dataclass
-class Here:
-    """A listener of a pretend cluster, and its HTTP service."""
-
-    backbone: Backbone
-    listener: Listener
-    web: Web
-
-    async def add(self, *values) -> int:
-        """Fix ``values``; the last slot, once it is applied."""
-        first = self.backbone.tip + 1
-        last = self.backbone.append(*values)
-        self.backbone.stream(first, last)
-        await self.listener.wait_applied(last, DEADLINE_S)
-        return last
-
-
-@asynccontextmanager
-async def serving(
-    backbone: Backbone, path: Path, sql: Path | None = None, *, heard: bool = True, **options
-):
-    """``backbone`` followed and served at ``path``, once it is ``heard``."""
-    credentials = folder(backbone.cluster, "listener")
-    setup = HttpSetup(backbone.cluster, credentials, "web", sql or path.parent / "sql.sock")
-    with listening("--http", f"unix:{path}") as (sock, _):
-        async with (
-            open_listener(
-                backbone.cluster, credentials, name="web", options=ListenerOptions(**options)
-            ) as listener,
-            service.guarded(listener, setup, sock, None, None),
-        ):
-            if heard:
-                await listener.wait_applied(backbone.tip, DEADLINE_S)
-            yield Here(backbone, listener, Web(path))
-
-
-@pytest.fixture
-async def backbone():
-    made = Backbone(make_cluster())
-    async with made.serving(heartbeat_s=0.03):
-        yield made
-    made.close()
-
-
-@pytest.fixture
-async def here(backbone, tmp_path):
-    backbone.append(engine(LevelRaise(3)))
-    async with serving(backbone, tmp_path / "http") as made:
-        yield made
 
 
 # --- what there is ------------------------------------------------------------------------------

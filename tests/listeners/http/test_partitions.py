@@ -13,8 +13,8 @@ from msgspec.structs import asdict
 from tests.core.metadata.partitions.records import OWNED_MS, group, working
 from tests.credentials import folder
 from tests.listeners.feed import AWKWARD
-from tests.listeners.http import test_sight
-from tests.listeners.http.test_http import DEADLINE_S, backbone, here  # noqa: F401
+from tests.listeners.http import served
+from tests.listeners.http.served import DEADLINE_S, backbone, here  # noqa: F401
 from tests.listeners.workload import engine, put
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigDelete
@@ -111,9 +111,9 @@ async def test_a_router_waits_for_a_change_of_its_partition_only(here):  # noqa:
 
 async def test_a_caller_routes_only_in_groups_that_it_may_read(backbone, tmp_path, monkeypatch):  # noqa: F811
     grant = Grant("router", "writer", ("app/",), ("partitions/n/",))
-    monkeypatch.setattr(test_sight, "APP", grant)
+    monkeypatch.setattr(served, "APP", grant)
     backbone.append(*puts(GROUPS))
-    async with test_sight.limited(backbone, tmp_path) as seeing:
+    async with served.limited(backbone, tmp_path) as seeing:
         assert (await seeing.web.ask(path("n", "a"))).status == 200
         for name in ("t", "missing"):
-            assert (await seeing.web.ask(path(name, "a"))).error == test_sight.FORBIDDEN
+            assert (await seeing.web.ask(path(name, "a"))).error == served.FORBIDDEN

@@ -6,8 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.listeners.http.test_http import backbone, here  # noqa: F401
-from tests.listeners.http.test_sight import FORBIDDEN, limited
+from tests.listeners.http.served import FORBIDDEN, backbone, here, limited  # noqa: F401
 from tests.listeners.nodes import BackboneFeed
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import (

@@ -31,6 +31,7 @@ from tests.credentials import folder, issue, papers
 from tests.e2e.harness import wait_until_gone
 from tests.impatient import impatient
 from tests.listeners.backbone import Backbone, make_cluster
+from tests.listeners.http.served import TOKEN, token_file
 from tests.listeners.test_main import _cluster_file, _process, credentials
 from tests.listeners.web import Web, listening
 from tests.listeners.workload import put
@@ -48,7 +49,6 @@ from trex_paxos.runtime.http.credentials import Tls, Tokens
 
 pytestmark = pytest.mark.anyio
 DEADLINE_S = 60
-TOKEN = "t0ken-of-sixteen-characters"
 
 
 @pytest.fixture(scope="module")
@@ -83,13 +83,6 @@ async def serving(backbone, listener, tmp_path):
             yield Web(port)
 
     return start
-
-
-def token_file(tmp_path, *tokens, mode=0o600):
-    file = tmp_path / "token"
-    file.write_text("\n".join(tokens))
-    file.chmod(mode)
-    return file
 
 
 async def fixed(backbone, listener, value):

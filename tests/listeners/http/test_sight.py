@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
 
-from tests.credentials import folder, issue, papers
+from tests.credentials import papers
 from tests.etcd.wire.served import until
-from tests.listeners.http.test_history import followed, storing
-from tests.listeners.http.test_http import DEADLINE_S, Here, backbone
-from tests.listeners.http.test_service import TOKEN, token_file
-from tests.listeners.test_listener import cut_snapshot
-from tests.listeners.web import Web, listening
-from tests.listeners.workload import engine, put
-from trex_paxos.core.access import Grant
+from tests.listeners.http.served import (
+    DEADLINE_S,
+    FORBIDDEN,
+    TOKEN,
+    backbone,
+    followed,
+    limited,
+    storing,
+)
+from tests.listeners.workload import cut_snapshot, engine, put
 from trex_paxos.core.metadata.commands import (
     ClaimPut,
     ConfigDelete,
@@ -28,35 +30,12 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     Txn,
 )
-from trex_paxos.listeners import open_listener
-from trex_paxos.listeners.children.launcher import HttpSetup
-from trex_paxos.listeners.http import app, resources, service, watch
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.listeners.http import app, resources, watch
 
 __all__ = ["backbone"]
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
-APP = Grant("sight-app", "writer", ("app/",), ("pub/",))
 SEEN = ["app/a", "app/b", "pub/a"]
 HIDDEN = ["a-hidden", "app0-hidden", "hidden", "z-hidden"]
-FORBIDDEN = (403, "forbidden")
-
-
-@asynccontextmanager
-async def limited(backbone, tmp_path, sql=None):
-    """A service on TLS that also takes a token, and a client with the certificate of APP."""
-    cluster, sock = backbone.cluster, listening()
-    where = folder(cluster, "listener")
-    setup = HttpSetup(cluster, where, "web", sql or tmp_path / "sql")
-    proofs = Tokens(token_file(tmp_path, TOKEN)), Tls(papers(cluster, "listener"), None)
-    client = Credentials(issue(cluster, APP), cluster.cluster_id_bytes).client
-    web = Web(sock.getsockname()[1], client)
-    async with (
-        open_listener(cluster, where, name="web") as listener,
-        service.guarded(listener, setup, sock, *proofs),
-    ):
-        await listener.wait_applied(backbone.tip, DEADLINE_S)
-        yield Here(backbone, listener, web)
 
 
 def rows(*names):

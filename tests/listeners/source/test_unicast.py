@@ -18,8 +18,9 @@ import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.unicast
 import trex_paxos.listeners.source.upstream
 from tests.listeners import test_listener as told
+from tests.listeners.backbone import following
 from tests.listeners.carrier import Carrier, source_of
-from tests.listeners.test_listener import following, take_until
+from tests.listeners.test_listener import take_until
 from tests.listeners.workload import put
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerDigest
 from trex_paxos.listeners import SlotChanges

@@ -10,7 +10,8 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.listeners.feed import CLUSTER_ID, Feed
-from tests.listeners.sql.test_sql import contents, run
+from tests.listeners.sql.test_sql import contents
+from tests.listeners.store.reading import run
 from trex_paxos.core.metadata.commands import LEVEL, ConfigPut, LevelRaise, MemberJoin
 from trex_paxos.listeners.sql.allowed import first_unlisted
 from trex_paxos.listeners.sql.names import COLLATIONS, DISTANCES, FUNCTIONS, TABLE_FUNCTIONS, TABLES

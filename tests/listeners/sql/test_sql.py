@@ -20,6 +20,7 @@ import trex_paxos.listeners.sql.queries
 import trex_paxos.listeners.sql.unix_socket
 from tests.conftest import ROOT
 from tests.listeners.feed import CLUSTER_ID, Feed
+from tests.listeners.store.reading import run
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin
 from trex_paxos.listeners.sql.queries import (
     SQL_BYTES_MAX,
@@ -33,7 +34,6 @@ from trex_paxos.listeners.sql.queries import (
     SqlRefusedError,
     SqlTooLargeError,
     SqlUnavailableError,
-    run_select,
 )
 from trex_paxos.listeners.sql.unix_socket import (
     CONNECTIONS_MAX,
@@ -61,11 +61,6 @@ def store(tmp_path):
     store.write(feed.batch(slots, tip=8))
     yield store
     store.close()
-
-
-def run(store: Store, sql: str, **limits) -> QueryResult:
-    with store.connect() as connection:
-        return run_select(connection, sql, **limits)
 
 
 def contents(store: Store) -> list:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import shutil
-from contextlib import closing
 
 import pytest
 
-from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
+from tests.listeners.feed import GENESIS, Feed
+from tests.listeners.store.reading import opened
 from trex_paxos.core.metadata.commands import ConfigPut, LeaseGrant, LevelRaise
 from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.kv.commands import (
@@ -21,14 +21,9 @@ from trex_paxos.core.metadata.kv.commands import (
     KvTxn,
 )
 from trex_paxos.listeners.store import database
-from trex_paxos.listeners.store.database import Store
 
 pytestmark = pytest.mark.slow
 KEYS = (b"a", b"b", b"a\0b", b"\xff\0", b"k1")
-
-
-def opened(folder):
-    return closing(Store.open(folder / "store.duckdb", CLUSTER_ID, "l"))
 
 
 def rows(store, sql):

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.listeners.nodes import NOW_MS, NodeFeed
-from tests.listeners.sql.test_sql import run
-from tests.listeners.store.test_level_4 import opened
+from tests.listeners.store.reading import opened, run
 from tests.readme import README, blocks
 from trex_paxos.core.metadata.nodes import faults
 

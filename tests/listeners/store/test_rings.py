@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from tests.listeners.feed import GENESIS, Feed
-from tests.listeners.sql.test_sql import run
-from tests.listeners.store.test_level_4 import opened, rows
+from tests.listeners.store.reading import opened, run
+from tests.listeners.store.test_level_4 import rows
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     ConfigPut,

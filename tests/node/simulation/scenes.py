@@ -91,3 +91,14 @@ def read_here(world: World, process: Process) -> int:
 
 def write_by_hand(world: World, process: Process) -> int:
     return world.end(world.begin(process, map(process.program.write_by_hand, KEYS)))
+
+
+def rename(world, name, heir):
+    """Ask for that plan, and move the disk. Returns the disk."""
+    if name in world.running:
+        stop(world, name)
+    disk = world.disks[heir] = world.disks.pop(name)
+    disk.heir = heir
+    world.ask(Plan("replace", "prepared", (), member=name, successor=heir))
+    world.settle()
+    return disk

@@ -13,6 +13,7 @@ from tests.node.simulation.scenes import (
     reach,
     read_here,
     release,
+    rename,
     status,
     stop,
     store,
@@ -20,17 +21,6 @@ from tests.node.simulation.scenes import (
 from tests.node.simulation.voters import CLUSTER
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.node.holding import LABEL_MS
-
-
-def rename(world, name, heir):
-    """Ask for that plan, and move the disk. Returns the disk."""
-    if name in world.running:
-        stop(world, name)
-    disk = world.disks[heir] = world.disks.pop(name)
-    disk.heir = heir
-    world.ask(Plan("replace", "prepared", (), member=name, successor=heir))
-    world.settle()
-    return disk
 
 
 def is_refused(world, name):

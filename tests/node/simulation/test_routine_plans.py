@@ -6,8 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.node.simulation.disks import KEYS
-from tests.node.simulation.scenes import A_LEAVES, hang, reach, release, status, stop, store
-from tests.node.simulation.test_disks import rename
+from tests.node.simulation.scenes import A_LEAVES, hang, reach, release, rename, status, stop, store
 from tests.node.simulation.voters import BEGAN_MS
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import asked_settings, faults, restoring, steps

@@ -19,7 +19,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.credentials import folder, issue, papers
-from tests.voters.storage.test_journal import BALLOT, CLUSTER, SEGMENT_BYTES, VOTER, Writer, value
+from tests.voters.storage.journals import BALLOT, CLUSTER, VOTER, value
+from tests.voters.storage.test_journal import SEGMENT_BYTES, Writer
 from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.chain import chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, VoterEntry, parse_cluster

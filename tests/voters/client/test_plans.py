@@ -1,5 +1,6 @@
 """Plans of the ring: concurrent operators and nodes, and refused steps."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 import asyncio
@@ -14,20 +15,23 @@ import pytest
 from tests.core.stream.test_roster import report
 from tests.credentials import folder
 from tests.voters import chaos
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.client.clients import (
+    client_of,
+    here,  # noqa: F401
+    wait_long_for_answers,
+)
+from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.commands import LEVEL
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.frames import FrameError, decode_request
 from trex_paxos.core.wire.messages import AppliedWait
 from trex_paxos.listeners import open_listener
-from trex_paxos.voters import connect, do, when
+from trex_paxos.voters import do, when
 from trex_paxos.voters.client import plan_steps, wait_applied
 from trex_paxos.voters.client import plans as plans_module
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, Unavailable
 from trex_paxos.voters.net import clients
 from trex_paxos.voters.server import listener_waits
-from trex_paxos.voters.server import voter as server
 
 ANYIO = pytest.mark.anyio
 WITH_LISTENERS = pytest.mark.parametrize("here", ["archives"], indirect=True)
@@ -53,21 +57,6 @@ def test_each_range_is_held_by_all_its_owners_for_long():
 
 
 # --- a real cluster
-
-
-@pytest.fixture
-async def here(request, tmp_path, monkeypatch):
-    with_listeners = hasattr(request, "param")  # which may have to catch up
-    if not with_listeners:
-        monkeypatch.setattr(server.ArchiveChild, "run", no_archive)
-    with some_cluster(3 if with_listeners else 1) as cluster:
-        async with Here(cluster, tmp_path) as voters:
-            await voters.start()
-            yield voters
-
-
-def client_of(here):
-    return connect(here.cluster, folder(here.cluster), deadline_s=SOON_S)
 
 
 async def store(cluster, name, held, client):
@@ -107,12 +96,6 @@ async def test_a_node_joins_once_it_has_its_data_and_one_leaves_once_others_have
         )
         assert not await client.list("ring-")
         group.cancel_scope.cancel()
-
-
-def wait_long_for_answers(monkeypatch):
-    """At its deadline a wait gives a voter too little time for a busy machine."""
-    for name in ("ANSWER_S", "ANSWER_S_MIN"):
-        monkeypatch.setattr(wait_applied, name, 20.0)
 
 
 @pytest.mark.slow

@@ -17,9 +17,8 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.credentials import folder, issue
-from tests.voters.here import SOON_S, Here, some_cluster
+from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from tests.voters.server.test_feature_levels import Counter
-from tests.voters.server.test_voter import no_archive
 from trex_paxos import connect, connect_service, connect_service_blocking, open_driver
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import (

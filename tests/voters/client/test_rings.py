@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from tests.core.metadata.test_rings import create, log_of, together
+from tests.core.metadata.applied import create, log_of, together
 from tests.credentials import issue
-from tests.voters.client.test_plans import client_of, here, wait_long_for_answers  # noqa: F401 - a fixture
+from tests.voters.client.clients import client_of, here, pretend_level, wait_long_for_answers  # noqa: F401 - a fixture
 from tests.voters.here import SOON_S
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands as c
@@ -47,14 +47,6 @@ def holder(here):  # noqa: F811 - the fixture
 
 async def owners(client, ring):
     return {(await client.owner(f"k{n}", ring=ring)).replicas for n in range(30)}
-
-
-def pretend_level(here, level):  # noqa: F811 - the fixture
-    """As if the cluster had begun at ``level``, and was never raised."""
-    (voter,) = here.running.values()
-    voter.replica.level_first = level
-    machine = voter.replica.machine
-    machine.state = replace(machine.state, level=level)
 
 
 async def reason(call):

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from tests.core.stream.test_roster import report
 from tests.credentials import folder
-from tests.voters.client.test_plans import Asker, client_of, wait_long_for_answers
+from tests.voters.client.clients import client_of, wait_long_for_answers
+from tests.voters.client.test_plans import Asker
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos.core.stream import roster
 from trex_paxos.core.wire.messages import AppliedWait, LeaseHolder

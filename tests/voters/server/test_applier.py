@@ -10,8 +10,13 @@ from unittest.mock import Mock
 import pytest
 
 from tests.credentials import folder
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import Asker, held_by, here, put  # noqa: F401 - a fixture
+from tests.voters.asker import Asker, held_by, put
+from tests.voters.here import (
+    SOON_S,
+    Here,
+    here,  # noqa: F401 - a fixture
+    some_cluster,
+)
 from tests.work import Work
 from trex_paxos.core.metadata import machine, queries, ring
 from trex_paxos.core.metadata.commands import (

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from tests.credentials import folder
+from tests.voters.asker import changed
 from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_reconfiguration import changed
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.metrics import VOTER

@@ -8,8 +8,7 @@ import msgspec
 import pytest
 
 from tests.credentials import folder
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import LEVEL, ConfigCompare, ConfigPut, Txn
 from trex_paxos.core.metadata.machine import MetadataMachine

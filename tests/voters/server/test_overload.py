@@ -5,8 +5,7 @@ import asyncio
 import pytest
 
 from tests.credentials import folder
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.monitoring.alarms import OVERLOAD_S
 from trex_paxos.core.wire.messages import Overload
 from trex_paxos.voters import NoQuorum, connect

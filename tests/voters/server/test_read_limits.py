@@ -10,8 +10,7 @@ import msgspec
 import pytest
 
 from tests.credentials import folder, issue
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import ClaimPut, ConfigRange, ConfigRangeCompare

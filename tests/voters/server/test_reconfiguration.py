@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.credentials import folder
+from tests.voters.asker import asked, changed, leading
 from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import Asker
 from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Ack, Config, Leader, Propose, StartHandOver, first_state
@@ -22,7 +22,6 @@ from trex_paxos.core.wire.messages import (
     Era,
     EraChange,
     Eras,
-    RefusalReason,
     Seat,
     VoterRequest,
     decode_value,
@@ -63,41 +62,6 @@ def said(caplog, event, **about):
     """The fields of what was logged under that name first"""
     logged = (fields_of(r) for r in caplog.records if event_of(r) == event)
     return next((each for each in logged if about.items() <= each.items()), None)
-
-
-def leading(here):
-    """Who leads, if it is one."""
-    found = [each for each in here.running.values() if isinstance(each.state.role, Leader)]
-    return found[0] if len(found) == 1 else None
-
-
-async def asked(here, add=(), remove=(), after=None):
-    """The answer of whoever leads to a request for a change."""
-    async with asyncio.timeout(SOON_S):
-        while True:
-            await here.until(lambda: leading(here) is not None)
-            leader = leading(here)
-            if leader is None:
-                continue
-            seats = tuple(here.running[voter].status().seat for voter in add)
-            learned = tuple(here.running[voter].state.fixed for voter in add)
-            known = leader.state.eras.now.slot if after is None else after
-            wanted = VoterRequest(0, known, seats, remove, learned)
-            async with Asker(here.cluster, leader.config.voter) as admin:
-                reply = await admin.ask(lambda i, wanted=wanted: replace(wanted, id=i))
-            if isinstance(reply, Answer):
-                return reply
-            # A leader writes the addresses into the log by itself, and may have done it just now.
-            moved = after is None and "changed meanwhile" in reply.detail
-            if reply.reason != RefusalReason.NOT_LEADER and not moved:
-                return reply
-
-
-async def changed(here, add=(), remove=()):
-    """The eras once a change is done."""
-    reply = await asked(here, add, remove)
-    assert isinstance(reply, Answer), reply
-    return msgspec.msgpack.decode(reply.body, type=Eras)
 
 
 class Writer:

@@ -1,5 +1,6 @@
 """The voter with real sockets, journals and archive processes, in the test's own loop."""
 
+# ruff: noqa: F811 - fixtures are imported
 from __future__ import annotations
 
 import asyncio
@@ -16,7 +17,14 @@ import msgspec
 import pytest
 
 from tests.credentials import folder, issue, on_stream, papers, stream_opener
-from tests.voters.here import SOON_S, Here, some_cluster
+from tests.voters.asker import Asker, held_by, opening, put
+from tests.voters.here import (
+    SOON_S,
+    Here,
+    here,  # noqa: F401
+    no_archive,
+    some_cluster,
+)
 from tests.waiting import until_async
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text, voter_name
 from trex_paxos.core.metadata.commands import (
@@ -46,14 +54,10 @@ from trex_paxos.core.paxos.state import (
 from trex_paxos.core.sessions import LEADER
 from trex_paxos.core.stream.roster import BEHIND_MS
 from trex_paxos.core.wire.frames import (
-    Channel,
-    FrameBuffer,
     Identity,
     decode_stream,
     encode_body,
-    frame,
 )
-from trex_paxos.core.wire.frames import decode_reply as decode_frame_reply
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
     NO_BALLOT,
@@ -110,70 +114,6 @@ VOTED = (Accept, Accepted)
 """What it takes to fix a slot."""
 
 
-def opening(number):
-    return Submit(number, Kind.OPEN, 0, 0, 0, b"")
-
-
-class Asker:
-    """A client's connection at its barest. Without ``reads`` it leaves all replies unread."""
-
-    def __init__(self, cluster, voter, *, reads=True):
-        self.reads = reads
-        self.cluster = cluster
-        self.entry = cluster.voter(voter)
-        self.waiting = {}
-        self.number = 0
-
-    async def __aenter__(self):
-        self.reader, self.writer = await asyncio.open_connection(
-            self.entry.host, self.entry.client_port, ssl=papers(self.cluster).client
-        )
-        self.task = asyncio.create_task(self._read())
-        return self
-
-    async def __aexit__(self, *exc):
-        self.task.cancel()
-        self.writer.transport.abort()  # with unread data, TLS's `close` may outlast the test's loop
-        self.writer.close()
-
-    async def _read(self):
-        buffer = FrameBuffer(self.cluster.cluster_id_bytes, Channel.CLIENT)
-        while self.reads and (data := await self.reader.read(1 << 18)):
-            for held in buffer.feed(data):
-                reply = decode_frame_reply(held.body)
-                self.waiting.pop(reply.id).set_result(reply)
-
-    def begin(self, make):
-        self.number += 1
-        answered = asyncio.get_running_loop().create_future()
-        self.waiting[self.number] = answered
-        identity = Identity(self.cluster.cluster_id_bytes)
-        self.writer.write(frame(identity, Channel.CLIENT, encode_body(make(self.number))))
-        return answered
-
-    async def ask(self, make):
-        async with asyncio.timeout(SOON_S):
-            return await self.begin(make)
-
-    async def open_session(self):
-        reply = await self.ask(opening)
-        assert isinstance(reply, Outcome), reply
-        return reply.slot
-
-    async def put(self, session, sequence, key="k", value="v"):
-        return await self.ask(put(session, sequence, key, value))
-
-    async def get(self, key):
-        reply = await self.ask(lambda i: Query(i, encode_question(ConfigGet(key)), True))
-        assert isinstance(reply, Answer), reply
-        return decode_reply(reply.body)
-
-
-def put(session, sequence, key="k", value="v"):
-    command = encode_command(ConfigPut(key, value))
-    return lambda i: Submit(i, Kind.COMMAND, session, sequence, 1, command)
-
-
 async def put_by_eights(client):
     """400 puts, several under way, so that an Accept tells followers what is fixed."""
     session = await client.open_session()
@@ -190,24 +130,6 @@ async def answered_or_proposed(client, leader, make):
     reply = client.begin(make)
     await leader.until(lambda: reply.done() or leader.state.last_accepted > held, SOON_S)
     return reply
-
-
-def held_by(voter):
-    return b"".join(voter.replica.machine.snapshot())
-
-
-async def no_archive(_setup):
-    """Stands for ``ArchiveChild.run``."""
-    await asyncio.Event().wait()
-
-
-@pytest.fixture
-async def here(tmp_path, monkeypatch):
-    """Three voters without archive processes, which most of these tests do not need."""
-    monkeypatch.setattr(server.ArchiveChild, "run", no_archive)
-    with some_cluster() as cluster:
-        async with Here(cluster, tmp_path) as voters:
-            yield voters
 
 
 @pytest.fixture

@@ -6,8 +6,7 @@ import anyio
 import pytest
 
 from tests.credentials import folder
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.wire.messages import Await
 from trex_paxos.voters import connect, do
 from trex_paxos.voters.driver import driver as driver_module

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import trex_paxos.voters.storage.journal
+from tests.voters.storage.journals import BALLOT, CLUSTER, VOTER, fold, small_journal, value
 from trex_paxos.core.chain import chain_run
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
@@ -24,10 +25,9 @@ from trex_paxos.core.paxos.state import (
     Record,
     State,
     first_state,
-    replay,
 )
 from trex_paxos.core.wire.frames import HEADER_BYTES, Identity
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Genesis, Kind, Value, encode_value
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Genesis
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import (
     QUICK_SYNCS,
@@ -51,22 +51,8 @@ from trex_paxos.voters.storage.segments import (
     segment_name,
 )
 
-CLUSTER = bytes(range(1, 17))
 OTHER_CLUSTER = bytes(range(2, 18))
-VOTER = 3
-BALLOT = Ballot(0, 1, VOTER)
 SEGMENT_BYTES = 1 << 16
-
-
-def value(number: int, size: int = 20) -> bytes:
-    command = (b"%d " % number) * (size // 2)
-    return encode_value(Value(Kind.COMMAND, BALLOT, 0, 1, number, number, command[:size]))
-
-
-def fold(state: State, records: tuple[Record, ...] | list[Record]) -> State:
-    for record in records:
-        state, _ = replay(state, record)
-    return state
 
 
 class Writer:
@@ -488,45 +474,6 @@ def test_crash_between_creating_a_segment_and_its_header(directory: Path) -> Non
     again = Writer(opened(directory))
     assert again.recovered == writer.state
     again.journal.close()
-
-
-def small_journal(
-    last_size: int = 40,
-) -> tuple[list[tuple[int, bytes]], list[tuple[Record, ...]], list[int]]:
-    """Two segments in memory, batches of records, and where each batch of the last one ends. The
-    value in the last batch has about ``last_size`` bytes."""
-    identity = Identity(CLUSTER, VOTER, 77, 1)
-    state = first_state(CLUSTER)
-    files: dict[int, bytearray] = {}
-    write, tail = open_segment(identity, 1, state, 0, 0)
-    files[1] = bytearray(write.data)
-    batches: list[tuple[Record, ...]] = []
-    ends = []
-    for slot in range(1, 9):
-        values = (value(slot, 40 if slot < 8 else last_size),)
-        chain = chain_run(state.chain, slot, values)[-1]
-        batch = (
-            PromiseRecord(BALLOT),
-            AcceptRecord(BALLOT, slot, values),
-            FixedRecord(slot, chain),
-        )
-        write, tail = place(identity, tail, batch, state, 1100 if slot < 8 else 4096)
-        held = files.setdefault(write.number, bytearray())
-        assert len(held) == write.offset
-        held += write.data
-        state = fold(state, batch)
-        batches.append(batch)
-        if write.number == 2:
-            ends.append(tail.offset)
-    assert sorted(files) == [1, 2], "the example must rotate once"
-    return (
-        [
-            (n, bytes(d).ljust(2048 if last_size == 40 else 4096, b"\0"))
-            for n, d in sorted(files.items())
-        ],
-        batches,
-        ends,
-    )
 
 
 def recovered_slots(records: tuple[Record, ...]) -> list[int]:

@@ -30,7 +30,8 @@ from tests.adversary.journal import (
     run,
     sector_cases,
 )
-from tests.voters.storage.test_journal import CLUSTER, VOTER, Writer
+from tests.voters.storage.journals import CLUSTER, VOTER
+from tests.voters.storage.test_journal import Writer
 from tests.voters.storage.test_snapshots import GENESIS
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.paxos.state import State, first_state

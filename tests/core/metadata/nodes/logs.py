@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from tests.core.metadata.test_metadata import Log
+from tests.core.metadata.applied import Log
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, steps
 from trex_paxos.core.metadata.nodes.status import status_of

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tests.core.metadata.applied import member
 from tests.core.metadata.nodes.logs import NodeLog
-from tests.core.metadata.test_ring import member
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.health import ShortShares
