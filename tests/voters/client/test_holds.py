@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.core.metadata.nodes.logs import NodeLog
-from tests.voters.client.clients import pretend_level
-from tests.voters.client.test_rings import client_of, here  # noqa: F401
+from tests.voters.client.clients import client_of, here, pretend_level  # noqa: F401
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.view import holder_key, holder_text
