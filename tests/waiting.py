@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import os
 import time
 from collections.abc import Callable
 from typing import TypeVar
@@ -11,6 +13,7 @@ import anyio
 
 T = TypeVar("T")
 SOON_S = 60.0
+SYS_PIDFD_OPEN = 434
 
 
 def until(
@@ -47,3 +50,12 @@ async def until_async(
                 woken_by.clear()
                 await woken_by.wait()
     return found
+
+
+def handle_of(pid: int) -> int:
+    """A descriptor that is readable once the process has ended. It is ``os.pidfd_open``, which some
+    builds of Python lack. Raises ``ProcessLookupError``."""
+    handle = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if handle < 0:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
+    return handle
