@@ -19,6 +19,7 @@ import anyio
 import pytest
 
 from tests.service.local import Local
+from tests.waiting import handle_of
 from trex_paxos import connect, connect_service
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.service import command
@@ -29,20 +30,12 @@ from trex_paxos.voters.storage.snapshots import DRAFT_SUFFIX
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 SOON_S = 60
-SYS_PIDFD_OPEN = 434
 FAULTS = {
     "ended without an answer": lambda: os.kill(os.getpid(), signal.SIGKILL),
     "gave no answer for": lambda: threading.Event().wait(),
     "ran out of memory": lambda: bytearray(1 << 60),
     "raised SystemExit": sys.exit,
 }
-
-
-def handle_of(pid):
-    """What `os.pidfd_open` returns. Some builds of Python lack that function."""
-    handle = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)
-    assert handle >= 0, f"there is no process {pid}"
-    return handle
 
 
 def children(pid):
