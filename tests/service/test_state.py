@@ -89,6 +89,22 @@ def test_a_state_that_would_not_load_fails_in_the_writer_with_its_attribute(name
         b"".join(chunks)
 
 
+def test_a_large_set_that_cannot_be_encoded_is_a_fault_of_the_typed_form():
+    class Words:
+        words: set[str]
+
+        def __init__(self):
+            self.words = set()
+
+        @query
+        def get(self) -> None: ...
+
+    local = Local(Words)
+    local.machine.instance.words = {*map(str, range(PIECE_ITEMS)), "\ud800"}
+    with pytest.raises(StateUnwritable, match=r"Words\.words cannot be written"):
+        local.snapshot()
+
+
 def test_a_snapshot_that_does_not_fit_the_class_is_refused_and_changes_nothing():
     class Less:
         service_name = "Shelves"

@@ -103,7 +103,8 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
                 index, _, rest = fault.path[1:].partition("]")
                 fault.path = f"[{at + int(index)}]{rest}"
             raise
-        yield TypedPart(name, packed if cls in (set, frozenset) else encode_unsorted(packed))
+        data = encode_unsorted(packed)  # also of a set, so that a fault is raised with its name
+        yield TypedPart(name, packed if cls in (set, frozenset) else data)
 
 
 def _told(service: Service, instance: object, name: str, fault: Unfaithful, failed: Walk) -> str:
