@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -243,6 +244,21 @@ async def test_a_grant_that_arrives_with_the_loss_of_the_lease_blocks_nothing(
     monkeypatch.setattr(owning.Owning, "_carry_out", answer_too_late)
     async with crew.worker(client, "a", count=2):
         await crew.reaches(a=2)
+
+
+async def test_a_function_is_not_called_again_on_a_lease_that_may_have_ended():
+    lease, calls = SimpleNamespace(held=True), []
+
+    async def work(partition):
+        calls.append(partition.held)
+        if not partition.held:
+            partition.stopping.set()
+        lease.held = False  # as after a blocked event loop, before anybody has stopped the run
+        raise ValueError
+
+    partition = runs.Partition(layout.Keys("mail"), "0", 1, lease, asyncio.Event())
+    await runs.Run(partition, work, stop_s=1, on_change=lambda _: None).task
+    assert calls == [True]
 
 
 async def test_a_grace_time_keeps_partitions_unless_the_worker_leaves_for_good(client, crew):

@@ -54,7 +54,7 @@ MUTANTS = (
         RUNS,
         "while self.partition.held and not self.partition.stopping.is_set():",
         "while not self.partition.stopping.is_set():",
-        f"{SIMULATED}a_grant_that_is_answered_during_a_pause_starts_no_function",
+        "partitions/test_worker.py::test_a_function_is_not_called_again_on_a_lease_that_may_have_ended",
     ),
     one(
         "partitions-1-held-without-lease",
