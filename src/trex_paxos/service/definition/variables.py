@@ -61,10 +61,11 @@ class SharedVariables:
         names: Names | None = None,
     ) -> None:
         self._names = names
-        of_libraries = _variables_in(set(listed).difference(modules), is_own=False)
+        own = set(modules)
+        of_libraries = _variables_in(set(listed) - own, is_own=False)
         self._outlines = {
             each: _outline(each.value)
-            for each in (*_variables_in(modules, is_own=True), *filter(_may_be_state, of_libraries))
+            for each in (*_variables_in(own, is_own=True), *filter(_may_be_state, of_libraries))
             if each.name not in not_state and each.title not in not_state
         }
 
@@ -79,7 +80,7 @@ class SharedVariables:
         ]
 
 
-def _variables_in(modules: Collection[str], *, is_own: bool) -> Iterator[Variable]:
+def _variables_in(modules: set[str], *, is_own: bool) -> Iterator[Variable]:
     loaded = [sys.modules[name] for name in sorted(modules) if sys.modules.get(name)]
     classes = [cls for module in loaded for cls in _classes_of(module)]
     used = {name for cls in classes for name in _names_used_by(cls)}
@@ -136,7 +137,7 @@ def _is_pythons(owner: object, name: str) -> bool:
     return name.startswith("__") or is_of_enum
 
 
-def _is_data(value: object, modules: Collection[str]) -> bool:
+def _is_data(value: object, modules: set[str]) -> bool:
     cls = type(value)
     if cls in LEAVES or issubclass(cls, (*_CONTAINERS, itertools.count)):
         return True

@@ -9,7 +9,8 @@ from __future__ import annotations
 import enum
 import sys
 import types
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from functools import cache
 from itertools import islice
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -42,9 +43,14 @@ class Constants:
         self._rules = rules._replace(declared=(), ignored=())
         rules.names.read_sources(modules)
         found: dict[tuple[bool, str], object] = {}
+        # A large program has hundreds of modules, which have the same imports and kinds of values.
+        marks_in = cache(_marks_in)
+        verdicts: dict[int, bool] = {}
         for module in modules:
-            for path, value in _variables(module):
-                if is_constant(value, rules.names):
+            for path, value in _variables(module, marks_in):
+                if id(type(value)) not in verdicts:
+                    verdicts[id(type(value))] = is_constant(value, rules.names)
+                if verdicts[id(type(value))]:
                     # Other modules may have imported it. Its class is the best hint to its home.
                     is_abroad = type(value).__module__ != module
                     found[is_abroad, rules.names.constant_name(module, path)] = value
@@ -78,11 +84,16 @@ def constants_of(service: Service) -> Constants:
     return _by_service[service]
 
 
-def _variables(module: str) -> Iterator[tuple[str, object]]:
+def _marks_in(module: types.ModuleType) -> list[tuple[str, object]]:
+    return [(name, each) for name, each in list(vars(module).items()) if type(each) is object]
+
+
+def _variables(
+    module: str, marks_in: Callable[[types.ModuleType], list[tuple[str, object]]]
+) -> Iterator[tuple[str, object]]:
     for name, value in list(getattr(sys.modules.get(module), "__dict__", {}).items()):
         yield name, value
         if issubclass(type(value), type) and value.__module__ == module:
             yield from ((f"{name}.{inner}", each) for inner, each in list(vars(value).items()))
         elif type(value) is types.ModuleType:  # as in `import marks` and `marks.MISSING`
-            found = list(vars(value).items())
-            yield from ((f"{name}.{inner}", each) for inner, each in found if type(each) is object)
+            yield from ((f"{name}.{inner}", each) for inner, each in marks_in(value))
