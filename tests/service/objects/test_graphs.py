@@ -142,6 +142,36 @@ def test_shared_objects_stay_one_and_equal_ones_stay_two():
     assert back["other"] is not back["by id"] and back["pair"][0][0] is back["pair"]
 
 
+class Pruned:
+    """It has only the one hook."""
+
+    def __getstate__(self):
+        return {"other": self.other}
+
+
+class PrunedSlots:
+    __slots__ = ("other",)
+
+    def __getstate__(self):
+        return None, {"other": self.other}
+
+
+class Listed:
+    def __getstate__(self):
+        return [self.other]
+
+    def __setstate__(self, state):
+        (self.other,) = state
+
+
+@pytest.mark.parametrize("cls", [Pruned, PrunedSlots, Listed])
+def test_objects_with_hooks_may_refer_to_each_other(cls):
+    parent, child = cls(), cls()
+    parent.other, child.other = child, parent
+    back = back_again(parent)
+    assert back.other is not back and back.other.other is back
+
+
 def test_a_set_in_a_cycle_finds_its_members():
     one, other = Named(("a", 1)), Named(("b", 2))
     one.links, other.links = {other}, {one: frozenset({one, other})}

@@ -41,6 +41,8 @@ _Key: TypeAlias = tuple[int, int]
 _ROOT: Final = (OBJECT, 0)
 _UNMADE: Final = object()
 _BEGUN, _ENDED = 1, 2
+_STATES: Final = ("builtins:dict", "builtins:list", "builtins:tuple")
+"""The containers in which a copy hook usually gives a state."""
 _FREED: Final[list[Any]] = []
 _HASHED: Final = ("OrderedDict", "defaultdict", "dict", "set", "frozenset")
 _CLOCKS: Final = (int, float, dt.datetime)
@@ -482,7 +484,9 @@ class ObjectReader:
 
         def make(found: list[Any]) -> None:
             new = self._put(key, self._recipes.called(found[0], found[2:]))
-            self._when_made(parts[end:], partial(finish, new))
+            # In a cycle, the container of its state is empty until all its items exist.
+            items = list(self._items_of_state(parts[end]))
+            self._when_made(items, lambda _: self._when_made(parts[end:], partial(finish, new)))
 
         def finish(new: object, rest: list[Any]) -> None:
             if type(new).__name__ == shape.name or self._migration.migrator.calls:
@@ -492,6 +496,17 @@ class ObjectReader:
                 complete(new, rest)
 
         self._when_made(parts[:end], make)
+
+    def _items_of_state(self, state: object, *, may_nest: bool = True) -> Iterator[list[int]]:
+        """What the dict, list or tuple of a hook refers to. With slots it is a tuple of dicts."""
+        for kind, number in self._keys_in([state]):
+            row = self._rows[kind][number]
+            name = "" if row is _FREED else self._shapes[row[0]].name
+            if name in _STATES:
+                for item in map(list, self._keys_in(row)):
+                    yield item
+                    if may_nest and name == "builtins:tuple":
+                        yield from self._items_of_state(item, may_nest=False)
 
 
 def _freeing(rows: list[list[Any]]) -> Iterator[None]:
