@@ -80,7 +80,8 @@ def step(group, name, bucket, to=None):
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setenv("TREX_DEADLINE", "60")
+    """One command may move 128 buckets, each with the processes of two trials."""
+    monkeypatch.setenv("TREX_DEADLINE", "200")
 
 
 @pytest.fixture

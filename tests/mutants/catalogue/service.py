@@ -196,7 +196,7 @@ _ROWS = (
         "large-sets-are-sorted-in-parts",
         "equal states give equal bytes, also in several pieces",
         "snapshots/typed.py",
-        "packed if cls in (set, frozenset) else encode_unsorted(packed)",
+        "packed if cls in (set, frozenset) else data",
         "encode_unsorted(packed)",
         _EQUAL,
     ),

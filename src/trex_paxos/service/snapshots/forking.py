@@ -15,6 +15,7 @@ import os
 import sys
 from collections import deque
 from collections.abc import Iterator
+from functools import cache
 from itertools import repeat, tee
 from operator import call
 from typing import Any, Final
@@ -37,10 +38,18 @@ def fork() -> int:
     if bare_fork is None:
         return os.fork()
     pid = _fork_by(bare_fork)
-    if pid == 0 and (count_memory := getattr(library, "mallinfo2", None)):
-        count_memory.restype = _MemoryCounts
-        count_memory()  # it takes the lock of each of malloc's arenas
+    if pid == 0:
+        _take_locks_of_malloc()
     return pid
+
+
+@cache
+def _take_locks_of_malloc() -> None:
+    """This reads all free blocks, so it is done once: the parent of a later fork is a template, in
+    which no other thread works."""
+    if count_memory := getattr(ctypes.PyDLL(None), "mallinfo2", None):
+        count_memory.restype = _MemoryCounts
+        count_memory()  # it takes the lock of each arena
 
 
 def _fork_by(bare_fork: Any) -> int:  # noqa: ANN401 - a function of C
