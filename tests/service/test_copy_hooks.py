@@ -167,6 +167,24 @@ class Money(Decimal):
     pass
 
 
+class Basket:
+    def __init__(self):
+        self.items = []
+
+    @cached_property
+    def size(self):
+        return len(self.items)
+
+
+@pytest.mark.parametrize(("added", "titles"), [([], []), (["pear"], ["Money.basket"])])
+def test_a_stale_cache_within_a_subclass_of_a_standard_type_is_named(added, titles):
+    money = Money("1")
+    money.basket = Basket()
+    assert money.basket.size == 0
+    money.basket.items += added
+    assert warned(money) == titles
+
+
 class Upload(PurePosixPath):
     __slots__ = ("owner",)
 

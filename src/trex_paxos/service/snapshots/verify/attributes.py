@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import hashlib
+import inspect
 import logging
 import marshal
 import sys
@@ -16,6 +17,7 @@ import threading
 import types
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
 from itertools import compress
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -139,4 +141,21 @@ class AttributeHashes:
         # One that the walk has met is compared under its own class.
         if self._views.may_hide(type(value)) and id(value) not in self._numbers:
             parts += sorted(self._attributes(value).items())
+        if id(value) not in self._numbers:
+            parts += self._stale_caches(value)
         return parts
+
+    def _stale_caches(self, value: object) -> list[str]:
+        """A restart computes each ``cached_property`` again. These would get another value."""
+        stale = []
+        for name, kept in list(vars(value).items()) if type(value).__dictoffset__ else ():
+            member = inspect.getattr_static(type(value), name, None) if type(name) is str else None
+            if not isinstance(member, cached_property):
+                continue
+            try:
+                is_same = self._of(kept, 1) == self._of(member.func(value), 1)
+            except Exception:  # noqa: BLE001 - whatever the user's code raises
+                is_same = False
+            if not is_same:
+                stale.append(name)
+        return sorted(stale)
