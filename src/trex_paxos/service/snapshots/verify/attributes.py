@@ -138,12 +138,11 @@ class AttributeHashes:
             raise
         except Exception:  # noqa: BLE001 - a hook may have left it out because it cannot be copied
             parts = []
-        # One that the walk has met is compared under its own class.
-        if self._views.may_hide(type(value)) and id(value) not in self._numbers:
+        if id(value) in self._numbers:  # the walk has compared it under its own class
+            return parts
+        if self._views.may_hide(type(value)):
             parts += sorted(self._attributes(value).items())
-        if id(value) not in self._numbers:
-            parts += self._stale_caches(value)
-        return parts
+        return [*parts, *self._stale_caches(value)]
 
     def _stale_caches(self, value: object) -> list[str]:
         """A restart computes each ``cached_property`` again. These would get another value."""
@@ -154,7 +153,9 @@ class AttributeHashes:
                 continue
             try:
                 is_same = self._of(kept, 1) == self._of(member.func(value), 1)
-            except Exception:  # noqa: BLE001 - whatever the user's code raises
+            except MemoryError:
+                raise
+            except Exception:  # noqa: BLE001 - a restart could not compute it either
                 is_same = False
             if not is_same:
                 stale.append(name)
