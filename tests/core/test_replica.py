@@ -5,7 +5,18 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from tests.core.runs import (
+    BALLOT,
+    FIRST,
+    GENESIS,
+    NOOP,
+    OPEN,
+    START,
+    Adder,
+    command,
+    outcomes,
+    run_of,
+)
 from trex_paxos.core.eras import ERA_SLOTS, eras_after, first_eras
 from trex_paxos.core.machine import QueryFailed, TooOld
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
@@ -14,47 +25,14 @@ from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered
 from trex_paxos.core.snapshot import NOT_FORMED, decode_snapshot
 from trex_paxos.core.wire.messages import (
-    Ballot,
     EraChange,
-    Genesis,
     Kind,
     OutcomeStatus,
     Seat,
     Value,
-    encode_value,
 )
 
-START = chain_start(bytes(range(16)))
-BALLOT = Ballot(0, 1, 1)
-GENESIS = Genesis((1, 2, 3), (7, 8, 9))
-FIRST = Value(Kind.GENESIS, BALLOT, sequence=2, command=msgspec.msgpack.encode(GENESIS))
 CHANGE = Value(Kind.ERA, BALLOT, command=msgspec.msgpack.encode(EraChange(0, (Seat(4, 10),))))
-OPEN = Value(Kind.OPEN, BALLOT, command=b"ann")
-NOOP = Value(Kind.NOOP, BALLOT)
-
-
-class Adder:
-    """Adds numbers. It changes its state before it fails."""
-
-    total = 0
-
-    def apply(self, _slot, command):
-        if command == b"newer":
-            raise TooOld("a newer command")
-        self.total += 1
-        if command == b"array":
-            return bytearray(b"1")
-        self.total += int(command) - 1
-        return b"%d" % self.total
-
-    def query(self, query):
-        return {b"total": bytearray(b"%d" % self.total), b"text": "text"}[query]
-
-    def snapshot(self):
-        return [b"%d" % self.total]
-
-    def restore(self, data):
-        self.total = int(data)
 
 
 class LeveledAdder(Adder):
@@ -62,20 +40,6 @@ class LeveledAdder(Adder):
 
     def level_command(self, _level):
         return b"newer"
-
-
-def command(sequence, data, session=2):
-    return Value(Kind.COMMAND, BALLOT, 0, session, sequence, 1, data)
-
-
-def run_of(replica, *values, first=None):
-    encoded = tuple(map(encode_value, values))
-    first = first or replica.applied + 1
-    return FixedRun(first, replica.chain, encoded, chain_run(replica.chain, first, encoded))
-
-
-def outcomes(replica, *values):
-    return [delivered for _, _, delivered in replica.apply(run_of(replica, *values))]
 
 
 def snapshot_of(replica):

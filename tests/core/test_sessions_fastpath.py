@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.core.metadata.checks import check
 from tests.core.metadata.test_kv_model import exactly
-from tests.core.metadata.test_metadata import check
 from trex_paxos.core import sessions, sessions_fastpath
 from trex_paxos.core.metadata import commands, encoding, ordered, state, transitions
 from trex_paxos.core.metadata.commands import (

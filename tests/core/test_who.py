@@ -7,7 +7,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from tests.core.test_replica import BALLOT, FIRST, NOOP, OPEN, START, Adder, run_of
+from tests.core.runs import BALLOT, FIRST, NOOP, OPEN, START, Adder, run_of
 from trex_paxos.core.access import NAME_CHARS_MAX, Grant
 from trex_paxos.core.access.vouching import is_proven, vouched
 from trex_paxos.core.metadata.commands import ConfigCas, ConfigPut, LevelRaise, encode_command

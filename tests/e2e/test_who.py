@@ -10,8 +10,7 @@ import pytest
 
 from examples.accounts import Accounts
 from tests.command import trex_user
-from tests.etcd.processes import SOON_S, event, start
-from tests.etcd.test_process import client, cluster, ports, put
+from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start
 from tests.releases import ROOT, WITH_SERVICES, check_out, environment_of
 from trex_paxos import connect_blocking, connect_service_blocking
 from trex_paxos.core.access import Grant

@@ -16,7 +16,7 @@ import pytest
 
 from tests.etcd.here import endpoint_of, open_here
 from tests.etcd.processes import SOON_S
-from tests.etcd.test_process import until
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError

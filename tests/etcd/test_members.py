@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from tests.core.stream.test_roster import report
-from tests.etcd.test_process import client, until
+from tests.core.stream.reports import report
+from tests.etcd.processes import client
+from tests.waiting import until
 from trex_paxos.core.access import Grant
 from trex_paxos.core.wire.messages import ListenerDigest, ListenerSeen
 from trex_paxos.dashboard.admin.ports import PortBlock

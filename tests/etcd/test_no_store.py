@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tests.etcd.processes import SOON_S, event, start
-from tests.etcd.test_process import client, cluster, ports, put, until
+from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners import ListenerOptions, SqlUnavailableError, StoreError, open_listener

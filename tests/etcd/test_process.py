@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import os
 import resource
 import shutil
@@ -10,8 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
-from contextlib import closing
 from pathlib import Path
 
 import httpx
@@ -19,51 +16,20 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.harness import config_of, wait_until_gone
-from tests.etcd.processes import SOON_S, event, start
+from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import RejectedResult
 from trex_paxos.core.metadata.kv.transitions import KEY_LIMIT
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_child
 from trex_paxos.listeners.etcd.metrics import CallCounts
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.store import errors
 
+__all__ = ["cluster", "ports"]
 pytestmark = pytest.mark.e2e
-
-
-@pytest.fixture
-def cluster():
-    with (
-        tempfile.TemporaryDirectory(prefix="trex-test-") as place,  # paths of sockets are short
-        LocalCluster(Path(place), 1) as here,
-    ):
-        yield here
-
-
-@pytest.fixture
-def ports():
-    with closing(PortBlock()) as block:
-        yield block.ports
-
-
-def put(web, key=b"colour", **options):
-    """The response to a put. One that fails for lack of a leader is repeated."""
-    request = {"key": base64.b64encode(key).decode(), "value": "Z3JlZW4="}
-
-    def attempt():
-        response = web.post("/v3/kv/put", json=request, **options)
-        return None if response.status_code == 503 else [response]
-
-    return until(attempt)[0]
-
-
-def client(port):
-    return httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=SOON_S, trust_env=False)
 
 
 @pytest.mark.slow

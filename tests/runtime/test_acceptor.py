@@ -17,7 +17,7 @@ import pytest
 from tests.credentials import papers
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.source.test_relay import relaying, trusting
-from tests.voters.archive.test_archive import CONFIG, scene
+from tests.voters.archive.scenes import CONFIG, scene
 from tests.voters.here import SOON_S, some_cluster
 from tests.waiting import until_async
 from trex_paxos.core.wire.frames import Channel

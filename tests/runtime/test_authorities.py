@@ -16,7 +16,8 @@ from cryptography import x509
 
 from tests.command import trex_user
 from tests.company import Issued, replaced
-from tests.runtime.test_ports import CONFIG, OLD, client, logged, tls_of
+from tests.runtime.secured import OLD, client, logged, tls_of
+from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.http import authorities, guard

@@ -15,7 +15,8 @@ from starlette.responses import Response
 
 from tests.company import AUTHORITY, certificate
 from tests.credentials import papers
-from tests.voters.archive.test_archive import CONFIG
+from tests.runtime.secured import OLD, Elsewhere, client, logged, tls_of
+from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.ports import PortTls, check_cert_auth, check_ports
@@ -24,11 +25,9 @@ from trex_paxos.runtime.http.binding import Callers, Site, proofs
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
 from trex_paxos.runtime.http.server import serving
-from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.runtime.net.sockets import server_socket
 
 HERE = "127.0.0.1"
-OLD = ssl.TLSVersion.TLSv1_2
 
 
 @pytest.fixture(scope="module")
@@ -52,29 +51,6 @@ def joined(where, *names):
     return "".join((where / name).read_text() for name in names)
 
 
-class Elsewhere:
-    """A socket that other machines reach."""
-
-    family = None
-
-    def getsockname(self):
-        return "192.0.2.1", 1
-
-
-def tls_of(shown="", client_ca=""):
-    site = Site(certificate=str(shown), callers=Callers(str(client_ca)))
-    return proofs(site, Elsewhere(), CONFIG, papers(CONFIG, "listener").folder)[1]
-
-
-def client(shows=None, version=ssl.TLSVersion.TLSv1_3):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.maximum_version = version
-    if shows:
-        context.load_cert_chain(shows)
-    return context
-
-
 @asynccontextmanager
 async def port(tls):
     """Yields a function that tells whether a client with a TLS context gets an answer."""
@@ -92,10 +68,6 @@ async def port(tls):
 
     async with serving(Response(), sock, tls):
         yield is_answered
-
-
-def logged(caplog, event="port.caller.refused"):
-    return [fields_of(each) for each in caplog.records if event_of(each) == event]
 
 
 @pytest.mark.parametrize(

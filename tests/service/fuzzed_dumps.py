@@ -5,9 +5,9 @@ import json
 from random import Random
 
 from tests.fuzz.mutate import spoilt
+from tests.service.dumping import backup, dumped, started
 from tests.service.local import Local
 from tests.service.programs import Program
-from tests.service.test_dumps import backup, dumped, started
 from trex_paxos.service.dumps.dumping import SavedService, ServiceDump
 
 _ODD = (None, True, -1, 2**64, 0.5, "", "A", "$", "\ud800", [], [[]], [[1, 2]], {}, {"$int": "1"})

@@ -20,9 +20,9 @@ from pydantic import (
 )
 from typing_extensions import TypedDict
 
+from tests.service.fitting import fits, parsed, value_of
 from tests.service.groups import LocalGroup
 from tests.service.local import Local
-from tests.service.test_schemas import fits, parsed, value_of
 from trex_paxos.core.metadata import calls
 from trex_paxos.service import ServiceError, command, query
 from trex_paxos.service.values.for_callers.results import json_of_result

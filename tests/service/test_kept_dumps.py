@@ -8,9 +8,9 @@ from collections import deque
 
 import pytest
 
+from tests.service.dumping import as_floats, dumped, faults, loaded, started
 from tests.service.groups import BUCKET, LocalGroup
 from tests.service.local import Local
-from tests.service.test_dumps import as_floats, dumped, faults, loaded, started
 from tests.service.test_kept import (
     BERLIN,
     LOG,

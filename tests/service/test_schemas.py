@@ -9,9 +9,9 @@ from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 import msgspec
 import pydantic
 import pytest
-from jsonschema_rs import Draft202012Validator
 from pydantic import AliasPath, BaseModel, Field, RootModel
 
+from tests.service.fitting import fits, parsed
 from tests.service.groups import BUCKET, KEY, LocalGroup
 from tests.service.local import Local
 from tests.service.programs import Program
@@ -87,22 +87,6 @@ class Desk:
 
 
 NONE = (0, "", b"", None)
-
-
-def value_of(local, request, kind):
-    result = calls.decode_call_result(local.machine.query(calls.encode_request(request)))
-    return msgspec.msgpack.decode(result.value, type=kind)
-
-
-def parsed(local, method, body):
-    body = body if isinstance(body, bytes) else json.dumps(body).encode()
-    return value_of(local, calls.ServiceParseJson(method, body), calls.ParsedCall)
-
-
-def fits(local, method, part, value):
-    report = value_of(local, calls.ServiceSchema(), calls.SchemaReport)
-    schema = getattr(report.methods[method], part) | {"components": {"schemas": report.components}}
-    return Draft202012Validator(schema).is_valid(value)
 
 
 @pytest.mark.parametrize(

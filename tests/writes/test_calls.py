@@ -14,8 +14,8 @@ from schemathesis import GenerationMode
 
 from tests.service.groups import Diaries
 from tests.writes.answers import table_of
+from tests.writes.random_requests import ask
 from tests.writes.served import PATIENT_S, Caller, answers_withheld, holding, issued, serving
-from tests.writes.test_openapi import ask
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import BucketStep, encode_request
 from trex_paxos.listeners.writes import calls

@@ -10,8 +10,8 @@ import pytest
 
 from tests.etcd.here import endpoint_of
 from tests.etcd.lagging import late_outcome
+from tests.etcd.wire.raw_http import http
 from tests.etcd.wire.served import staged
-from tests.etcd.wire.test_gateway import http
 from tests.writes.answers import table_of
 from tests.writes.served import PATIENT_S, answers_withheld
 from trex_paxos.listeners.etcd.rpc import Code, RpcError

@@ -12,8 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd.processes import SOON_S
-from tests.etcd.test_process import cluster
+from tests.etcd.processes import SOON_S, cluster
 from tests.readme import README, blocks, run_block
 from tests.waiting import until
 from trex_paxos.dashboard.admin.ports import PortBlock

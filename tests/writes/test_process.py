@@ -11,8 +11,7 @@ import pytest
 
 from tests.command import trex
 from tests.e2e.harness import wait_until_gone
-from tests.etcd.processes import SOON_S, event, start
-from tests.etcd.test_process import cluster
+from tests.etcd.processes import SOON_S, cluster, event, start
 from tests.waiting import until
 from trex_paxos.core.access import Grant
 from trex_paxos.runtime.process import REFUSED

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from tests.core.metadata.applied import member
-from tests.core.metadata.test_ring import change, dumb_moves, setting
+from tests.core.metadata.ring_changes import change, dumb_moves, setting
 from trex_paxos.core.metadata import balanced, ordered, ring
 from trex_paxos.core.metadata.ring import TOKEN_MAX, Range, Ring, member_tokens
 

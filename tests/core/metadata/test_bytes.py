@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from tests.core.metadata.applied import Log
-from tests.core.metadata.test_metadata import check
+from tests.core.metadata.checks import check
 from tests.core.records import decode_row
 from trex_paxos.core.access import RESERVED_PREFIX, Grant, why_denied
 from trex_paxos.core.metadata import commands

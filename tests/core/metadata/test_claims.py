@@ -9,7 +9,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as some
 
-from tests.core.metadata.test_metadata import check
+from tests.core.metadata.checks import check
 from tests.core.metadata.test_transactions import RAISED, Raised
 from tests.core.records import decode_row
 from trex_paxos.core.access import Grant, why_denied

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.metadata.applied import Log
-from tests.core.metadata.test_metadata import check
+from tests.core.metadata.checks import check
 from trex_paxos.core.access import PREFIXES_MAX, Grant, why_denied
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import (

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.core.metadata.test_metadata import check
+from tests.core.metadata.checks import check
 from trex_paxos.core.metadata import ordered
 from trex_paxos.core.metadata.commands import (
     BytesPut,

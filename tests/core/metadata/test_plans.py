@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.core.metadata.applied import member
-from tests.core.metadata.test_ring import change
+from tests.core.metadata.ring_changes import change
 from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPut, MemberJoin, encode_command
 from trex_paxos.core.metadata.plans import (
     KeptPlans,

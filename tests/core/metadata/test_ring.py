@@ -10,13 +10,13 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from tests.core.metadata.applied import member
+from tests.core.metadata.ring_changes import change, dumb_moves, setting
 from trex_paxos.core.metadata import ordered, ring
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered
 from trex_paxos.core.metadata.ring import (
     EMPTY_RING,
     TOKEN_MAX,
-    Move,
     Range,
     Ring,
     derived_tokens,
@@ -24,15 +24,6 @@ from trex_paxos.core.metadata.ring import (
     member_tokens,
     moves,
 )
-
-
-def change(old, new):
-    return Change("member", (new or old).id, old, new)
-
-
-def setting(key, value):
-    return Change("config", key, None, None if value is None else ConfigEntry(key, value, 9))
-
 
 # --- the dumb twin
 
@@ -73,22 +64,6 @@ def dumb_ranges(members, factor=3, spread="zone", per_weight=8):
         Range(start, end, dumb_replicas(members, end, factor, spread, per_weight))
         for start, end in zip(starts, ends, strict=True)
     ]
-
-
-def dumb_moves(before, after):
-    """Cell by cell between all boundaries of both."""
-    bounds = sorted({r.start for r in before} | {r.start for r in after})
-    found = []
-    for start, following in zip(bounds, [*bounds[1:], TOKEN_MAX + 1], strict=True):
-        old = next(r.replicas for r in before if r.start <= start <= r.end)
-        new = next(r.replicas for r in after if r.start <= start <= r.end)
-        if set(old) == set(new):
-            continue
-        if found and (found[-1].end + 1, found[-1].before, found[-1].after) == (start, old, new):
-            found[-1] = Move(found[-1].start, following - 1, old, new)
-        else:
-            found.append(Move(start, following - 1, old, new))
-    return found
 
 
 # --- tokens

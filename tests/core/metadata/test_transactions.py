@@ -12,7 +12,7 @@ from hypothesis import strategies as some
 from hypothesis.stateful import RuleBasedStateMachine, rule, run_state_machine_as_test
 
 from tests.core.metadata.applied import Log
-from tests.core.metadata.test_metadata import check
+from tests.core.metadata.checks import check
 from trex_paxos.core.access import Grant, why_denied
 from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld
 from trex_paxos.core.metadata import commands

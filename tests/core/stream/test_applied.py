@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from tests.core.stream.test_roster import FORGOTTEN_MS, SILENT_MS, report
+from tests.core.stream.reports import FORGOTTEN_MS, SILENT_MS, report
 from tests.work import Work
 from trex_paxos.core.metadata.awaited import awaited
 from trex_paxos.core.metadata.commands import Member, NodeState, with_node

@@ -9,11 +9,11 @@ from bisect import bisect_left
 import pytest
 from msgspec.structs import replace
 
+from tests.core.stream.reports import FORGOTTEN_MS, SILENT_MS, report
 from trex_paxos.core.stream.roster import (
     BEHIND_MS,
     DIGEST_BYTES,
     FORGET_INTERVALS,
-    FORGET_MS_MIN,
     LEFT_OUT_MS,
     LISTENERS_MAX,
     NAME_BYTES_MAX,
@@ -32,17 +32,6 @@ from trex_paxos.core.stream.roster import (
 )
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerReport
-
-SILENT_MS = SILENT_INTERVALS * REPORT_MS_MIN
-FORGOTTEN_MS = max(FORGET_MS_MIN, FORGET_INTERVALS * REPORT_MS_MIN)
-
-
-def report(
-    name="cache", instance=1, *, applied=10, tip=10, behind_ms=0, leaving=False, version="1"
-):
-    return ListenerReport(
-        name, instance, applied, applied, tip, behind_ms, True, 0, 0, 0, 0, 1, version, leaving
-    )
 
 
 class Reports:

@@ -19,8 +19,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import LocalCluster, all_config, config_of, put
-from tests.voters.storage.journals import CLUSTER, VOTER
-from tests.voters.storage.test_journal import Writer, wait_for_spare
+from tests.voters.storage.journals import CLUSTER, VOTER, Writer, wait_for_spare
 from trex_paxos.core.paxos.state import PromiseRecord
 from trex_paxos.core.wire.messages import Ballot
 from trex_paxos.voters.driver.driver import open_driver

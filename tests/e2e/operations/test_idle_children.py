@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd.processes import SOON_S, event, start
-from tests.etcd.test_process import client, cluster, ports, put
+from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start
 from tests.waiting import until
 from trex_paxos.core.access import Grant
 

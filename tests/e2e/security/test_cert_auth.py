@@ -11,10 +11,9 @@ import pytest
 
 from tests.command import trex_user
 from tests.company import Issued
-from tests.e2e.security.test_rights_end import COMPANY, TOKEN, Site
+from tests.e2e.security.sites import COMPANY, TOKEN, Site
 from tests.e2e.security.ways import method_named
-from tests.etcd.processes import SOON_S
-from tests.etcd.test_process import cluster, ports  # noqa: F401
+from tests.etcd.processes import SOON_S, cluster, ports  # noqa: F401
 from trex_paxos.runtime.http.users import read_users
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

@@ -12,7 +12,7 @@ from contextlib import suppress
 import anyio
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.e2e.harness import config_of, start
 from tests.e2e.security.test_security import SOON_S, in_thread, trex
 from tests.releases import SECOND, check_out, environment_of

@@ -28,7 +28,7 @@ from tests.e2e.security import ways
 from tests.e2e.security.ways import Caller, Target, answer_of
 from tests.e2e.security.zones import Zones
 from tests.etcd.processes import event, start
-from tests.etcd.test_process import until
+from tests.waiting import until
 from trex_paxos import connect_service_blocking
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.metadata.commands import GRANTED, LEASE_TTL_MS_MAX, ClaimPut

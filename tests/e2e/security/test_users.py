@@ -10,8 +10,8 @@ import httpx
 import pytest
 
 from tests.command import trex_user
-from tests.etcd.processes import SOON_S, event, start
-from tests.etcd.test_process import client, cluster, ports, put, until  # noqa: F401
+from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 

@@ -16,8 +16,8 @@ import httpx
 import pytest
 
 from tests.etcd.processes import SOON_S
-from tests.etcd.test_process import until
 from tests.network import own_network
+from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.local import Child, LocalCluster

@@ -12,7 +12,7 @@ import aetcd
 import anyio.to_thread
 import pytest
 
-from tests.dashboard.cli.test_cli import Ran
+from tests.command import Ran
 from tests.etcd.here import PATIENT_S, Here, open_here
 from trex_paxos import open_listener, open_voter
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, open_endpoint

@@ -8,8 +8,8 @@ import subprocess
 import grpc
 import pytest
 
+from tests.etcd.wire.raw_http import http
 from tests.etcd.wire.served import SOON_S, Stage, channel_to, staged, stub, until
-from tests.etcd.wire.test_gateway import http
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 
 ALL = '"key": "AA==", "range_end": "AA=="'

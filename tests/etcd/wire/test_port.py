@@ -9,8 +9,8 @@ import anyio
 import pytest
 
 from tests.credentials import papers
+from tests.etcd.wire.raw_http import http
 from tests.etcd.wire.served import PREFACE, Raw, connected, raw, staged, until
-from tests.etcd.wire.test_gateway import http
 from tests.listeners.backbone import make_cluster
 from trex_paxos.listeners.etcd.wire import port
 from trex_paxos.listeners.etcd.wire.messages import RangeResponse

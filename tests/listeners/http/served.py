@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from tests.credentials import folder, issue, papers
-from tests.listeners.backbone import Backbone, make_cluster
+from tests.listeners.backbone import Backbone, backbone
 from tests.listeners.web import Web
 from tests.listeners.web import listening as listening_on_loopback
 from tests.listeners.workload import engine
@@ -23,6 +23,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 
+__all__ = ["backbone"]
 DEADLINE_S = 60
 TOKEN = "t0ken-of-sixteen-characters"
 APP = Grant("sight-app", "writer", ("app/",), ("pub/",))
@@ -63,14 +64,6 @@ async def serving(
             if heard:
                 await listener.wait_applied(backbone.tip, DEADLINE_S)
             yield Here(backbone, listener, Web(path))
-
-
-@pytest.fixture
-async def backbone():
-    made = Backbone(make_cluster())
-    async with made.serving(heartbeat_s=0.03):
-        yield made
-    made.close()
 
 
 @pytest.fixture

@@ -32,7 +32,7 @@ from tests.e2e.harness import wait_until_gone
 from tests.impatient import impatient
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.http.served import TOKEN, token_file
-from tests.listeners.test_main import _cluster_file, _process, credentials
+from tests.listeners.processes import credentials, listener_process, write_cluster_file
 from tests.listeners.web import Web, listening
 from tests.listeners.workload import put
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
@@ -451,7 +451,10 @@ async def test_for_one_connection_too_many_the_longest_idle_one_goes(serving, mo
 async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, tmp_path):
     path = tmp_path / "http"
     web = Web(path)
-    async with _process(backbone, tmp_path, TREX_LISTENER_HTTP=f"unix:{path}") as (process, until):
+    async with listener_process(backbone, tmp_path, TREX_LISTENER_HTTP=f"unix:{path}") as (
+        process,
+        until,
+    ):
         ready = await until("listener.http.ready")
         assert path.stat().st_mode & 0o777 == 0o600
         answer = await web.sql(
@@ -468,7 +471,10 @@ async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, 
         process.kill()
         await process.wait()
         assert wait_until_gone([ready["pid"]], DEADLINE_S) == []
-    async with _process(backbone, tmp_path, TREX_LISTENER_HTTP=f"unix:{path}") as (process, until):
+    async with listener_process(backbone, tmp_path, TREX_LISTENER_HTTP=f"unix:{path}") as (
+        process,
+        until,
+    ):
         ready = await until("listener.http.ready")  # the socket that was left is no obstacle
         process.terminate()
         assert await process.wait() == 0
@@ -549,7 +555,7 @@ class Bound:
 
 @pytest.mark.slow
 async def test_a_port_that_is_taken_is_one_line(backbone, tmp_path):
-    file = _cluster_file(backbone, tmp_path)
+    file = write_cluster_file(backbone, tmp_path)
     with listening() as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         run = ("run", "--name", "x", "--dir", tmp_path / "x", "--http", address)

@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from tests.core.stream.test_roster import report
+from tests.core.stream.reports import report
 from tests.listeners.backbone import BALLOT, DIGEST
 from trex_paxos.core.stream.roster import Roster, mean_interval_ms
 from trex_paxos.core.wire.messages import StreamTip

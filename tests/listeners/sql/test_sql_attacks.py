@@ -21,8 +21,8 @@ import pytest
 import trex_paxos.listeners.sql.queries
 from tests.conftest import ROOT
 from tests.listeners.backbone import Backbone, make_cluster
+from tests.listeners.processes import listener_process, sql_socket
 from tests.listeners.sql.test_sql import Service
-from tests.listeners.test_main import _process, _socket
 from tests.listeners.workload import put
 from trex_paxos.listeners.sql.queries import (
     DEADLINE_MS_MAX,
@@ -188,7 +188,7 @@ class Prey:
     def __init__(self, backbone: Backbone, process, folder: Path) -> None:
         self.backbone = backbone
         self.process = process
-        self.path = _socket(folder)
+        self.path = sql_socket(folder)
         self.attacks = 0
         self.refused = 0
 
@@ -237,7 +237,7 @@ class Prey:
 @pytest.fixture
 async def prey(backbone, tmp_path):
     backbone.append(put("config/one", "first"))
-    async with _process(backbone, tmp_path, HOME=str(tmp_path)) as (process, _):
+    async with listener_process(backbone, tmp_path, HOME=str(tmp_path)) as (process, _):
         yield Prey(backbone, process, tmp_path)
 
 

@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
-from tests.listeners.store.test_level_4 import some
+from tests.listeners.store.reading import some
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.eras import first_eras
 from trex_paxos.core.metadata.commands import LevelRaise

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-import shutil
 
 import pytest
 
 from tests.listeners.feed import GENESIS, Feed
-from tests.listeners.store.reading import opened
+from tests.listeners.store.reading import KEYS, assert_survives_a_crash, opened, rows, some
 from trex_paxos.core.metadata.commands import ConfigPut, LeaseGrant, LevelRaise
-from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.kv.commands import (
     TTL_S_MAX,
     KvCompact,
@@ -23,34 +21,6 @@ from trex_paxos.core.metadata.kv.commands import (
 from trex_paxos.listeners.store import database
 
 pytestmark = pytest.mark.slow
-KEYS = (b"a", b"b", b"a\0b", b"\xff\0", b"k1")
-
-
-def rows(store, sql):
-    with store.connect() as connection:
-        return connection.execute(sql).fetchall()
-
-
-def assert_survives_a_crash(folder, feed):
-    """A copy of the open store, with its write-ahead log, has the state of ``feed``."""
-    copy = shutil.copytree(folder, folder.with_name(f"copy-{feed.slot}"))
-    with opened(copy) as store:
-        assert [*state_chunks(store.load().metadata)] == [*state_chunks(feed.metadata)]
-
-
-def some(feed):
-    draw = feed.random
-    key, alias = draw.choice(KEYS), draw.choice((7, -1, -(1 << 63), feed.slot + 1))
-    commands = (
-        KvPut(key, draw.choice((b"", b"text", b"\xfe"))),
-        KvPut(key, b"leased", 7),
-        KvTxn((), (KvPut(key, b"x"), KvDelete(draw.choice(KEYS)))),
-        KvGrant(TTL_S_MAX, alias),
-        KvRevoke(alias),
-        KvCompact(feed.metadata.revision),
-        ConfigPut("a", "older command"),
-    )
-    return feed.command(draw.choice(commands))
 
 
 def shown(state):

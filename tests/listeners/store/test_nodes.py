@@ -10,8 +10,7 @@ from msgspec.structs import asdict, astuple
 
 from tests.listeners.feed import GENESIS
 from tests.listeners.nodes import NOW_MS, NodeFeed
-from tests.listeners.store.reading import opened, run
-from tests.listeners.store.test_level_4 import assert_survives_a_crash, rows
+from tests.listeners.store.reading import assert_survives_a_crash, opened, rows, run
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     ConfigPut,

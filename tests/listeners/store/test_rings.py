@@ -7,8 +7,7 @@ import shutil
 import pytest
 
 from tests.listeners.feed import GENESIS, Feed
-from tests.listeners.store.reading import opened, run
-from tests.listeners.store.test_level_4 import rows
+from tests.listeners.store.reading import opened, rows, run
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     ConfigPut,

@@ -7,11 +7,10 @@ from contextlib import closing
 import duckdb
 import pytest
 
-from tests.core.test_replica import FIRST, OPEN, START, run_of
+from tests.core.runs import FIRST, OPEN, START, run_of
 from tests.core.test_who import LONGEST, raised, sent
 from tests.listeners.feed import CLUSTER_ID, GENESIS
-from tests.listeners.store.reading import opened
-from tests.listeners.store.test_level_4 import rows
+from tests.listeners.store.reading import opened, rows
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.dashboard.tui.key_history import _PREVIEW, _VERSIONS

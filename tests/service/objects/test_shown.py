@@ -10,12 +10,12 @@ from decimal import Decimal
 
 import pytest
 
+from tests.service.dumping import dumped, faults, started
 from tests.service.groups import BUCKET, KEY
 from tests.service.local import Local
 from tests.service.objects.holding import holding
 from tests.service.objects.test_buckets import Halls, group
 from tests.service.objects.test_graphs import VALUES, Node
-from tests.service.test_dumps import dumped, faults, started
 from trex_paxos.service import bucket_of, command
 
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.voters.archive.test_archive import scene
+from tests.voters.archive.scenes import scene
 from trex_paxos.voters.archive import answers, chunk_cache
 
 CHUNK = (b"before", (b"value",) * chunk_cache.KEPT_SLOTS_MIN, b"after")

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.voters.archive.test_archive import SIGNER, play, scene
+from tests.voters.archive.scenes import SIGNER, play, scene
 from trex_paxos.core.wire.messages import (
     RUN_BYTES_MAX,
     AskOther,

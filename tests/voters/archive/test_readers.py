@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.voters.archive.test_archive import WHO, Follower, Scene, play, scene
+from tests.voters.archive.scenes import WHO, Follower, Scene, play, scene
 from tests.voters.storage.journals import VOTER
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import (

@@ -12,7 +12,7 @@ import anyio.lowlevel
 import msgspec
 import pytest
 
-from tests.core.stream.test_roster import report
+from tests.core.stream.reports import report
 from tests.credentials import folder
 from tests.voters import chaos
 from tests.voters.client.clients import (

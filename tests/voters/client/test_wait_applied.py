@@ -8,7 +8,7 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from tests.core.stream.test_roster import report
+from tests.core.stream.reports import report
 from tests.credentials import folder
 from tests.voters.client.clients import client_of, wait_long_for_answers
 from tests.voters.client.test_plans import Asker

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 from tests.credentials import papers
-from tests.voters.archive.test_archive import CLUSTER, CONFIG, WHO
+from tests.voters.archive.scenes import CONFIG, WHO
+from tests.voters.storage.journals import CLUSTER
 from trex_paxos.core.wire.frames import Channel, Framer
 from trex_paxos.core.wire.messages import Answer
 from trex_paxos.voters.driver.connection import _Link

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.core.test_replica import BALLOT, OPEN, START, outcomes
+from tests.core.runs import BALLOT, OPEN, START, outcomes
 from tests.core.test_who import PUT, raised
 from tests.credentials import issue, stream_ring
 from tests.voters.net.test_clients import desk

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tests.service.groups import BUCKET, KEY, LocalGroup, cut
 from tests.service.local import Local
 from tests.voters.here import SOON_S
-from tests.voters.server.test_publisher import (
+from tests.voters.server.streams import (
     BALLOT,
     DIGEST,
     WORST_BALLOT,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import threading
 import time
 import zlib
@@ -14,8 +13,18 @@ from pathlib import Path
 import pytest
 
 import trex_paxos.voters.storage.journal
-from tests.voters.storage.journals import BALLOT, CLUSTER, VOTER, fold, small_journal, value
-from trex_paxos.core.chain import chain_run
+from tests.voters.storage.journals import (
+    BALLOT,
+    CLUSTER,
+    SEGMENT_BYTES,
+    VOTER,
+    Writer,
+    await_batch,
+    fold,
+    small_journal,
+    value,
+    wait_for_spare,
+)
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
     FixedRecord,
@@ -52,43 +61,6 @@ from trex_paxos.voters.storage.segments import (
 )
 
 OTHER_CLUSTER = bytes(range(2, 18))
-SEGMENT_BYTES = 1 << 16
-
-
-class Writer:
-    """A voter that accepts and fixes one slot after the other in a real journal."""
-
-    def __init__(self, journal: Journal) -> None:
-        self.journal = journal
-        state = first_state(CLUSTER)
-        for after, _ in journal.replay(state):
-            state = after
-        self.state = self.recovered = state
-        self.identity = journal.start(state)
-
-    def records(self, slots: int, size: int = 20) -> tuple[Record, ...]:
-        first = self.state.fixed + 1
-        values = tuple(value(slot, size) for slot in range(first, first + slots))
-        chain = chain_run(self.state.chain, first, values)[-1]
-        return AcceptRecord(BALLOT, first, values), FixedRecord(first + slots - 1, chain)
-
-    def submit(self, *records: Record) -> int:
-        self.state = fold(self.state, records)
-        self.journal.append(records)
-        return self.journal.submit(self.state)
-
-    def commit(self, *records: Record) -> None:
-        """Submit and wait for the sync."""
-        await_batch(self.journal, self.submit(*records))
-
-    def fix(self, slots: int = 1, size: int = 20) -> None:
-        self.commit(*self.records(slots, size))
-
-
-def await_batch(journal: Journal, batch: int) -> None:
-    while journal.completed() < batch:
-        ready, _, _ = select.select([journal.wakeup_fd], [], [], 20)
-        assert ready, f"batch {batch} was never reported"
 
 
 @pytest.fixture
@@ -908,12 +880,6 @@ def test_a_failed_write_or_sync_ends_the_journal_for_good(directory: Path, fault
     again = Writer(opened(directory))
     assert again.recovered.fixed >= durable.fixed
     again.journal.close()
-
-
-def wait_for_spare(journal: Journal) -> None:
-    """Wait for the keeper thread to have prepared the next segment."""
-    with journal._changed:
-        assert journal._changed.wait_for(lambda: journal._next_fd >= 0, 20)
 
 
 class FullDisk(Disk):

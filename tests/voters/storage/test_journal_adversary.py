@@ -30,9 +30,7 @@ from tests.adversary.journal import (
     run,
     sector_cases,
 )
-from tests.voters.storage.journals import CLUSTER, VOTER
-from tests.voters.storage.test_journal import Writer
-from tests.voters.storage.test_snapshots import GENESIS
+from tests.voters.storage.journals import CLUSTER, GENESIS, VOTER, Writer
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.paxos.state import State, first_state
 from trex_paxos.core.sessions import NO_SESSIONS

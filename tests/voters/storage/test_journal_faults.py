@@ -17,9 +17,16 @@ from typing import Any
 import pytest
 
 import trex_paxos.voters.storage.disk
-from tests.voters.storage.journals import BALLOT, CLUSTER, VOTER, fold, value
-from tests.voters.storage.test_journal import Writer, wait_for_spare
-from tests.voters.storage.test_snapshots import pieces
+from tests.voters.storage.journals import (
+    BALLOT,
+    CLUSTER,
+    VOTER,
+    Writer,
+    fold,
+    pieces,
+    value,
+    wait_for_spare,
+)
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record, State, first_state
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
 from trex_paxos.runtime import durable, portable

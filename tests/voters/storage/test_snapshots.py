@@ -4,22 +4,16 @@ from __future__ import annotations
 
 import errno
 import hashlib
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.voters.storage.journals import GENESIS, pieces
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import SnapshotError, encode_snapshot
-from trex_paxos.core.wire.messages import Genesis, SnapshotOffer
+from trex_paxos.core.wire.messages import SnapshotOffer
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name, snapshot_slots
-
-GENESIS = Genesis((1, 2, 3), (7, 8, 9))
-
-
-def pieces(slot: int, size: int = 200_000) -> Iterator[bytes]:
-    return encode_snapshot(slot, bytes([slot % 256]) * 32, GENESIS, NO_SESSIONS, [b"m" * size])
 
 
 def offer_of(slot: int) -> tuple[SnapshotOffer, bytes]:

@@ -9,8 +9,8 @@ import pytest
 from hyperframe import frame as frames
 
 from tests.credentials import papers
+from tests.etcd.wire.raw_http import CREATED, WATCH_ONE
 from tests.etcd.wire.served import raw, staged, until
-from tests.etcd.wire.test_gateway import CREATED, WATCH_ONE
 from tests.listeners.backbone import make_cluster
 from trex_paxos.core.credentials import CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
