@@ -178,8 +178,9 @@ up: from whom, to whom, how much of the ring (a part that two members must copy 
 from members to others while you looked. TRex says who must copy what; copying is the members' task.
 
 ## The table
-**share** of the ring of which it is the first owner, in so many **ranges**; **copies** counts all
-it keeps, so it adds up to the replication factor. For nodes that column is called **stores**.
+**share** is the part of the ring of which the member is the first owner, and **ranges** is the
+number of ranges in that part. **copies** is the part of which it keeps any copy, so that column
+adds up to the replication factor. For nodes it is called **stores**.
 **lease**: the member leaves by itself if that lease expires. A node goes down instead.
 
 ## Keys

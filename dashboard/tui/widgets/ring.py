@@ -285,7 +285,7 @@ def legend(
         lines[-1] += [(letter, style), (label, "")]
         used += 1 + len(label)
     if not crowded(placement, width, height):
-        lines.append([("A owner · 1 zone · ● owns · ○ copy", "dim")])
+        lines.append([("A ● first owner · ○ copy · 1 zone", "dim")])
     return tuple(tuple(line) for line in lines if line)
 
 
