@@ -32,6 +32,7 @@ from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.acceptor import GOODBYE_S, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError, address_of, server_socket
+from trex_paxos.runtime.net.tls_streams import close_once
 from trex_paxos.voters.config import StartError
 
 STRANGER_S_MAX: Final = 10.0
@@ -215,7 +216,7 @@ class FrameConnection(asyncio.Protocol):
     def dismiss(self, reason: str) -> None:
         """Like :meth:`close`, but first send written data if that needs no waiting."""
         if self._end(reason):
-            self.transport.close()
+            close_once(self.transport)
 
     def _end(self, reason: str) -> bool:
         if not self.open:
@@ -376,7 +377,7 @@ class FrameServer:
             await acceptor.aclose()
         for connection in self.all_connections():
             connection.open = False
-            connection.transport.close()
+            close_once(connection.transport)
         with suppress(TimeoutError):
             async with asyncio.timeout(GOODBYE_S):
                 while self.all_connections():

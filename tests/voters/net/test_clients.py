@@ -737,3 +737,20 @@ async def test_the_newest_of_a_crowd_is_served_early_and_who_has_given_up_never(
     await desk.until(lambda: len(served) + desk.counted["client.tls_unfinished"] == 40)
     assert served[:2] == [waiting[0], waiting[-1]]
     assert sorted(served) == sorted(waiting)
+
+
+async def test_a_stop_ends_a_dismissed_connection_whose_client_never_says_goodbye(
+    desk, monkeypatch
+):
+    monkeypatch.setattr(frame_server, "GOODBYE_S", 0)
+    client = await desk.connect()
+    await desk.until(lambda: desk.gateway.connections)
+    await until_async(lambda: not desk.gateway._acceptor.new, SOON_S)
+    raw = client.writer.transport._ssl_protocol._transport
+    raw.pause_reading()  # or asyncio answers the goodbye by itself
+    (connection,) = desk.gateway.connections
+    connection.dismiss("revoked")
+    await desk.gateway.aclose()
+    await asyncio.sleep(0)  # asyncio reports an abort in the next turn of the loop
+    await asyncio.sleep(0)
+    assert not desk.gateway.all_connections()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import anyio
@@ -111,7 +111,8 @@ class Connection(H11Protocol):
     def abort(self) -> None:
         """Close the connection at once."""
         self.connections.discard(self)  # or several new ones would all evict this one
-        self.transport.abort()
+        with suppress(AttributeError):  # uvicorn may have closed it twice: see close_once
+            self.transport.abort()
 
     @contextmanager
     def answering(self) -> Iterator[None]:

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from email.utils import formatdate
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import anyio
 from starlette.types import ASGIApp
@@ -128,4 +128,4 @@ async def serving(
                     await asyncio.wait(state.tasks, timeout=STOP_S)
         finally:
             for connection in tuple(state.connections):
-                connection.transport.abort()
+                cast("Connection", connection).abort()

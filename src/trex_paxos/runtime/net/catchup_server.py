@@ -18,6 +18,7 @@ from trex_paxos.core.wire.frames import FrameError
 from trex_paxos.core.wire.messages import CatchupMessage
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.catchup_requests import read_request
+from trex_paxos.runtime.net.tls_streams import close_once
 
 
 @dataclass(eq=False, slots=True)
@@ -87,7 +88,7 @@ async def serve_connection(
         service.io_failed(error)
     finally:
         if graceful and not writer.transport.get_write_buffer_size():
-            writer.close()
+            close_once(writer.transport)
         else:
             writer.transport.abort()
         with suppress(OSError):

@@ -1,4 +1,4 @@
-"""Opening a TLS connection as a pair of asyncio streams."""
+"""Opening a TLS connection as a pair of asyncio streams, and closing one."""
 
 from __future__ import annotations
 
@@ -27,3 +27,13 @@ async def open_tls(
             made.pop().transport.abort()
         raise
     return reader, made.pop()
+
+
+def close_once(transport: asyncio.BaseTransport) -> None:
+    """Begin to close ``transport``, unless this end or the other has begun that.
+
+    At a second ``close()``, asyncio's TLS transport forgets its connection. A later ``abort()``
+    then does nothing, or raises ``AttributeError`` on Debian 12's Python 3.11.2.
+    """
+    if not transport.is_closing():
+        transport.close()
