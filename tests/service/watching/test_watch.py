@@ -298,8 +298,10 @@ class Probe:
         time.time()
 
     @command
-    def collect(self) -> None:
+    def collect(self, is_long: bool) -> None:
         gc.collect(0)
+        if is_long:
+            self.spin()
 
     @command
     def spin(self) -> None:
@@ -331,11 +333,13 @@ def test_a_fault_of_the_watch_does_not_reach_the_command(monkeypatch, part):
     assert sys.getprofile() is None
 
 
-def test_what_the_garbage_collector_runs_is_not_the_commands():
+@pytest.mark.parametrize("is_long", [False, True])
+def test_what_the_garbage_collector_runs_is_not_the_commands(is_long):
+    """After a call that is too long to watch, the text of the functions that ran is searched."""
     local = Local(Probe)
     gc.callbacks.append(lambda *_: time.time())
     try:
-        local("collect")
+        local("collect", is_long)
     finally:
         gc.callbacks.pop()
     assert not local.machine.notices.texts

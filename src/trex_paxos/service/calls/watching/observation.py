@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from trex_paxos.service.calls.watching import sources
 from trex_paxos.service.calls.watching.cutoff import CUTOFF
-from trex_paxos.service.calls.watching.places import SourceUse, is_own, use_at
+from trex_paxos.service.calls.watching.places import SourceUse, commands_stack, is_own, use_at
 from trex_paxos.service.calls.watching.sources import ValueSource
 from trex_paxos.service.definition.context import calls_left
 
@@ -101,11 +101,15 @@ class CallObservation:
             self.uses.add(use)
 
     def _on_new_code(self, frame: FrameType) -> None:
-        code = self._codes[id(frame.f_code)] = frame.f_code
+        code = frame.f_code
         if is_own(frame, self._package):
+            self._events_left -= _LOOK_EVENTS
+            if commands_stack(frame) is None:
+                return  # the command itself may still call it
             self.own_code.append((code, frame.f_globals))
         elif self._numpy_position and not self._numpy_use and "random" in str(code.co_names):
             self._numpy_use = self._use_at(frame, _NUMPY)
+        self._codes[id(code)] = code
 
     def _on_native(self, frame: FrameType, function: Any) -> None:  # noqa: ANN401
         name, owner = function.__name__, function.__self__

@@ -46,18 +46,24 @@ def is_own(frame: FrameType, package: str) -> bool:
     return its == package or not (is_installed or its == "trex_paxos" or _is_standard(frame))
 
 
-def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | None:
-    """The use of ``source`` by ``frame``; None if it is exempt, or TRex's own."""
-    if frame.f_globals.get("__name__") in _TIMING_ITSELF or _is_seed_to_replace(frame):
-        return None
-    stack: list[FrameType] = []  # from the inside out
+def commands_stack(frame: FrameType) -> list[FrameType] | None:
+    """The frames from ``frame`` out to the command; None if one of them is exempt."""
+    stack: list[FrameType] = []
     caller: FrameType | None = frame
     while caller is not None and _package_of(caller) != "trex_paxos":
         if _is_exempt(caller):
             return None
         stack.append(caller)
         caller = caller.f_back
-    if all(map(_is_standard, stack)):
+    return stack
+
+
+def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | None:
+    """The use of ``source`` by ``frame``; None if it is exempt, or TRex's own."""
+    if frame.f_globals.get("__name__") in _TIMING_ITSELF or _is_seed_to_replace(frame):
+        return None
+    stack = commands_stack(frame)
+    if stack is None or all(map(_is_standard, stack)):
         return None
     own = next((each for each in stack if is_own(each, package)), stack[-1])
     called = stack[: stack.index(own)]
