@@ -242,5 +242,6 @@ def test_real_groups_keep_both_rules_with_parts_init_and_snapshots(monkeypatch):
 
 
 @pytest.mark.long
-def test_real_groups_keep_them_for_many_seeds(monkeypatch):
-    check_runs(range(12, 300), monkeypatch)
+@pytest.mark.parametrize("first", range(12, 300, 48))
+def test_real_groups_keep_them_for_many_seeds(monkeypatch, first):
+    check_runs(range(first, first + 48), monkeypatch)
