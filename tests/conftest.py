@@ -46,12 +46,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register a marker, and restore Ctrl-C: background jobs and their children ignore it."""
+    """Register a marker, and restore the signals that background jobs and ``nohup`` ignore: the
+    processes of the tests would inherit that."""
     config.addinivalue_line("markers", "computes: never waits, so load alone makes it long")
     if config.getoption("--without-immutables"):
         sys.modules["immutables"] = None  # type: ignore[assignment] # an import of it then fails
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)  # a child inherits no handler
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

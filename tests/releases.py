@@ -22,8 +22,13 @@ def check_out(commit: str, folder: Path) -> Path:
     if archive.returncode:
         pytest.skip(f"this clone has no commit {commit}: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
+        unpack(files, folder)
     return folder
+
+
+def unpack(archive: tarfile.TarFile, folder: Path) -> None:
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+    archive.extractall(folder)
 
 
 def environment_of(checkout: Path) -> dict[str, str]:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.releases import unpack
+
 ROOT = Path(__file__).parent.parent
 FOLDERS = {
     "core": "trex_core",
@@ -72,8 +74,7 @@ def test_a_wheel_is_whole_without_links(without_links):
 
 def test_a_source_archive_is_whole_without_links(without_links, tmp_path):
     with tarfile.open(built("sdist", without_links)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-        archive.extractall(tmp_path / "unpacked")
+        unpack(archive, tmp_path / "unpacked")
     (unpacked,) = (tmp_path / "unpacked").iterdir()
     assert missing_in(built("wheel", unpacked)) == set()
 

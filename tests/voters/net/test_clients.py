@@ -743,11 +743,11 @@ async def test_a_stop_ends_a_dismissed_connection_whose_client_never_says_goodby
     desk, monkeypatch
 ):
     monkeypatch.setattr(frame_server, "GOODBYE_S", 0)
-    client = await desk.connect()
+    entry, context = desk.cluster.voter(1), papers(desk.cluster, "admin").client
+    plain = socket.create_connection((entry.host, entry.client_port), SOON_S)
+    desk.stack.enter_context(await asyncio.to_thread(context.wrap_socket, plain))
     await desk.until(lambda: desk.gateway.connections)
     await until_async(lambda: not desk.gateway._acceptor.new, SOON_S)
-    raw = client.writer.transport._ssl_protocol._transport
-    raw.pause_reading()  # or asyncio answers the goodbye by itself
     (connection,) = desk.gateway.connections
     connection.dismiss("revoked")
     await desk.gateway.aclose()
