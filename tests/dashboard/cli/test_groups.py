@@ -84,8 +84,8 @@ def test_a_group_that_fails_hides_no_other_and_decides_the_exit_code(pair, tmp_p
     assert (said.code, [row["group"] for row in said.rows if row["writes"]]) == (4, files(a))
     assert said.err == f"trex: Problems in 1 of 2 groups: {b.config_path}\n"
     assert trex("status", *wrong, "--deadline", 0.1).code == 4
-    # A voter's first snapshot starts a process for its trial, which a short deadline may not allow.
-    assert trex("snapshot", "--config", a.config_path).code == 0
+    # The first backup waits for new processes, which a short deadline may not allow.
+    assert trex("snapshot", "save", "first", "--config", a.config_path).code == 0
     said = trex("snapshot", "save", "set", *named(b, a), "--deadline", 8, "--json")
     assert said.code == 4 and "lacks their backups" in said.err and "error" in said.rows[0]
     assert "error" not in said.rows[1], said.err
