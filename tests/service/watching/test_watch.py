@@ -14,6 +14,7 @@ from tests.service.local import Local
 from trex_paxos.core.metadata.calls import Returned
 from trex_paxos.service import ServiceError, command
 from trex_paxos.service.calls.watching import observation, watch
+from trex_paxos.service.calls.watching.observation import EVENTS_MAX
 
 HEAD = """\
 import copy, dataclasses, functools, logging, os, random, secrets, sqlite3, time, uuid
@@ -300,8 +301,8 @@ class Probe:
     @command
     def collect(self, is_long: bool) -> None:
         gc.collect(0)
-        if is_long:
-            self.spin()
+        for number in range(EVENTS_MAX if is_long else 0):
+            abs(number)
 
     @command
     def spin(self) -> None:
