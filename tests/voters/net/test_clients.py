@@ -739,10 +739,8 @@ async def test_the_newest_of_a_crowd_is_served_early_and_who_has_given_up_never(
     assert sorted(served) == sorted(waiting)
 
 
-async def test_a_stop_ends_a_dismissed_connection_whose_client_never_says_goodbye(
-    desk, monkeypatch
-):
-    monkeypatch.setattr(frame_server, "GOODBYE_S", 0)
+async def test_a_stop_ends_a_dismissed_connection_whose_client_never_says_goodbye(desk):
+    desk.gateway._acceptor._goodbye_s = 3600  # or asyncio's own timeout would end it
     entry, context = desk.cluster.voter(1), papers(desk.cluster, "admin").client
     plain = socket.create_connection((entry.host, entry.client_port), SOON_S)
     desk.stack.enter_context(await asyncio.to_thread(context.wrap_socket, plain))
@@ -751,6 +749,5 @@ async def test_a_stop_ends_a_dismissed_connection_whose_client_never_says_goodby
     (connection,) = desk.gateway.connections
     connection.dismiss("revoked")
     await desk.gateway.aclose()
-    await asyncio.sleep(0)  # asyncio reports an abort in the next turn of the loop
-    await asyncio.sleep(0)
+    await desk.until_gone()
     assert not desk.gateway.all_connections()
