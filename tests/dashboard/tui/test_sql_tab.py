@@ -4,7 +4,6 @@ never passes control characters in a value to the terminal."""
 from __future__ import annotations
 
 import random
-import re
 import stat
 import time
 from contextlib import asynccontextmanager
@@ -519,8 +518,7 @@ async def test_a_query_ends_at_its_deadline(tmp_path, monkeypatch):
     monkeypatch.setattr(pane_module, "DEADLINE_S", 0.3)
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask(ENDLESS)
-        left_ms = re.search(r"not done in (\d+) ms", " ".join(at.words.split()))[1]
-        assert int(left_ms) <= 300  # the wait for the store comes off it
+        assert "not done in 300 ms" in " ".join(at.words.split())
         assert "Narrow it down" in " ".join(at.words.split())
 
 
