@@ -110,7 +110,7 @@ KNOWN = {
     "src/trex_paxos/service/shards/machine.py": "shards.",
     "src/trex_paxos/service/dumps/checking.py": "dumps.load",
     "src/trex_paxos/service/dumps/dumping.py": "dumps.dump",
-    "voters/shards/groups.py": None,  # the result of a request, from a voter by TLS
+    "src/trex_paxos/service/shards/groups.py": None,  # the result of a request, from a voter by TLS
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/nodes/faults.py": "node.report",

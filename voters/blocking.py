@@ -31,9 +31,9 @@ from trex_paxos.runtime.aio.loop_thread import (
 )
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.runtime.http.binding import HttpOptions
+from trex_paxos.service.proxies import connect_service_blocking
 from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
-from trex_paxos.voters.client.proxies import connect_service_blocking
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.own_clients import ClientOptions, DriverOptions
 from trex_paxos.voters.server.startup import open_voter

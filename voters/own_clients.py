@@ -75,7 +75,7 @@ class OwnClients:
     ) -> AbstractAsyncContextManager[Any]:
         """As :func:`trex_paxos.connect_service`, with the credentials of this voter, and by default
         for its class. Name the class if a type checker is to know the proxy."""
-        from trex_paxos.voters.client.proxies import connect_service
+        from trex_paxos.service.proxies import connect_service
 
         return connect_service(service or self.service_class(), *self.access, **options)
 

@@ -40,8 +40,8 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.service import command, query
 from trex_paxos.service.definition.keys import bucket_of
-from trex_paxos.voters.shards.groups import ShardGroup, find_groups, open_groups
-from trex_paxos.voters.shards.mover import BucketProgress, Mover
+from trex_paxos.service.shards.groups import ShardGroup, find_groups, open_groups
+from trex_paxos.service.shards.mover import BucketProgress, Mover
 
 ABOUT = {"benchmark": "shards"}
 DEADLINE_S = 300.0

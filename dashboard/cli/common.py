@@ -19,8 +19,8 @@ import typer
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.service.shards.groups import GroupFile
     from trex_paxos.voters.client import Client
-    from trex_paxos.voters.shards.groups import GroupFile
 
 REFUSED: Final = 1
 USAGE: Final = 2
@@ -228,7 +228,7 @@ class Call(NamedTuple):
         """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
         from trex_paxos.core.cluster import ConfigError
         from trex_paxos.runtime.files import is_stream
-        from trex_paxos.voters.shards.groups import find_groups
+        from trex_paxos.service.shards.groups import find_groups
 
         for file in self.groups:
             if not (os.path.isfile(file) or is_stream(file)):  # noqa: PTH113 - it never raises

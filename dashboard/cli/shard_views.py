@@ -17,15 +17,15 @@ from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.dashboard.cli.common import Rows, say
 from trex_paxos.dashboard.fmt import plural, size, visible
-from trex_paxos.voters.driver.errors import TrexError
-from trex_paxos.voters.shards.groups import (
+from trex_paxos.service.shards.groups import (
     GroupFile,
     ShardGroup,
     newest,
     open_groups,
     why_unserved,
 )
-from trex_paxos.voters.shards.mover import BucketProgress, Mover
+from trex_paxos.service.shards.mover import BucketProgress, Mover
+from trex_paxos.voters.driver.errors import TrexError
 
 RANGES_SHOWN: Final = 6
 """A table shows this many ranges of a group. JSON has all."""

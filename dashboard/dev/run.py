@@ -166,9 +166,9 @@ class DevCluster(LocalCluster):
     async def _take_buckets(self) -> None:
         """Serve all buckets, unless this cluster is in a set of groups already."""
         from trex_paxos.core.machine import SERVICE_PREFIX
+        from trex_paxos.service.shards.groups import find_groups, open_groups
+        from trex_paxos.service.shards.mover import Mover
         from trex_paxos.voters.driver.errors import TrexError
-        from trex_paxos.voters.shards.groups import find_groups, open_groups
-        from trex_paxos.voters.shards.mover import Mover
 
         files = find_groups(self.config_path, self.credentials())
         async with open_groups(files, SERVICE_PREFIX, START_S) as groups:

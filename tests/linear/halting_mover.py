@@ -11,7 +11,7 @@ import sys
 
 from trex_paxos.commands import trex
 from trex_paxos.core.metadata.calls import BucketStep, encode_request
-from trex_paxos.voters.shards.mover import Mover
+from trex_paxos.service.shards.mover import Mover
 
 
 def main(step: str, moment: str) -> None:

@@ -9,9 +9,9 @@ import pytest
 from trex_paxos import connect_service
 from trex_paxos.listeners import BucketNotServedError
 from trex_paxos.service import bucket_of, command, query
+from trex_paxos.service.shards.groups import find_groups, open_groups
+from trex_paxos.service.shards.mover import Mover
 from trex_paxos.testing import NotDeterministic, check_deterministic, open_shards
-from trex_paxos.voters.shards.groups import find_groups, open_groups
-from trex_paxos.voters.shards.mover import Mover
 
 pytestmark = pytest.mark.slow
 

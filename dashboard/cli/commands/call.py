@@ -26,7 +26,7 @@ from trex_paxos.dashboard.cli.common import (
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.calls import MethodSummary
     from trex_paxos.core.wire.messages import Answer, Outcome
-    from trex_paxos.voters.shards.groups import ShardGroup
+    from trex_paxos.service.shards.groups import ShardGroup
 
 app = typer.Typer()
 
@@ -93,7 +93,7 @@ def call_(
     import anyio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
-    from trex_paxos.voters.shards.groups import open_groups
+    from trex_paxos.service.shards.groups import open_groups
 
     by_name = _by_name(named or [])
     if method is None and by_name:
@@ -140,8 +140,8 @@ async def _call(
     import msgspec
 
     from trex_paxos.core.metadata import calls
+    from trex_paxos.service.proxies import returned
     from trex_paxos.voters.client import Failed, Rejected
-    from trex_paxos.voters.client.proxies import returned
 
     ends = anyio.current_time() + call.deadline_s
     driver = (await _first_to_answer(groups)).driver
@@ -198,7 +198,7 @@ async def _send(
 
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.metadata.calls import Declined, decode_call_result, decode_request
-    from trex_paxos.voters.shards.router import Router
+    from trex_paxos.service.shards.router import Router
 
     if len(groups) == 1 and getattr(decode_request(request), "bucket", None) is None:
         send = groups[0].driver.submit if is_command else groups[0].driver.query

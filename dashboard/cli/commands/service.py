@@ -101,9 +101,9 @@ def _taken(call: Call, what: str = "a dump") -> list[Seed]:
     from trex_paxos.core.seed import decode_seed
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.service.shards.groups import open_groups
     from trex_paxos.voters.driver.driver import grant_held_by
     from trex_paxos.voters.driver.errors import TrexError, Unauthorized
-    from trex_paxos.voters.shards.groups import open_groups
 
     files, seeds = call.read_groups(), []
 
@@ -304,7 +304,7 @@ def _commands_of(call: Call) -> dict[str, dict[str, StoredCommand]]:
     from trex_paxos.core.machine import SERVICE_PREFIX
     from trex_paxos.core.metadata.calls import MethodSummary, ServiceDescribe, encode_request
     from trex_paxos.service.calls.origin import StoredCommand
-    from trex_paxos.voters.shards.groups import open_groups
+    from trex_paxos.service.shards.groups import open_groups
 
     found = {}
 

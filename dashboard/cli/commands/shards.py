@@ -24,8 +24,8 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.shards.groups import GroupFile
-    from trex_paxos.voters.shards.mover import Mover
+    from trex_paxos.service.shards.groups import GroupFile
+    from trex_paxos.service.shards.mover import Mover
 
 shards_app = typer.Typer()
 
@@ -215,9 +215,9 @@ def _run(
     from trex_paxos.core.machine import SERVICE_PREFIX
     from trex_paxos.dashboard.cli.shard_views import ProgressLine, ShardSurvey
     from trex_paxos.dashboard.fmt import plural
+    from trex_paxos.service.shards.groups import open_groups
+    from trex_paxos.service.shards.mover import Mover
     from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, Unavailable
-    from trex_paxos.voters.shards.groups import open_groups
-    from trex_paxos.voters.shards.mover import Mover
 
     progress = ProgressLine()
 

@@ -41,7 +41,9 @@ from trex_paxos.dashboard.dev.state_check import StateCheck
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.service.shards.machine import machine_for
+from trex_paxos.service.shards.mover import Mover
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.group import VoterGroup
@@ -53,8 +55,6 @@ from trex_paxos.voters.driver.errors import NoQuorum, Rejected
 from trex_paxos.voters.server.startup import open_voter
 from trex_paxos.voters.server.status import wall_ms
 from trex_paxos.voters.server.voter import Voter
-from trex_paxos.voters.shards.groups import find_groups, open_groups
-from trex_paxos.voters.shards.mover import Mover
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener

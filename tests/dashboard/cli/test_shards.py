@@ -21,8 +21,8 @@ from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli.shard_views import ProgressLine
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import bucket_of, command, query
+from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.testing import open_cluster_blocking, open_shards_blocking
-from trex_paxos.voters.shards.groups import find_groups, open_groups
 
 pytestmark = pytest.mark.slow
 ANN = bucket_of("ann")

@@ -6,7 +6,7 @@ ACCESS = "trex_core/access/roles.py"
 CALL = "dashboard/cli/commands/call.py"
 LEADERSHIP = "voters/server/leadership.py"
 LEVELS = "voters/server/admin/feature_levels.py"
-PROXIES = "voters/client/proxies.py"
+PROXIES = "src/trex_paxos/service/proxies.py"
 
 TEST_PROXIES = "voters/client/test_proxies.py::"
 TEST_LEVELS = "voters/server/test_service_levels.py::"
@@ -57,7 +57,7 @@ MUTANTS = (
     one(
         "call-to-any-machine",
         "a proxy sends nothing to a cluster with another machine",
-        "voters/shards/groups.py",
+        "src/trex_paxos/service/shards/groups.py",
         "in_flight_max, machine=machine)",
         "in_flight_max)",
         TEST_PROXIES + "test_a_cluster_with_another_machine_is_sent_nothing",

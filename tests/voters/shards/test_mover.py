@@ -13,9 +13,9 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.calls import ShardsInit
 from trex_paxos.service.calls.origin import Origin
 from trex_paxos.service.shards import machine as sharded
+from trex_paxos.service.shards.groups import find_groups, open_groups
+from trex_paxos.service.shards.mover import Mover
 from trex_paxos.voters.driver.errors import NoQuorum, Rejected, TrexError, Unauthorized, Unavailable
-from trex_paxos.voters.shards.groups import find_groups, open_groups
-from trex_paxos.voters.shards.mover import Mover
 
 pytestmark = pytest.mark.slow
 ANN = name_in(0)

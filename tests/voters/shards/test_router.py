@@ -23,15 +23,14 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.service import command
-from trex_paxos.voters.client import proxies
-from trex_paxos.voters.client.proxies import resolve_call
+from trex_paxos.service import command, proxies
+from trex_paxos.service.proxies import resolve_call
+from trex_paxos.service.shards import router
+from trex_paxos.service.shards.groups import find_groups
+from trex_paxos.service.shards.router import Router
 from trex_paxos.voters.driver import driver
 from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, Unauthorized, Unavailable
 from trex_paxos.voters.net.clients import ClientConnection
-from trex_paxos.voters.shards import router
-from trex_paxos.voters.shards.groups import find_groups
-from trex_paxos.voters.shards.router import Router
 
 pytestmark = pytest.mark.slow
 ANN, BOB = name_in(0), name_in(255)

@@ -1,1 +1,2 @@
-"""A sharded service: the rules by which buckets move, and the state machine of one group."""
+"""Sharded services: the rules by which buckets move, the machine of one group, and the client's
+side, which finds the groups, routes calls and moves buckets. Start with buckets.py."""

@@ -2,8 +2,8 @@
 
 from tests.mutants.tree import one
 
-MOVER = "voters/shards/mover.py"
-ROUTER = "voters/shards/router.py"
+MOVER = "src/trex_paxos/service/shards/mover.py"
+ROUTER = "src/trex_paxos/service/shards/router.py"
 
 TEST_MOVER = "voters/shards/test_mover.py::"
 TEST_ROUTER = "voters/shards/test_router.py::"

@@ -25,18 +25,18 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.logs import command_id
-from trex_paxos.voters.driver.deadlines import loop_time
-from trex_paxos.voters.driver.driver import check_usable, contact_of, reaches_no_voter
-from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
-from trex_paxos.voters.driver.pipeline import Ticket
-from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
-from trex_paxos.voters.shards.groups import (
+from trex_paxos.service.shards.groups import (
     ShardGroup,
     all_of,
     check_together,
     newest,
     why_unserved,
 )
+from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.driver import check_usable, contact_of, reaches_no_voter
+from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
+from trex_paxos.voters.driver.pipeline import Ticket
+from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
 
 ASK_EVERY_S: Final = 0.02
 """Minimum time between two questions for a group's table, in seconds."""

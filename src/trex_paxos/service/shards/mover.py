@@ -29,9 +29,7 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.service.calls.origin import versions_in_words
 from trex_paxos.service.shards.buckets import StepResult, founded, last_step
-from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
-from trex_paxos.voters.shards.groups import (
+from trex_paxos.service.shards.groups import (
     ADD_ITS_FILE,
     ShardGroup,
     all_of,
@@ -40,6 +38,8 @@ from trex_paxos.voters.shards.groups import (
     newest,
     why_unserved,
 )
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 
 MOVES_MAX: Final = 3
 """A mover that has moved one bucket this often, and finds it back again, has a rival."""

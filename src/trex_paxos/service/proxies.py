@@ -28,6 +28,8 @@ from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.calls.outcomes import error_of
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import Service, service_of
+from trex_paxos.service.shards.groups import Folders, ShardGroup, find_groups, open_groups
+from trex_paxos.service.shards.router import Router
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import (
     Failed,
@@ -36,8 +38,6 @@ from trex_paxos.voters.driver.errors import (
     ResultLost,
     Unavailable,
 )
-from trex_paxos.voters.shards.groups import Folders, ShardGroup, find_groups, open_groups
-from trex_paxos.voters.shards.router import Router
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.blocking import Threaded

@@ -1,0 +1,46 @@
+"""Loading the add-ons: services (``service``) and etcd's endpoint (``listeners.etcd``).
+
+An add-on imports the backbone, and the backbone never imports an add-on. The backbone loads a part
+of one by name, when a user asks for the feature. So a process without a service has none of that
+code, and the backbone works if an add-on's folder is deleted.
+"""
+
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any, Final
+
+from trex_paxos.core.errors import BaseTrexError
+
+FEATURES: Final = {"service": "services", "listeners.etcd": "etcd's API"}
+"""The package of each add-on, relative to ``trex_paxos``, and what users call the feature."""
+
+
+class AddOnMissingError(ImportError, BaseTrexError):
+    """A feature was asked for, and its add-on has been removed from this installation."""
+
+
+def has_add_on(name: str) -> bool:
+    """Whether the add-on is installed that has the module ``name``, such as ``service.cli``."""
+    found = find_spec(f"trex_paxos.{_package_of(name)}")
+    return found is not None and found.origin is not None  # an emptied folder has no origin
+
+
+def load_add_on(name: str) -> Any:  # noqa: ANN401 - the caller states the type of what it takes
+    """Import the module ``trex_paxos.NAME`` of an add-on. Raises :class:`AddOnMissingError`."""
+    if not has_add_on(name):
+        package = _package_of(name)
+        raise AddOnMissingError(
+            f"this installation of TRex has no support for {FEATURES[package]}, because the "
+            f"package trex_paxos.{package} is missing. Install TRex again"
+        )
+    return import_module(f"trex_paxos.{name}")
+
+
+def service_machine_for(cls: type) -> Any:  # noqa: ANN401
+    """A new state machine for the user's class ``cls``. Raises ``ServiceError``."""
+    return load_add_on("service.shards.machine").machine_for(cls)
+
+
+def _package_of(name: str) -> str:
+    (package,) = (each for each in FEATURES if f"{name}.".startswith(f"{each}."))
+    return package

@@ -1,1 +1,0 @@
-"""The client's side of a sharded service: its groups, routing calls, and moving buckets."""
