@@ -46,8 +46,8 @@ from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_nodes
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan, probe_key
-from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.replica import MachineReplica

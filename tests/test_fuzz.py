@@ -117,7 +117,7 @@ KNOWN = {
     "trex_core/metadata/nodes/notes.py": "node.wait_note",
     "trex_core/metadata/partitions/layout.py": "partitions.record",
     "trex_core/node/stamps.py": "node.request",
-    "trex_core/metadata/ring.py": None,  # words of a digest of its own
+    "trex_core/metadata/rings/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
     "trex_core/wire/messages.py": "messages.",
     "trex_core/eras.py": "eras.",

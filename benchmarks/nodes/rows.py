@@ -10,7 +10,7 @@ from benchmarks.nodes.fleet import RING, SOON_S, zone_of
 from trex_paxos.core.metadata.commands import ConfigPut, NodeHold, NodeUpdate, Operation, Txn
 from trex_paxos.core.metadata.nodes import copying, steps
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key, holder_text
-from trex_paxos.core.metadata.places import places_unchanged
+from trex_paxos.core.metadata.rings.places import places_unchanged
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.voters import Client
 

@@ -10,7 +10,7 @@ import anyio.to_thread
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
-from trex_paxos.core.metadata.ring import Range
+from trex_paxos.core.metadata.rings.ring import Range
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.plan_steps import read_ring

@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, failure_key
-from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import RingSpecs, key_of, ring_name_of
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.health.revoked import has_own_machine

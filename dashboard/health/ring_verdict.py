@@ -16,8 +16,8 @@ from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.places import place_of
-from trex_paxos.core.metadata.ring import RingSettings, built
+from trex_paxos.core.metadata.rings.places import place_of
+from trex_paxos.core.metadata.rings.ring import RingSettings, built
 from trex_paxos.core.metadata.rings.specs import RingSpecs
 from trex_paxos.dashboard.fmt import count, plural
 from trex_paxos.dashboard.health.ring_report import command

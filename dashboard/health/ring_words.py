@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, NodeWait, ShortSha
 from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
-from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
 from trex_paxos.dashboard.fmt import age, one_line, plural
 from trex_paxos.dashboard.health import ring_sentences

@@ -44,7 +44,7 @@ from trex_paxos.core.metadata.partitions.layout import PREFIX as GROUPS_PREFIX
 from trex_paxos.core.metadata.partitions.layout import group_of
 from trex_paxos.core.metadata.partitions.view import groups_among
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
-from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text

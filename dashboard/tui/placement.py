@@ -19,7 +19,8 @@ import msgspec
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.core.metadata.ring import (
+from trex_paxos.core.metadata.rings import changes_of, members_of, ring_name_of, settings_in
+from trex_paxos.core.metadata.rings.ring import (
     EMPTY_RING,
     Move,
     Range,
@@ -29,7 +30,6 @@ from trex_paxos.core.metadata.ring import (
     member_tokens,
     moves,
 )
-from trex_paxos.core.metadata.rings import changes_of, members_of, ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, plural

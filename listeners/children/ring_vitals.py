@@ -15,10 +15,10 @@ import anyio
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing
-from trex_paxos.core.metadata.places import place_of
 from trex_paxos.core.metadata.plans import KeptPlans
-from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.rings import members_of, ring_name_of, ring_of, settings_in
+from trex_paxos.core.metadata.rings.places import place_of
+from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import REPORT_S, NodeVitals, RingVitals
 from trex_paxos.listeners.listener import Listener

@@ -15,7 +15,7 @@ from starlette.responses import Response
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.parameters import OfKeyNodes, OfRing, asked
 from trex_paxos.listeners.http.resources import ring_asked, ring_needs

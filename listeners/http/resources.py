@@ -20,8 +20,8 @@ from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.owners import as_owner
 from trex_paxos.core.metadata.partitions.layout import Keys
 from trex_paxos.core.metadata.partitions.view import route_of, why_no_route
-from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings import ring_name_of, settings_in
+from trex_paxos.core.metadata.rings.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import (

@@ -25,7 +25,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.owners import Owner
-from trex_paxos.core.metadata.ring import Range, RingSettings
+from trex_paxos.core.metadata.rings.ring import Range, RingSettings
 
 PIECE_BYTES: Final = 64 << 10
 """A long response is sent in pieces. A piece ends when it reaches this many bytes."""

@@ -21,7 +21,7 @@ import duckdb
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
-from trex_paxos.core.metadata.ring import EMPTY_RING
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import Eras
 from trex_paxos.listeners.sql.memory import allow_more

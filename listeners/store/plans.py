@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.nodes.health import PlanWait, ordinary_wait, plan_
 from trex_paxos.core.metadata.nodes.status import changes_node
 from trex_paxos.core.metadata.nodes.view import KeptViews
 from trex_paxos.core.metadata.plans import KeptPlans
-from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.store.schema import PLANS, TIME_MS_MAX, Statement, inserts

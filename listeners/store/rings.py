@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from trex_paxos.core.levels import RINGS_LEVEL
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.core.metadata.ring import EMPTY_RING, Range, Ring, RingDelta
 from trex_paxos.core.metadata.rings import changes_by_ring, ring_of, settings_in
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING, Range, Ring, RingDelta
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.store.schema import (
     NAMED_RANGES,

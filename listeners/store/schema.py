@@ -97,7 +97,7 @@ from trex_paxos.core.metadata.commands import (
     Row,
     describe_command,
 )
-from trex_paxos.core.metadata.ring import Range, RingSettings
+from trex_paxos.core.metadata.rings.ring import Range, RingSettings
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value

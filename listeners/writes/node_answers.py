@@ -16,8 +16,8 @@ from anyio.abc import TaskGroup
 
 from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.ring import key_token
 from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
 from trex_paxos.core.node.reporting import step_for
 from trex_paxos.core.node.stamps import Complaint

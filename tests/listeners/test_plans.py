@@ -11,7 +11,7 @@ from tests.listeners.backbone import DEADLINE_S, QUICK, backbone, following  # n
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import ConfigDelete, MemberJoin, MemberLeave
 from trex_paxos.core.metadata.plans import Plan, fetched_key, plan_text
-from trex_paxos.core.metadata.ring import TOKEN_MAX, Move
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, Move
 from trex_paxos.listeners import BlockingListener, NotReadyError
 
 TO_B = Plan("join", "started", (Move(0, TOKEN_MAX, ("a",), ("b",)),), member="b")

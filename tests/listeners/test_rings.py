@@ -15,7 +15,7 @@ from tests.listeners.workload import (
 )
 from trex_paxos.core.metadata.commands import ConfigDelete, LevelRaise, MemberJoin, MemberLeave
 from trex_paxos.core.metadata.plans import Plan, plan_text
-from trex_paxos.core.metadata.ring import TOKEN_MAX, Move
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, Move
 from trex_paxos.listeners import BlockingListener, NoRingError
 
 TO_2 = Plan("join", "started", (Move(0, TOKEN_MAX, ("cache/1",), ("cache/2",)),), member="cache/2")

@@ -11,8 +11,8 @@ import pytest
 from tests.node.rings import SOON_S, TTL_MS, Store, opened, soon
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.queries import KeptRing
+from trex_paxos.core.metadata.rings.places import places_unchanged
 from trex_paxos.core.wire.messages import Status, StatusRequest
 from trex_paxos.listeners.following.rings import UsedRings
 from trex_paxos.listeners.listener import DeadlineError, replica_of

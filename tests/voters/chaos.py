@@ -30,7 +30,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import KeptPlans, writers
 from trex_paxos.core.metadata.queries import ring_of, version_of
-from trex_paxos.core.metadata.ring import TOKEN_MAX, derived_tokens, key_token
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, derived_tokens, key_token
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected

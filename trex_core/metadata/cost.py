@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvRevoke, KvTxn, layers_of
 from trex_paxos.core.metadata.kv.keys import count_in
 from trex_paxos.core.metadata.kv.transitions import lease_named
-from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.state import MetadataState
 
 QUICK_ROWS: Final = 256

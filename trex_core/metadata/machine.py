@@ -26,7 +26,7 @@ from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.nodes.transitions import timed
 from trex_paxos.core.metadata.queries import KeptRings, answer
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, Ring
 from trex_paxos.core.metadata.state import EMPTY, MetadataState, used_by
 from trex_paxos.core.metadata.transitions import apply
 

@@ -49,8 +49,15 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     with_node,
 )
-from trex_paxos.core.metadata.places import RingPlace
-from trex_paxos.core.metadata.ring import TOKEN_MAX, Effect, Move, Ring, RingSettings, key_token
+from trex_paxos.core.metadata.rings.places import RingPlace
+from trex_paxos.core.metadata.rings.ring import (
+    TOKEN_MAX,
+    Effect,
+    Move,
+    Ring,
+    RingSettings,
+    key_token,
+)
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_fault, key_of
 from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.metadata.transitions import apply

@@ -42,7 +42,7 @@ from trex_paxos.core.metadata.commands import (
     row_bytes,
 )
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.ring import (
+from trex_paxos.core.metadata.rings.ring import (
     STEP_MEMBERS,
     STEP_TOKENS,
     TOUCHED_SHARE,

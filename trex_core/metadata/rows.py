@@ -31,7 +31,7 @@ from trex_paxos.core.metadata.kv.commands import SPARE_IDS
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.nodes.status import gone_down
 from trex_paxos.core.metadata.ordered import grouped, ungrouped
-from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.rules import with_rings
 from trex_paxos.core.metadata.state import MetadataState, reweighed, token_counts, tokens_of
 

@@ -62,7 +62,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.nodes.transitions import has_changed
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.places import digest_of
+from trex_paxos.core.metadata.rings.places import digest_of
 from trex_paxos.core.metadata.rows import merge_changes
 from trex_paxos.core.metadata.state import MetadataState
 

@@ -60,7 +60,7 @@ from trex_paxos.core.metadata.kv.keys import strays_in
 from trex_paxos.core.metadata.kv.transitions import apply_kv
 from trex_paxos.core.metadata.nodes import asked_settings
 from trex_paxos.core.metadata.nodes import transitions as nodes
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, TOKEN_MAX
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, TOKEN_MAX
 from trex_paxos.core.metadata.rings.rules import check_settings
 from trex_paxos.core.metadata.rings.specs import key_fault
 from trex_paxos.core.metadata.rows import (

@@ -9,7 +9,7 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.part import growing_pause_ms
 from trex_paxos.core.node.stamps import (
     Complaint,

@@ -20,7 +20,7 @@ from trex_paxos.core.metadata.nodes.asked_settings import settings_id
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, settings_fault
-from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
 from trex_paxos.core.node.process import NodeProcess

@@ -32,7 +32,6 @@ from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.nodes.steps import waiting
 from trex_paxos.core.metadata.nodes.view import NodeRing, named, plans_of_nodes
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.places import RingPlace, place_of, places_unchanged
 from trex_paxos.core.metadata.plans import (
     FETCHED_PREFIX,
     PLAN_BYTES_MAX,
@@ -46,7 +45,8 @@ from trex_paxos.core.metadata.plans import (
     plan_text,
     unreported,
 )
-from trex_paxos.core.metadata.ring import (
+from trex_paxos.core.metadata.rings.places import RingPlace, place_of, places_unchanged
+from trex_paxos.core.metadata.rings.ring import (
     REPLICATION_FACTOR_KEY,
     REPLICATION_FACTOR_MAX,
     Effect,

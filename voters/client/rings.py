@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.commands import (
     RingPage,
 )
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, settings_of
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, settings_of
 from trex_paxos.core.metadata.rings.specs import (
     PREFIX,
     info_of,

@@ -18,8 +18,8 @@ from textual.widgets import Input
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.transitions import has_nodes
-from trex_paxos.core.metadata.ring import key_token, member_tokens
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
+from trex_paxos.core.metadata.rings.ring import key_token, member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
 from trex_paxos.dashboard.health.view import View

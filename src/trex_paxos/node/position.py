@@ -13,8 +13,8 @@ import anyio
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.ring import key_token
 from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
 from trex_paxos.core.node.writing import Lags
 from trex_paxos.listeners.listener import Listener, replica_of

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry
-from trex_paxos.core.metadata.ring import TOKEN_MAX, Move
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, Move
 
 
 def change(old, new):

@@ -11,8 +11,9 @@ import pytest
 
 from tests.core.metadata.applied import member
 from tests.core.metadata.ring_changes import change, dumb_moves, setting
-from trex_paxos.core.metadata import balanced, ordered, ring
-from trex_paxos.core.metadata.ring import TOKEN_MAX, Range, Ring, member_tokens
+from trex_paxos.core.metadata import ordered
+from trex_paxos.core.metadata.rings import balanced, ring
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, Range, Ring, member_tokens
 
 
 def zone_of(each):

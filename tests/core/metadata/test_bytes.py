@@ -50,7 +50,7 @@ from trex_paxos.core.metadata.commands import (
     what_changes,
 )
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
-from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.state import EMPTY, state_of
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.wire.messages import Kind, Submit

@@ -4,7 +4,7 @@ import pytest
 
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.rings.ring import Ring
 
 NAMES = [f"member-{number}" for number in range(20)]
 

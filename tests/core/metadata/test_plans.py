@@ -19,7 +19,7 @@ from trex_paxos.core.metadata.plans import (
     plan_text,
     writers,
 )
-from trex_paxos.core.metadata.ring import TOKEN_MAX, Move, Ring, key_token, moves
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, Move, Ring, key_token, moves
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 

@@ -11,10 +11,11 @@ from hypothesis import strategies as st
 
 from tests.core.metadata.applied import member
 from tests.core.metadata.ring_changes import change, dumb_moves, setting
-from trex_paxos.core.metadata import ordered, ring
+from trex_paxos.core.metadata import ordered
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered
-from trex_paxos.core.metadata.ring import (
+from trex_paxos.core.metadata.rings import ring
+from trex_paxos.core.metadata.rings.ring import (
     EMPTY_RING,
     TOKEN_MAX,
     Range,

@@ -11,7 +11,7 @@ import pytest
 
 from tests.core.metadata.applied import create, log_of, together
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata import plans, ring
+from trex_paxos.core.metadata import plans
 from trex_paxos.core.metadata.commands import Reason
 from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
@@ -19,16 +19,17 @@ from trex_paxos.core.metadata.kv.commands import TO_LAST, KvDelete, KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
 from trex_paxos.core.metadata.queries import ring_key
-from trex_paxos.core.metadata.ring import EMPTY_RING, Ring, key_token
 from trex_paxos.core.metadata.rings import (
     RingSpec,
     changes_of,
     members_of,
+    ring,
     ring_name_of,
     ring_of,
     ring_specs,
     specs,
 )
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING, Ring, key_token
 from trex_paxos.core.metadata.state import EMPTY, StateError, state_of, tokens_of
 from trex_paxos.voters import do
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from tests.work import Work
 from trex_paxos.core import maps
 from trex_paxos.core.metadata import commands as limits
-from trex_paxos.core.metadata import cost, ordered, queries, ring
+from trex_paxos.core.metadata import cost, ordered, queries
 from trex_paxos.core.metadata.commands import (
     LEVEL,
     BytesCompare,
@@ -42,6 +42,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.queries import ring_key, ring_of
+from trex_paxos.core.metadata.rings import ring
 from trex_paxos.core.metadata.state import EMPTY, QUOTAS
 
 MANY = cost.QUICK_ROWS + 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.core.node.processes import CLUSTER, StampLog
-from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.process import DATA_GONE, NO_LEASE, RefusalError
 from trex_paxos.core.node.stamps import Complaint, StampedRequest, answer_in, request_text
 

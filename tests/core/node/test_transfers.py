@@ -9,7 +9,7 @@ from tests.core.node.processes import Process, StampLog, answer_to
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import steps
 from trex_paxos.core.metadata.plans import probe_key
-from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.node.actions import (
     AskApplied,
     Copied,

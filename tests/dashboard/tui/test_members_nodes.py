@@ -15,7 +15,7 @@ from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, MemberUpdat
 from trex_paxos.core.metadata.nodes import faults, health, notes
 from trex_paxos.core.metadata.nodes.steps import request
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, plan_of, plan_text
-from trex_paxos.core.metadata.ring import Move
+from trex_paxos.core.metadata.rings.ring import Move
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.feed import _moved

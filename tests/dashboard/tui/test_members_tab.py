@@ -15,8 +15,8 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.metadata.queries import ring_of
-from trex_paxos.core.metadata.ring import Ring, key_token
 from trex_paxos.core.metadata.rings import members_of
+from trex_paxos.core.metadata.rings.ring import Ring, key_token
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.health.view import LogLine, View

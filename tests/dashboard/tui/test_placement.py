@@ -12,7 +12,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.metadata.queries import ring_of
-from trex_paxos.core.metadata.ring import moves
+from trex_paxos.core.metadata.rings.ring import moves
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.importers.machine_events import commands, examine

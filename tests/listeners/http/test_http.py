@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.commands import (
     MemberLeave,
     MemberUpdate,
 )
-from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.listeners import DeadlineError, open_listener
 from trex_paxos.listeners.http import application, events, responses, watch
 from trex_paxos.runtime.http import server

@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.steps import request
 from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key, plan_text
-from trex_paxos.core.metadata.ring import Move
+from trex_paxos.core.metadata.rings.ring import Move
 from trex_paxos.listeners.store import database
 
 pytestmark = pytest.mark.slow

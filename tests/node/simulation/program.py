@@ -9,7 +9,7 @@ from tests.node.simulation.disks import KEYS, Disk, Row
 from tests.node.simulation.gateway import own_version
 from tests.node.simulation.network import Answer, Request
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.actions import SourceCopy
 from trex_paxos.core.node.process import RefusalError
 

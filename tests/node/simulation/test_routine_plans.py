@@ -10,9 +10,9 @@ from tests.node.simulation.scenes import A_LEAVES, hang, reach, release, rename,
 from tests.node.simulation.voters import BEGAN_MS
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import asked_settings, faults, restoring, steps
-from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import Plan, failure_key, progress_key
-from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.places import places_unchanged
+from trex_paxos.core.metadata.rings.ring import RingSettings
 
 pytestmark = pytest.mark.slow
 ASKED = asked_settings.asked_key("@settings")

@@ -10,10 +10,10 @@ from tests.node.simulation.tasks import Signal, Tasks, sleep
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_nodes
-from trex_paxos.core.metadata.places import place_of
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
-from trex_paxos.core.metadata.ring import EMPTY_RING, Ring, settings_of
 from trex_paxos.core.metadata.rings import ring_of
+from trex_paxos.core.metadata.rings.places import place_of
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING, Ring, settings_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.node.actions import AskApplied
 

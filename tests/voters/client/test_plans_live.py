@@ -10,7 +10,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, some_cluster
-from trex_paxos.core.metadata.ring import EMPTY_RING, TOKEN_MAX, derived_tokens
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING, TOKEN_MAX, derived_tokens
 from trex_paxos.listeners import SlotChanges, open_listener
 from trex_paxos.voters import Rejected, connect
 

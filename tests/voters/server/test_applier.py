@@ -18,7 +18,7 @@ from tests.voters.here import (
     some_cluster,
 )
 from tests.work import Work
-from trex_paxos.core.metadata import machine, queries, ring
+from trex_paxos.core.metadata import machine, queries
 from trex_paxos.core.metadata.commands import (
     ConfigGet,
     ConfigPut,
@@ -31,6 +31,7 @@ from trex_paxos.core.metadata.commands import (
     encode_question,
 )
 from trex_paxos.core.metadata.cost import QUICK_ROWS
+from trex_paxos.core.metadata.rings import ring
 from trex_paxos.core.wire.messages import (
     Answer,
     Await,

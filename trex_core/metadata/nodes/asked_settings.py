@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.commands import (
     SettingsApply,
     Txn,
 )
-from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import SETTINGS, RingSpecs, key_of, ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 

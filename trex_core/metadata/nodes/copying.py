@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
-from trex_paxos.core.metadata.ring import Range
+from trex_paxos.core.metadata.rings.ring import Range
 
 NO_FAILURES: Final[Mapping[str, int]] = MappingProxyType({})
 

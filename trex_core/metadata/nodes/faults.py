@@ -27,8 +27,8 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.nodes.asked_settings import settings_unchanged
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX
+from trex_paxos.core.metadata.rings.places import places_unchanged
 from trex_paxos.core.metadata.rings.specs import key_of
 
 FAULT_SUFFIX: Final = "@fault"

@@ -15,7 +15,6 @@ from trex_paxos.core.metadata.nodes.copying import Obstacle, no_source
 from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, status_of
 from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting, why_not_removed
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
-from trex_paxos.core.metadata.places import place_of
 from trex_paxos.core.metadata.plans import (
     FETCHED_PREFIX,
     Plan,
@@ -23,6 +22,7 @@ from trex_paxos.core.metadata.plans import (
     lost_sources,
     unreported,
 )
+from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.metadata.nodes.asked_settings import changes_to
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.metadata.ring import Move, Range, Ring, moves
+from trex_paxos.core.metadata.rings.ring import Move, Range, Ring, moves
 
 OUTCOMES_MAX: Final = 64
 """Maximum number of plans whose outcome is kept."""

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from trex_paxos.core.metadata.ring import TOKEN_MAX, key_token
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, key_token
 
 
 class TokenRanges:

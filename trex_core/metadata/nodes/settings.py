@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from trex_paxos.core.metadata.commands import ConfigEntry
-from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import key_of
 
 REPORT_AFTER_MS_DEFAULT: Final = 2000

@@ -7,7 +7,7 @@ from typing import Literal, TypeAlias
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Change, Member, NodeState, with_node
-from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.rings.places import place_of
 
 NodeStatus: TypeAlias = Literal["joining", "current", "down", "returning"]
 

@@ -47,7 +47,6 @@ from trex_paxos.core.metadata.nodes.layout import Owners
 from trex_paxos.core.metadata.nodes.settings import min_current_of, remove_after_s_of
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key, named
-from trex_paxos.core.metadata.places import RingPlace, places_unchanged
 from trex_paxos.core.metadata.plans import (
     FETCHED_PREFIX,
     PLAN_PREFIX,
@@ -58,7 +57,8 @@ from trex_paxos.core.metadata.plans import (
     plan_text,
     progress_key,
 )
-from trex_paxos.core.metadata.ring import RingSettings, member_tokens
+from trex_paxos.core.metadata.rings.places import RingPlace, places_unchanged
+from trex_paxos.core.metadata.rings.ring import RingSettings, member_tokens
 from trex_paxos.core.metadata.rings.specs import spans_of
 
 JOINS_MAX: Final = 512

@@ -30,8 +30,8 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.nodes.settings import min_current_of
 from trex_paxos.core.metadata.nodes.status import gone_down, in_status, status_of
-from trex_paxos.core.metadata.places import place_of
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, member_tokens
+from trex_paxos.core.metadata.rings.places import place_of
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, member_tokens
 from trex_paxos.core.metadata.rings.specs import (
     ids_in,
     members_of,

@@ -19,7 +19,7 @@ from trex_paxos.core.metadata.nodes.settings import min_current_of
 from trex_paxos.core.metadata.nodes.status import changes_node, state_of_node, status_of
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, Plan
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring, key_token, moves
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, Ring, key_token, moves
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ids_in, ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 

@@ -1,5 +1,9 @@
-"""Feature level 5: named rings. ``specs`` derives them from the state, and ``rules`` guards them.
+"""Rings: which members hold which keys. Start with ``ring``, the consistent hashing of one ring.
 
+``balanced`` is its walk for the spread "balanced". ``places`` lets a transaction check that no
+member's place has changed.
+
+Feature level 5 adds named rings. ``specs`` derives them from the state, and ``rules`` guards them.
 The members whose ids begin with a named ring's prefix form that ring. All others form the default
 ring, whose name is "".
 """

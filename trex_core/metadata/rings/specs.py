@@ -27,7 +27,7 @@ from trex_paxos.core.metadata.commands import (
     text_bytes,
 )
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.ring import (
+from trex_paxos.core.metadata.rings.ring import (
     REPLICATION_FACTOR_MAX,
     SETTING_PREFIX,
     SPREAD_FAULT,

@@ -68,7 +68,7 @@ async def _read_owners(
     """The token of ``key``, and its owners. A voter's answer has only their ids, so each member
     takes a further read."""
     from trex_paxos.core.metadata.owners import as_owner
-    from trex_paxos.core.metadata.places import place_of
+    from trex_paxos.core.metadata.rings.places import place_of
 
     for _ in range(ATTEMPTS):
         placed = await client.owner(key, ring=ring, linearizable=linearizable)

@@ -73,7 +73,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
 def _evenness(view: NodeRing, ratio: float) -> str:
     """How uneven a ring is, and what evens it out."""
     from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX, TOKENS_MAX
-    from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_MAX
+    from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_MAX
     from trex_paxos.core.metadata.rings.specs import key_of
 
     name, placed = view.name, view.layout.ring

@@ -177,8 +177,8 @@ async def run_plans(
 
 async def _has_finished(client: Client, plan: Plan) -> bool:
     """Whether ``plan``, which is gone, has had its effect."""
-    from trex_paxos.core.metadata.places import place_of
     from trex_paxos.core.metadata.plans import member_after
+    from trex_paxos.core.metadata.rings.places import place_of
     from trex_paxos.voters.client.plan_steps import look
 
     if plan.settings is not None:

@@ -9,9 +9,9 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, steps
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing
-from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
 from trex_paxos.core.metadata.rings import ring_of
+from trex_paxos.core.metadata.rings.places import places_unchanged
 
 
 class NodeLog(Log):

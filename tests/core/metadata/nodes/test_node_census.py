@@ -14,9 +14,9 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes import transitions
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import KeptViews, holder_key, holder_text
-from trex_paxos.core.metadata.places import places_unchanged
 from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_of
+from trex_paxos.core.metadata.rings.places import places_unchanged
 from trex_paxos.core.node.actions import Wait
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.process import NodeProcess

@@ -9,10 +9,10 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, layout
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.view import KeptViews, named
-from trex_paxos.core.metadata.places import RingPlace
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.metadata.ring import TOKEN_MAX, key_token
 from trex_paxos.core.metadata.rings import ring_of
+from trex_paxos.core.metadata.rings.places import RingPlace
+from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, key_token
 
 QUARTER = 1 << 62
 

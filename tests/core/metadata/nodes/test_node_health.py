@@ -10,7 +10,7 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.health import ShortShares
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, probe_key
-from trex_paxos.core.metadata.ring import Move
+from trex_paxos.core.metadata.rings.ring import Move
 
 
 def plan_waits(log):

@@ -10,7 +10,7 @@ from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import steps
 from trex_paxos.core.metadata.plans import ChangeKind, Plan, PlanError, plan_of, plan_text
-from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.ring import RingSettings
 
 
 @pytest.mark.parametrize(

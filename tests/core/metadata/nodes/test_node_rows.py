@@ -11,7 +11,7 @@ from trex_paxos.core.metadata.cost import QUICK_ROWS, may_take_long
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.restoring import why_not_deleting, without_sources
 from trex_paxos.core.metadata.nodes.status import changes_node
-from trex_paxos.core.metadata.places import digest_of, places_unchanged
+from trex_paxos.core.metadata.rings.places import digest_of, places_unchanged
 
 
 def test_a_node_keeps_its_place_through_all_its_statuses():

@@ -37,7 +37,6 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.maps import Map
-from trex_paxos.core.metadata.balanced import BalancedWalk, Entry
 from trex_paxos.core.metadata.commands import (
     NAMED_TOKENS_PER_WEIGHT_MAX,
     Change,
@@ -46,6 +45,7 @@ from trex_paxos.core.metadata.commands import (
     Row,
 )
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered, sorting
+from trex_paxos.core.metadata.rings.balanced import BalancedWalk, Entry
 
 TOKEN_MAX: Final = (1 << 64) - 1
 """The largest token."""
