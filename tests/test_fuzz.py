@@ -160,8 +160,8 @@ KNOWN = {
     "dashboard/importers/etcd/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
     "listeners/writes/calls.py": None,  # the result of a request, from a voter by TLS
-    "listeners/http/tickets.py": "http.ticket",
-    "listeners/writes/node_caller.py": None,  # an error that its own service has encoded
+    "listeners/http_nodes/tickets.py": "http.ticket",
+    "listeners/http_nodes/caller.py": None,  # an error that its own service has encoded
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",

@@ -27,7 +27,6 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.events import EVENTS, events
 from trex_paxos.listeners.http.generators import for_generators
 from trex_paxos.listeners.http.history import StoredChanges
-from trex_paxos.listeners.http.key_nodes import KEY_NODES, key_nodes
 from trex_paxos.listeners.http.openapi import Operation, document
 from trex_paxos.listeners.http.parameters import (
     Level,
@@ -39,9 +38,10 @@ from trex_paxos.listeners.http.parameters import (
 )
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
-from trex_paxos.listeners.http.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.http_nodes.key_nodes import KEY_NODES, key_nodes
+from trex_paxos.listeners.http_nodes.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess

@@ -22,10 +22,10 @@ from trex_paxos.listeners.http.parameters import asked
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.http_nodes.routes import NodeRoutes
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
 from trex_paxos.listeners.writes.calls import ServiceCalls
-from trex_paxos.listeners.writes.node_routes import NodeRoutes
 from trex_paxos.listeners.writes.once import OnceOnly, keyed_request
 from trex_paxos.listeners.writes.orders import Order, Receipt
 from trex_paxos.listeners.writes.parameters import (

@@ -20,9 +20,9 @@ from trex_paxos.core.metadata.commands import NodeUpdate
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.core.node.stamps import answer_in
+from trex_paxos.listeners.http_nodes import hold as node_hold
+from trex_paxos.listeners.http_nodes.work import WorkRequest
 from trex_paxos.listeners.listener import DeadlineError, replica_of
-from trex_paxos.listeners.writes import node_hold
-from trex_paxos.listeners.writes.node_work import WorkRequest
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 REFUSED, NOT_NOW, ENDED = (409, "refused"), (409, "exists"), (404, "lease_not_found")

@@ -3,14 +3,14 @@
 # ruff: noqa: E501 - one mutant in each line
 from tests.mutants.tree import one
 
-KEYS = "listeners/http/key_nodes.py"
-STEPS = "listeners/http/ring_steps.py"
-ANSWERS = "listeners/writes/node_answers.py"
-CALLER = "listeners/writes/node_caller.py"
-HOLD = "listeners/writes/node_hold.py"
-ROUTES = "listeners/writes/node_routes.py"
-TICKETS = "listeners/writes/node_tickets.py"
-WORK = "listeners/writes/node_work.py"
+KEYS = "listeners/http_nodes/key_nodes.py"
+STEPS = "listeners/http_nodes/ring_steps.py"
+ANSWERS = "listeners/http_nodes/answers.py"
+CALLER = "listeners/http_nodes/caller.py"
+HOLD = "listeners/http_nodes/hold.py"
+ROUTES = "listeners/http_nodes/routes.py"
+TICKETS = "listeners/http_nodes/node_tickets.py"
+WORK = "listeners/http_nodes/work.py"
 STALE = "a_report_of_an_earlier_life_or_of_another_node_does_not_count"
 VOTERS = "nothing_is_answered_without_the_voters"
 SIGHT = "a_caller_must_be_able_to_read_the_whole_ring"

@@ -26,7 +26,7 @@ MUTANTS = (
     one(
         "may-stop-open-request",
         "an open request for work is no sign of work",
-        "listeners/writes/node_work.py",
+        "listeners/http_nodes/work.py",
         "case actions.LoadLabel() if part is self._showing:",
         "case actions.LoadLabel() if False:",
         OVER_HTTP,

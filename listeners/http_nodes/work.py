@@ -24,9 +24,9 @@ from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
 from trex_paxos.core.node.showing import Showing, Transfers
-from trex_paxos.listeners.http.tickets import ticket_text
-from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
-from trex_paxos.listeners.writes.node_tickets import WorkTicket, check_sources
+from trex_paxos.listeners.http_nodes.caller import NodeCaller, now_ms
+from trex_paxos.listeners.http_nodes.node_tickets import WorkTicket, check_sources
+from trex_paxos.listeners.http_nodes.tickets import ticket_text
 from trex_paxos.listeners.writes.parameters import CopyWanted, WorkAnswer, WorkReport
 from trex_paxos.listeners.writes.sender import no_lease
 from trex_paxos.runtime.http.errors import RefusedError

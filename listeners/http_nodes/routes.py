@@ -13,17 +13,17 @@ from starlette.responses import Response
 
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX, NodeUpdate, Txn
 from trex_paxos.listeners.http.app import BEGIN_PATH, END_PATH, NODE_PATH, WORK_PATH, Answer
-from trex_paxos.listeners.http.key_nodes import uncached
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.parameters import asked, json_of
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import encode
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.writes.node_answers import NodeAnswers
-from trex_paxos.listeners.writes.node_caller import NodeCaller
-from trex_paxos.listeners.writes.node_hold import hold
-from trex_paxos.listeners.writes.node_tickets import copies_in, ticket_of
-from trex_paxos.listeners.writes.node_work import WorkRequest
+from trex_paxos.listeners.http_nodes.answers import NodeAnswers
+from trex_paxos.listeners.http_nodes.caller import NodeCaller
+from trex_paxos.listeners.http_nodes.hold import hold
+from trex_paxos.listeners.http_nodes.key_nodes import uncached
+from trex_paxos.listeners.http_nodes.node_tickets import copies_in, ticket_of
+from trex_paxos.listeners.http_nodes.work import WorkRequest
 from trex_paxos.listeners.writes.parameters import (
     REQUEST_S,
     BeginAnswer,

@@ -21,9 +21,9 @@ from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
 from trex_paxos.core.node.reporting import step_for
 from trex_paxos.core.node.stamps import Complaint
-from trex_paxos.listeners.http.tickets import bad_ticket, ticket_in, ticket_text
+from trex_paxos.listeners.http_nodes.caller import NodeCaller, now_ms
+from trex_paxos.listeners.http_nodes.tickets import bad_ticket, ticket_in, ticket_text
 from trex_paxos.listeners.listener import ListenerStoppedError
-from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
 from trex_paxos.listeners.writes.parameters import BeginAnswer, BeginReport, EndAnswer, EndReport
 from trex_paxos.runtime.http.errors import RefusedError
 

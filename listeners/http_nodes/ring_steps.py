@@ -22,13 +22,13 @@ from trex_paxos.core.node.calls import Barrier, Call, CallAction, Sleep, Succeed
 from trex_paxos.core.node.reading import Read
 from trex_paxos.core.node.versions import is_version
 from trex_paxos.core.node.writing import TICK_MS, Lags, Write
-from trex_paxos.listeners.http.key_nodes import nodes_asked, uncached
 from trex_paxos.listeners.http.openapi import Operation
 from trex_paxos.listeners.http.parameters import WAIT_S_MAX, OfStep, asked, json_of
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import AsOf, encode
-from trex_paxos.listeners.http.tickets import bad_ticket, ticket_in, ticket_text
 from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.http_nodes.key_nodes import nodes_asked, uncached
+from trex_paxos.listeners.http_nodes.tickets import bad_ticket, ticket_in, ticket_text
 from trex_paxos.listeners.listener import DeadlineError, replica_of
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of

@@ -15,8 +15,8 @@ from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key
 from trex_paxos.core.node.actions import AskVoters, Grant, LoadLabel, Refuse, Send, Wait
 from trex_paxos.core.node.holding import Holding
 from trex_paxos.core.node.labels import Label
+from trex_paxos.listeners.http_nodes.caller import NodeCaller, now_ms
 from trex_paxos.listeners.listener import replica_of
-from trex_paxos.listeners.writes.node_caller import NodeCaller, now_ms
 from trex_paxos.listeners.writes.orders import check_name
 from trex_paxos.listeners.writes.parameters import HoldAnswer, NodeFields
 from trex_paxos.runtime.http.errors import RETRY_AFTER_S, RefusedError
