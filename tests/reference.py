@@ -22,7 +22,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 RETURNED = {
     "trex_paxos.voters.client.recipes": ["Barrier", "Counter"],
     "trex_paxos.voters.client.partitions.groups": ["Partitions"],
-    "trex_paxos.voters.client.plans": ["Plans"],
+    "trex_paxos.voters.client.plans.api": ["Plans"],
     "trex_paxos.voters.client.rings": ["Rings"],
     "trex_paxos.core.metadata.ring": ["Move", "Range"],
 }

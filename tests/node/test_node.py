@@ -15,7 +15,7 @@ from trex_paxos.node import NotAcknowledged, NotCurrent
 from trex_paxos.node.lease import NodeLease
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected
-from trex_paxos.voters.client import may_stop
+from trex_paxos.voters.client.plans import may_stop
 
 pytestmark = pytest.mark.anyio
 

@@ -11,8 +11,8 @@ from tests.node.stores import SOON_S, open_stores
 from tests.writes.answers import has_copies, is_current
 from tests.writes.stamped_nodes import open_stamped
 from trex_paxos.core.metadata.nodes import faults, notes
-from trex_paxos.voters.client import may_stop
-from trex_paxos.voters.client.plan_steps import look
+from trex_paxos.voters.client.plans import may_stop
+from trex_paxos.voters.client.plans.hand_run import look
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 _numbers = itertools.count(1)

@@ -85,7 +85,7 @@ from trex_paxos.voters.driver.errors import (
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.partitions.groups import Partitions
-    from trex_paxos.voters.client.plans import Plans
+    from trex_paxos.voters.client.plans.api import Plans
     from trex_paxos.voters.client.registration import Callback, Registration
     from trex_paxos.voters.client.rings import Rings
     from trex_paxos.voters.client.watch.addresses import Via
@@ -409,7 +409,7 @@ class Client:
     def plans(self) -> Plans:
         """Plans: step-by-step changes of the ring, so that data can move before its
         owners change."""
-        from trex_paxos.voters.client.plans import Plans
+        from trex_paxos.voters.client.plans.api import Plans
 
         return Plans(self)
 

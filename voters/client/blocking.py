@@ -47,7 +47,7 @@ from trex_paxos.voters.driver.errors import (
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.partitions.blocking import BlockingPartitions
-    from trex_paxos.voters.client.plans import BlockingPlans
+    from trex_paxos.voters.client.plans.api import BlockingPlans
     from trex_paxos.voters.client.rings import BlockingRings
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import BlockingWatch, PrefixWatch
@@ -233,7 +233,7 @@ class BlockingClient(Threaded[Client]):
     @property
     def plans(self) -> BlockingPlans:
         """As :attr:`Client.plans`."""
-        from trex_paxos.voters.client.plans import BlockingPlans
+        from trex_paxos.voters.client.plans.api import BlockingPlans
 
         return BlockingPlans(self)
 

@@ -28,10 +28,10 @@ from trex_paxos.node.lease import NodeLease, log
 from trex_paxos.node.peers import Peer, answer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
 from trex_paxos.runtime.aio.daemon_threads import call_aside
-from trex_paxos.voters.client import node_plans
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import error_text
-from trex_paxos.voters.client.plan_steps import look_at_ring, now_ms
+from trex_paxos.voters.client.plans import node_plans
+from trex_paxos.voters.client.plans.hand_run import look_at_ring, now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 STREAM_S: Final = 1.0

@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.nodes.notes import zone_key
 from trex_paxos.dashboard.cli.commands import watch
 from trex_paxos.dashboard.health import probes
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.client import may_stop
+from trex_paxos.voters.client.plans import may_stop
 
 pytestmark = pytest.mark.slow
 DOCS = Path(__file__).parents[3] / "docs"

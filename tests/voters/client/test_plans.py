@@ -27,8 +27,9 @@ from trex_paxos.core.wire.frames import FrameError, decode_request
 from trex_paxos.core.wire.messages import AppliedWait
 from trex_paxos.listeners import open_listener
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client import plan_steps, wait_applied
-from trex_paxos.voters.client import plans as plans_module
+from trex_paxos.voters.client import wait_applied
+from trex_paxos.voters.client.plans import api as plans_module
+from trex_paxos.voters.client.plans import hand_run as plan_steps
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, Unavailable
 from trex_paxos.voters.net import clients
 from trex_paxos.voters.server import listener_waits

@@ -95,7 +95,7 @@ async def _accept_loss(client: Client, member: str | None, name: str) -> list[Pl
     """Accept the loss for ``member``, or for all of the ring ``name``. Returns their plans."""
     from trex_paxos.core.metadata.nodes.view import named
     from trex_paxos.core.metadata.plans import Plan
-    from trex_paxos.voters.client.plan_steps import look, look_at_ring
+    from trex_paxos.voters.client.plans.hand_run import look, look_at_ring
 
     if member is None:
         view = await look_at_ring(client, name)
@@ -179,7 +179,7 @@ async def _has_finished(client: Client, plan: Plan) -> bool:
     """Whether ``plan``, which is gone, has had its effect."""
     from trex_paxos.core.metadata.plans import member_after
     from trex_paxos.core.metadata.rings.places import place_of
-    from trex_paxos.voters.client.plan_steps import look
+    from trex_paxos.voters.client.plans.hand_run import look
 
     if plan.settings is not None:
         return (await look(client, plan.member)).ring.settings == plan.settings

@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 CORE = "trex_core/metadata/"
 RULES = CORE + "rings/rules.py"
 SPECS = CORE + "rings/specs.py"
-STEPS = "voters/client/plan_steps.py"
+STEPS = "voters/client/plans/hand_run.py"
 
 CASE = "core/metadata/test_rings.py::test_"
 WRITES = CASE + "every_write_keeps_the_rules"
@@ -138,7 +138,7 @@ MUTANTS = (
     one(
         "rings-plan-waits-for-all",
         "a plan waits for the members of its own ring",
-        "voters/client/plans.py",
+        "voters/client/plans/api.py",
         ", ring=plan.ring",
         "",
         CLIENT + "a_plan_depends_on_its_own_ring_only",

@@ -6,8 +6,8 @@ from tests.mutants.tree import one
 CHANGE_VOTERS = "voters/client/change_voters.py"
 LEASES = "voters/client/leases.py"
 LOCKS = "voters/client/locks.py"
-PLAN_STEPS = "voters/client/plan_steps.py"
-PLANS = "voters/client/plans.py"
+PLAN_STEPS = "voters/client/plans/hand_run.py"
+PLANS = "voters/client/plans/api.py"
 REGISTRATION = "voters/client/registration.py"
 
 MUTANTS = (

@@ -24,9 +24,9 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of, ring_name_of
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client import holds, may_stop, node_plans
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
-from trex_paxos.voters.client.plan_steps import (
+from trex_paxos.voters.client.plans import holds, may_stop, node_plans
+from trex_paxos.voters.client.plans.hand_run import (
     Edit,
     InTheWayError,
     NotYetError,

@@ -1,0 +1,5 @@
+"""``client.plans``: changing a ring in steps. Start with ``api``, which has the public methods.
+
+``hand_run`` computes the steps of plans that a program runs itself. The nodes of a store run their
+own plans: ``node_plans``, ``holds`` and ``may_stop`` have what an operator asks of them.
+"""
