@@ -24,7 +24,7 @@ RETURNED = {
     "trex_paxos.voters.client.partitions.groups": ["Partitions"],
     "trex_paxos.voters.client.plans.api": ["Plans"],
     "trex_paxos.voters.client.rings": ["Rings"],
-    "trex_paxos.core.metadata.ring": ["Move", "Range"],
+    "trex_paxos.core.metadata.rings.ring": ["Move", "Range"],
 }
 """Classes that programs get from public names, but do not import."""
 INTERNAL = {

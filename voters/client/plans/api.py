@@ -1,6 +1,6 @@
 """Plans of the ring, on the client's side. Each step is one transaction, and is safe to repeat.
 
-A step reads the ring and the plans, computes what to write (``plan_steps``), and writes it only if
+A step reads the ring and the plans, computes what to write (``hand_run``), and writes it only if
 nothing that it depends on has changed meanwhile. Otherwise it reads again. So any client may run a
 step, and several may do so at once. In a ring of nodes the calls go to ``node_plans``.
 """

@@ -3,8 +3,8 @@
 from tests.mutants.tree import one
 
 CORE = "trex_core/metadata/"
-BALANCED = CORE + "balanced.py"
-RING = CORE + "ring.py"
+BALANCED = CORE + "rings/balanced.py"
+RING = CORE + "rings/ring.py"
 SPECS = CORE + "rings/specs.py"
 
 CASE = "core/metadata/test_balanced.py::test_"

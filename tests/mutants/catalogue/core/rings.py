@@ -122,7 +122,7 @@ MUTANTS = (
     one(
         "rings-jump-ignores-the-wrap",
         "a walk that jumps meets members in the order of the ring",
-        CORE + "ring.py",
+        CORE + "rings/ring.py",
         "min((entry < here, entry) for",
         "min((False, entry) for",
         CASE + "a_walk_that_jumps_to_rare_members_finds_what_a_plain_one_does",
