@@ -48,6 +48,7 @@ from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_no
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan, probe_key
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import Ring
+from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.replica import MachineReplica
@@ -125,7 +126,6 @@ from trex_paxos.runtime.logs import command_id, log_event, spell_out
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store
     from trex_paxos.listeners.store.storage import Storage
-    from trex_paxos.service.machine import ServiceMachine
 
 TURN_SLOTS_MAX: Final = 256
 """Number of slots in one turn after which the replica yields to the event loop."""
@@ -194,7 +194,7 @@ class ListenerReplica:
         options: ListenerOptions,
         observer: Observer | None,
         workers: Workers,
-        service: ServiceMachine | None = None,
+        service: BaseServiceMachine | None = None,
         handover: Handover = NO_HANDOVER,
     ) -> None:
         self._name = name
@@ -217,7 +217,7 @@ class ListenerReplica:
         )
         self.service: Final = service
         if service is not None:
-            service.notices.report_to(partial(_log_service_warning, name))
+            service.report_warnings_to(partial(_log_service_warning, name))
         self.may_apply = service is None
         """False until a voter has confirmed that the cluster runs the service."""
         self.exclusive: AbstractContextManager[object] = nullcontext()
@@ -832,7 +832,7 @@ async def open_listener_replica(
     public: Mapping[int, bytes],
     options: ListenerOptions,
     observer: Observer | None,
-    service: ServiceMachine | None = None,
+    service: BaseServiceMachine | None = None,
     handover: Handover = NO_HANDOVER,
 ) -> AsyncIterator[ListenerReplica]:
     """Open a replica, with a store if ``directory`` is given. The caller must run it. ``public``

@@ -145,7 +145,7 @@ class Reports:
                 lacks_keys=replica.lacks_keys,
                 differs_since=replica.differences.since,
                 is_uncompared=replica.differences.is_uncompared,
-                service_level_known=replica.service.service.level_known if replica.service else 0,
+                service_level_known=replica.service.service_level_known if replica.service else 0,
                 etcd=self.etcd,
                 http=self.http,
                 is_plain=self.is_plain,

@@ -102,7 +102,7 @@ KNOWN = {
     "src/trex_paxos/service/snapshots/changes/typed_values.py": "objects.",
     "src/trex_paxos/service/snapshots/processes.py": None,  # what its own fork sent
     "src/trex_paxos/service/snapshots/verify/record.py": None,  # the same
-    "src/trex_paxos/service/calls/fingerprint.py": None,  # what its own voter wrote
+    "src/trex_paxos/runtime/code_fingerprint.py": None,  # what its own voter wrote
     "src/trex_paxos/service/values/constraints.py": "service.",
     "src/trex_paxos/service/values/steps.py": "service.",
     "src/trex_paxos/service/values/zones.py": "objects.",
@@ -159,9 +159,9 @@ KNOWN = {
     "dashboard/importers/etcd/source.py": None,  # and the etcd that the operator names to it
     "dashboard/importers/etcd/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
-    "listeners/writes/calls.py": None,  # the result of a request, from a voter by TLS
     "listeners/http_nodes/tickets.py": "http.ticket",
     "listeners/http_nodes/caller.py": None,  # an error that its own service has encoded
+    "src/trex_paxos/service/listener/http_calls.py": None,  # a result, from a voter by TLS
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",

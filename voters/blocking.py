@@ -20,6 +20,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, TypeVar, Unpack, overload
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
@@ -31,7 +32,6 @@ from trex_paxos.runtime.aio.loop_thread import (
 )
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.runtime.http.binding import HttpOptions
-from trex_paxos.service.proxies import connect_service_blocking
 from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
 from trex_paxos.voters.config import VoterFailedError
@@ -138,7 +138,8 @@ class BlockingVoter(Closable):
         """As :func:`trex_paxos.connect_service_blocking`, with the credentials of this voter, and
         by default for its class. Name the class if a type checker is to know the proxy."""
         service = service or self._voter.service_class()
-        return self._own(connect_service_blocking(service, *self._voter.access, **options))
+        connect = load_add_on("service.proxies").connect_service_blocking
+        return self._own(connect(service, *self._voter.access, **options))
 
     def open_driver(self, **options: Unpack[DriverOptions]) -> BlockingDriver:
         """As :func:`trex_paxos.open_driver_blocking`, with the credentials of this voter."""

@@ -11,9 +11,10 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import Machine
-from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
@@ -43,7 +44,7 @@ class OwnClients:
     def __init__(self, cluster: ClusterConfig, credentials: Path, machine: Machine) -> None:
         self.access = (cluster, credentials)
         """The first two arguments of ``connect`` and its like."""
-        self._service = machine.service.cls if isinstance(machine, ServiceMachine) else None
+        self._service = machine.cls if isinstance(machine, BaseServiceMachine) else None
 
     def service_class(self) -> type:
         """The class that this voter replicates. Raises ``TypeError`` if it has no service."""
@@ -75,9 +76,11 @@ class OwnClients:
     ) -> AbstractAsyncContextManager[Any]:
         """As :func:`trex_paxos.connect_service`, with the credentials of this voter, and by default
         for its class. Name the class if a type checker is to know the proxy."""
-        from trex_paxos.service.proxies import connect_service
-
-        return connect_service(service or self.service_class(), *self.access, **options)
+        connect = load_add_on("service.proxies").connect_service
+        proxy: AbstractAsyncContextManager[Any] = connect(
+            service or self.service_class(), *self.access, **options
+        )
+        return proxy
 
     def open_driver(self, **options: Unpack[DriverOptions]) -> AbstractAsyncContextManager[Driver]:
         """As :func:`trex_paxos.open_driver`, with the credentials of this voter."""

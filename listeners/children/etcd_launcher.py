@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.add_ons import AddOnMissingError, require_add_on
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE, ExpiredError, NotYetValidError
 from trex_paxos.core.monitoring.vitals import EtcdState, EtcdVitals, decode_etcd_vitals
@@ -98,6 +99,10 @@ class EtcdChild:
 def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
     """Listen on ``address`` during the block. All that is wrong with the options is refused now,
     and once, not in the child. Raises :class:`ConfigError`."""
+    try:
+        require_add_on("listeners.etcd")
+    except AddOnMissingError as error:
+        raise ConfigError(f"--etcd: {error}") from error
     urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))
     hosts = tuple(allowed_host("--etcd-allow-host", each) for each in setup.hosts)
     if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", setup.version):  # clients parse it

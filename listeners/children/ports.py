@@ -13,19 +13,18 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
-from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
 import anyio
 from msgspec.structs import replace
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdVitals, encode_vitals
 from trex_paxos.listeners.children.etcd_launcher import (
     CREDENTIALS,
-    MODULE,
     EtcdChild,
     EtcdSetup,
     ServeEtcd,
@@ -97,7 +96,7 @@ class Ports:
         if etcd:
             self._endpoint = stack.enter_context(etcd_child(etcd, wanted))
             if not has_store:  # by name, as for a child: the endpoint is a client too
-                self._serve_here = import_module(f"{MODULE}.process").serve
+                self._serve_here = load_add_on("listeners.etcd.process").serve
 
     @asynccontextmanager
     async def serving(self, listener: Listener, until_s: Callable[[], int]) -> AsyncIterator[None]:

@@ -14,6 +14,7 @@ from anyio.to_thread import run_sync
 from starlette.requests import Request
 from starlette.responses import Response
 
+from trex_paxos.add_ons import has_add_on
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.app import Answer, Writes
@@ -25,7 +26,7 @@ from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.http_nodes.routes import NodeRoutes
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
-from trex_paxos.listeners.writes.calls import ServiceCalls
+from trex_paxos.listeners.writes.calls import CallRoute
 from trex_paxos.listeners.writes.once import OnceOnly, keyed_request
 from trex_paxos.listeners.writes.orders import Order, Receipt
 from trex_paxos.listeners.writes.parameters import (
@@ -207,5 +208,8 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
             served = WriteService(sender, once, setup.cluster.cluster_id).served()
             served += NodeRoutes(sender, reports).served()
             writes = Writes(sender.watch, served, writer.state)
-        calls = ServiceCalls(sender, once, reader.opened)
-        yield writes._replace(calls=[(calls.operation(), calls.answer)], described=calls.described)
+        if has_add_on("service"):
+            route = CallRoute(sender, once, reader.opened)
+            calls = [(route.operation(), route.answer)]
+            writes = writes._replace(calls=calls, described=route.described)
+        yield writes

@@ -5,11 +5,16 @@ of one by name, when a user asks for the feature. So a process without a service
 code, and the backbone works if an add-on's folder is deleted.
 """
 
+from __future__ import annotations
+
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from trex_paxos.core.errors import BaseTrexError
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 
 FEATURES: Final = {"service": "services", "listeners.etcd": "etcd's API"}
 """The package of each add-on, relative to ``trex_paxos``, and what users call the feature."""
@@ -25,20 +30,26 @@ def has_add_on(name: str) -> bool:
     return found is not None and found.origin is not None  # an emptied folder has no origin
 
 
-def load_add_on(name: str) -> Any:  # noqa: ANN401 - the caller states the type of what it takes
-    """Import the module ``trex_paxos.NAME`` of an add-on. Raises :class:`AddOnMissingError`."""
+def require_add_on(name: str) -> None:
+    """Raise :class:`AddOnMissingError` unless :func:`has_add_on`."""
     if not has_add_on(name):
         package = _package_of(name)
         raise AddOnMissingError(
             f"this installation of TRex has no support for {FEATURES[package]}, because the "
             f"package trex_paxos.{package} is missing. Install TRex again"
         )
+
+
+def load_add_on(name: str) -> Any:  # noqa: ANN401 - the caller states the type of what it takes
+    """Import the module ``trex_paxos.NAME`` of an add-on. Raises :class:`AddOnMissingError`."""
+    require_add_on(name)
     return import_module(f"trex_paxos.{name}")
 
 
-def service_machine_for(cls: type) -> Any:  # noqa: ANN401
+def service_machine_for(cls: type) -> BaseServiceMachine:
     """A new state machine for the user's class ``cls``. Raises ``ServiceError``."""
-    return load_add_on("service.shards.machine").machine_for(cls)
+    machine: BaseServiceMachine = load_add_on("service.shards.machine").machine_for(cls)
+    return machine
 
 
 def _package_of(name: str) -> str:

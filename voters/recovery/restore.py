@@ -3,8 +3,7 @@
 The snapshot holds the old cluster's state and sessions, so a retried command is still applied only
 once. Its slot is above every slot that the old cluster can have reported. Its chain is computed
 from the new cluster's id, that slot and the data, so voters that start with different data cannot
-form a cluster. A service's state that cannot be written is kept as the calls that make it
-(``service.replays.kept_calls``).
+form a cluster.
 """
 
 from __future__ import annotations
@@ -13,18 +12,20 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.levels import ETCD_LEVEL, KEPT_LEVEL
-from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine, StateUnwritable
+from trex_paxos.core.levels import ETCD_LEVEL
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.restoring import without_sources
+from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.replica import Capture, name_of
 from trex_paxos.core.seed import (
     Merged,
@@ -43,20 +44,20 @@ from trex_paxos.core.snapshot import (
     decode_snapshot,
     snapshot_digest,
 )
-from trex_paxos.core.wire.messages import Kind
-from trex_paxos.service.calls.fingerprint import code_of
-from trex_paxos.service.calls.kept_calls import KeptCall, KeptCalls, checksum_of
-from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
-from trex_paxos.voters.server.admin.replay_check import ReplayCheck, has_run
+from trex_paxos.voters.server.admin.replay_check import ReplayCheck, has_run, replay_check_for
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.snapshot_writer import why_unwritable
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.machine_file import write_machine
 from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.snapshots import Snapshots
+
+AfterCommand: TypeAlias = Callable[[int, Value, bytes], None]
+"""Gets the slot, the value and the result of each command that a replay has run."""
 
 
 class Life(msgspec.Struct, frozen=True):
@@ -71,7 +72,7 @@ class MachineNeeded(ValueError):  # noqa: N818 - it asks for something
     """A restore needs the user's class, or another one. The message says how to give it."""
 
 
-class _Unopened:
+class UnopenedMachine:
     """The state of the machine ``name``, whose class is not at hand. It keeps the bytes."""
 
     undo = False
@@ -81,15 +82,19 @@ class _Unopened:
         self._data = b""
 
     def apply(self, slot: int, command: bytes) -> bytes:
+        """Never called: commands need the class."""
         raise NotImplementedError
 
     def query(self, query: bytes) -> bytes:
+        """Never called: queries need the class."""
         raise NotImplementedError
 
     def snapshot(self) -> list[bytes]:
+        """The bytes that were restored."""
         return [self._data]
 
     def restore(self, data: bytes) -> None:
+        """Keep ``data``. Raises ``StateError`` if the metadata in it is damaged."""
         if self.name != OWN_MACHINE:
             state_from(split_state(data)[1])  # the metadata of a service must be sound
         self._data = data
@@ -111,22 +116,30 @@ def first_life(
     elif (commands := commands_in(values)) or not snapshot.slot:
         raise MachineNeeded(_how_to_apply(name, len(commands), is_sure=bool(merged.machine)))
     else:
-        machine = _Unopened(name)
-    base = snapshot.machine
-    if isinstance(machine, ServiceMachine) and not snapshot.slot:
-        base = b"".join(machine.snapshot())
-    tail = merged.newest.tail
-    recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
-    done = replayed(snapshot, values, machine, recorded)
-    if doubt := done.check.doubt:
-        warn(f"{doubt}. Unless you want that, restore again with the code that the voters ran.")
-    if isinstance(machine, ServiceMachine):
-        for text in machine.notices.texts:
-            warn(text)
-        return _writable(machine, base, done)
+        machine = UnopenedMachine(name)
+    if isinstance(machine, BaseServiceMachine):
+        replica: Replica = load_add_on("service.voter.restoring").first_life(merged, machine, warn)
+        return replica
+    replica = replayed_life(merged, machine, warn)
     if name_of(machine) == OWN_MACHINE:
-        _require_snapshot(done.replica)
-    return done.replica
+        _require_snapshot(replica)
+    return replica
+
+
+def replayed_life(
+    merged: Merged,
+    machine: Machine,
+    warn: Callable[[str], None],
+    after_command: AfterCommand = lambda *_: None,
+) -> Replica:
+    """A replica of a new ``machine`` with all of ``merged`` applied. ``warn`` gets a message if the
+    replay may have made another state than the first run."""
+    snapshot, tail = merged.newest.snapshot, merged.newest.tail
+    recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
+    replica, check = replayed(snapshot, merged.values, machine, recorded, after_command)
+    if doubt := check.doubt:
+        warn(f"{doubt}. Unless you want that, restore again with the code that the voters ran.")
+    return replica
 
 
 def check_machine(machine: Machine, recorded: str, judged: str) -> None:
@@ -139,20 +152,22 @@ def check_machine(machine: Machine, recorded: str, judged: str) -> None:
 
 
 class Replayed(NamedTuple):
-    """A replica, the commands that its machine has run since its snapshot, and how their results
-    compare with those of the first time."""
+    """A replica, and how the results of its commands compare with those of the first time."""
 
     replica: Replica
-    calls: list[KeptCall]
     check: ReplayCheck
 
 
 def replayed(
-    snapshot: Snapshot, values: tuple[bytes, ...], machine: Machine, recorded: ResultFiles
+    snapshot: Snapshot,
+    values: tuple[bytes, ...],
+    machine: Machine,
+    recorded: ResultFiles,
+    after_command: AfterCommand = lambda *_: None,
 ) -> Replayed:
     """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it."""
     replica = Replica(machine, snapshot.chain)
-    check, calls = ReplayCheck(replica, recorded), []
+    check = replay_check_for(replica, recorded)
     if snapshot.slot:
         replica.restore(snapshot)
     if values:
@@ -163,32 +178,9 @@ def replayed(
             value = replica.value
             is_command = value.kind in (Kind.COMMAND, Kind.ENGINE)
             if is_command and delivered is not None and has_run(slot, delivered):
-                checksum = checksum_of(value.command, delivered.body)
-                calls.append(KeptCall(slot, value.time_ms, value.command, checksum))
+                after_command(slot, value, delivered.body)
     check.check_meaning(is_from_start=not snapshot.slot)
-    return Replayed(replica, calls, check)
-
-
-def _writable(machine: ServiceMachine, base: bytes, done: Replayed) -> Replica:
-    """The replica of ``done``. If the state of its ``machine`` cannot be written, one that keeps it
-    as the state ``base`` and the calls after it."""
-    replica = done.replica
-    if _can_be_written(machine):
-        return replica
-    # At this level more states can be written. It also keeps older programs from the kept calls.
-    machine.apply(replica.applied + 1, machine.level_command(KEPT_LEVEL))
-    if _can_be_written(machine):
-        return replica
-    kept = KeptCalls(base, done.calls, code_of(machine.service.cls))
-    state = machine.snapshot_of_calls(kept)
-    unopened = Replica(_Unopened(machine.name), replica.chain)
-    genesis = replica.genesis or NOT_FORMED
-    unopened.restore(
-        Snapshot(
-            replica.applied, replica.chain, genesis, replica.sessions, b"".join(state), replica.eras
-        )
-    )
-    return unopened
+    return Replayed(replica, check)
 
 
 def _require_snapshot(replica: Replica) -> None:
@@ -199,14 +191,6 @@ def _require_snapshot(replica: Replica) -> None:
             f"{why_unwritable(error)}. Give a version of the machine whose `snapshot` works, and "
             "whose `apply` is unchanged"
         ) from error
-
-
-def _can_be_written(machine: Machine) -> bool:
-    try:
-        deque(machine.snapshot(), 0)
-    except StateUnwritable:
-        return False
-    return True
 
 
 def _how_to_apply(name: str, commands: int, *, is_sure: bool) -> str:
@@ -221,7 +205,7 @@ def _how_to_apply(name: str, commands: int, *, is_sure: bool) -> str:
 def machine_name(replica: Replica) -> str:
     """The name of the machine whose state the result of :func:`first_life` holds."""
     machine = replica.machine
-    return machine.name if isinstance(machine, _Unopened) else name_of(machine)
+    return machine.name if isinstance(machine, UnopenedMachine) else name_of(machine)
 
 
 def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator[bytes]:

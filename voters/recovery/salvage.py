@@ -120,7 +120,7 @@ def salvage(
     results, doubt = recorded.copy(), ""
     if machine is not None:
         check_machine(machine, name, judged)
-        replica, _, check = replayed(base, tuple(fixed), machine, recorded)
+        replica, check = replayed(base, tuple(fixed), machine, recorded)
         if not accept_new_results:
             check.require_same()
             doubt = check.doubt

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.add_ons import AddOnMissingError, load_add_on
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import METADATA, Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -25,14 +26,15 @@ def machine_named(service: str | None, machine: str | None = None) -> Machine | 
 
 
 def _service(path: str) -> Machine:
-    from trex_paxos.service import ServiceError
-    from trex_paxos.service.definition.service import load_service
-    from trex_paxos.service.shards.machine import machine_for
-
     try:
-        return machine_for(load_service(path))
-    except ServiceError as error:
+        add_on = load_add_on("service.voter")
+    except AddOnMissingError as error:
         raise ConfigError(str(error)) from error
+    try:
+        made: Machine = add_on.machine_for(add_on.load_service(path))
+    except add_on.ServiceError as error:
+        raise ConfigError(str(error)) from error
+    return made
 
 
 def _own(path: str) -> Machine:

@@ -26,12 +26,12 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
+from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import next_sequence
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.wire.messages import Await
-from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.logs import LOG
 
 LOG_EVERY_S: Final = 10.0
@@ -82,12 +82,13 @@ class Replica(MachineReplica[Machine]):
             machine.preparation if isinstance(machine, MetadataMachine) else lambda *_: None
         )
         """As ``MetadataMachine.preparation``. A user's machine has none."""
-        self.is_service: Final = isinstance(machine, ServiceMachine)
-        self.replies: Final = machine.replies if isinstance(machine, ServiceMachine) else {}
-        """As ``ServiceMachine.replies``."""
-        self.interface: Final = (
-            machine.interface if isinstance(machine, ServiceMachine) else frozenset()
-        )
+        service = machine if isinstance(machine, BaseServiceMachine) else None
+        self.service: Final = service
+        """The machine, if it runs a service; else None."""
+        self.is_service: Final = service is not None
+        self.replies: Final = service.replies if service else {}
+        """As ``BaseServiceMachine.replies``."""
+        self.interface: Final = service.interface if service else frozenset()
         self.lacking: Callable[[], Mapping[int, frozenset[int]]] = dict
         """What the classes of other voters lack of ``interface``, by voter."""
         self._leases: object = None
@@ -112,17 +113,17 @@ class Replica(MachineReplica[Machine]):
     @property
     def service_level(self) -> int:
         """The level that the service has reached; 0 without a service."""
-        return self.machine.service_level if isinstance(self.machine, ServiceMachine) else 0
+        return self.service.service_level if self.service else 0
 
     @property
     def service_warnings(self) -> tuple[str, ...]:
         """The warnings about the service's class that stand."""
-        return self.machine.notices.texts if isinstance(self.machine, ServiceMachine) else ()
+        return self.service.warnings if self.service else ()
 
     @property
     def service_level_known(self) -> int:
         """The highest level that the service's class knows; 0 without a service."""
-        return self.machine.service.level_known if isinstance(self.machine, ServiceMachine) else 0
+        return self.service.service_level_known if self.service else 0
 
     def level_command(self, level: int) -> bytes:
         """The command that raises the state to ``level``. Requires a machine with levels."""
@@ -135,10 +136,9 @@ class Replica(MachineReplica[Machine]):
         if level_of(command) <= 1 or not isinstance(self.machine, MetadataMachine):
             return ""
         if is_service(command):
-            machine = self.machine
-            why = machine.why_no_call(command)
-            if not why and isinstance(machine, ServiceMachine) and (lacking := self.lacking()):
-                return machine.why_too_new(command, lacking)
+            why = self.machine.why_no_call(command)
+            if not why and self.service and (lacking := self.lacking()):
+                return self.service.why_too_new(command, lacking)
             return why
         if why := why_inadmissible(command):
             return why

@@ -19,12 +19,14 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.access import voter_name, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.paxos.state import Config, Record, State, first_state, replay
 from trex_paxos.core.replica import Leveled, name_of
 from trex_paxos.core.snapshot import Snapshot
@@ -33,13 +35,16 @@ from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, r
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.durable import sync_path, write_whole
 from trex_paxos.runtime.http.binding import HttpOptions, bound
-from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import check_sockets
-from trex_paxos.voters.server.admin.replay_check import ReplayCheck, has_user_code, lost_record
+from trex_paxos.voters.server.admin.replay_check import (
+    ReplayCheck,
+    has_user_code,
+    lost_record,
+    replay_check_for,
+)
 from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.voter import HaltedError, Voter
@@ -94,7 +99,7 @@ async def recover(
     if has_user_code(machine):
         directory, incarnation = snapshots.directory.parent, journal.identity.incarnation
         files = ResultFiles(directory, incarnation, lambda: min(snapshots.slots, default=0))
-        results = ReplayCheck(replica, files)
+        results = replay_check_for(replica, files)
 
     def apply(runs: Iterable[FixedRun]) -> None:
         for run in runs:
@@ -239,7 +244,8 @@ def _machine(machine: Machine | None, service: type | None) -> Machine:
         return MetadataMachine() if machine is None else machine
     if machine is not None:
         raise TypeError("a voter runs one state machine: give `service` or `machine`, not both")
-    return machine_for(service)
+    made: BaseServiceMachine = load_add_on("service.voter").machine_for(service)
+    return made
 
 
 @in_own_task
@@ -296,8 +302,8 @@ async def open_voter(
     if not isinstance(cluster, ClusterConfig):
         cluster, base = read_cluster(cluster)
     entry = cluster.voter(voter_id)
-    if isinstance(machine, ServiceMachine):
-        machine.notices.report_to(
+    if isinstance(machine, BaseServiceMachine):
+        machine.report_warnings_to(
             lambda text: log(logging.WARNING, "voter.service.warning", voter=voter_id, why=text)
         )
     limits = cluster.journal

@@ -40,11 +40,9 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.process import product_version
-from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.service_figures import ServiceReporter
 from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.storage.journal import Journal
 
@@ -150,8 +148,7 @@ class StatusReporter:
         """The slot of the newest durable snapshot; 0: none."""
         self.state_size = (0, 0)
         """The bytes of the encoded state when it was last hashed, and that slot."""
-        machine = replica.machine
-        self._service = ServiceReporter(machine) if isinstance(machine, ServiceMachine) else None
+        self._service = replica.service
         self.divergence: Divergence | None = None
         self.compared: ComparedSoFar | None = None
         self.overload: Overload | None = None
@@ -372,7 +369,7 @@ class StatusReporter:
                 quota.name: (used, quota.limit)
                 for quota, used in zip(QUOTAS, self._replica.used, strict=False)
             },
-            service=self._service.whole(self.state_size) if self._service else None,
+            service=self._service.figures(self.state_size) if self._service else None,
             read_replicas=read_replicas,
         )
 
@@ -427,7 +424,7 @@ class StatusReporter:
             agreed=self.agreed,
             divergence=self.divergence,
             snapshot_error=one_line(self.snapshot_error, ERROR_BYTES_MAX),
-            service=service.page(self.state_size, now_s) if service else None,
+            service=service.figures_page(self.state_size, now_s) if service else None,
             used=self._replica.used,
             waits=self.stalls.waits,
         )

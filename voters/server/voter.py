@@ -34,6 +34,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.access import nothing_named
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, address_mark
@@ -81,7 +82,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
@@ -113,7 +113,6 @@ from trex_paxos.voters.server.loop.waiters import TurnWaiters
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
-from trex_paxos.voters.server.sliced.long_calls import LongCalls
 from trex_paxos.voters.server.snapshot_writer import LATE
 from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
@@ -291,8 +290,9 @@ class Voter(OwnClients):
         self._clients.on_gone = self._forget
         self._clients.machine = self._seats.machine
         self._clients.voters = lambda: voters_now(self.config, self.state)
-        if isinstance(machine := self.replica.machine, ServiceMachine):
-            self._clients.divert = LongCalls(self._clients, machine, self._turns.schedule).take
+        if service := self.replica.service:
+            long_calls = load_add_on("service.voter").LongCalls
+            self._clients.divert = long_calls(self._clients, service, self._turns.schedule).take
         self._requests = RequestDispatcher(
             self._clients,
             self.replica,

@@ -41,9 +41,11 @@ from trex_paxos.core.metadata.calls import (
     split_state,
 )
 from trex_paxos.core.metadata.commands import CommandError
-from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.wire.messages import ServiceFigures
 from trex_paxos.service.calls.counts import counts_for
+from trex_paxos.service.calls.figures import MethodPages, Page
 from trex_paxos.service.calls.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
 from trex_paxos.service.calls.long_requests import RequestReader
 from trex_paxos.service.calls.origin import naming_versions, origin_of
@@ -76,7 +78,7 @@ class ClassTooOld(TooOld):
         )
 
 
-class ServiceMachine(MetadataMachine):
+class ServiceMachine(BaseServiceMachine):
     """A replica of the class ``cls``. Make it in the thread that applies, because a SQLite
     connection belongs to one thread. Raises ``ServiceError`` if the class cannot work.
 
@@ -87,6 +89,7 @@ class ServiceMachine(MetadataMachine):
     def __init__(self, cls: type) -> None:
         super().__init__()
         self.service: Final = service_of(cls)
+        self.cls = self.service.cls
         self.name = service_machine(self.service.name)
         self.reader: Final = RequestReader(self.service)
         self.shape: Final = self.service.shape
@@ -97,8 +100,7 @@ class ServiceMachine(MetadataMachine):
         """Versions of the class that differ in this write equal results as different bytes."""
         names = [name for each in commands for name in each.names_in()]
         names += [SHARDS] if self.service.keys else []
-        self.interface: Final = frozenset(crc32(name.encode()) for name in names)
-        """Hashes of the commands, arguments and fields that the class knows, for other voters."""
+        self.interface = frozenset(crc32(name.encode()) for name in names)
         self.notices: Final = Notices()
         """Warnings about the class, for the log, ``trex status`` and ``trex doctor``."""
         self.watch: Final = CommandWatch(self.service, self.notices)
@@ -108,11 +110,12 @@ class ServiceMachine(MetadataMachine):
         self.writer: Final = state.StateWriter(self.service, self.notices)
         check_restorable(self.service, self.instance)
         self.service_level = 1
+        self.service_level_known = self.service.level_known
         self.request_slot = 0
         """The newest slot with a request for the service that this object has applied."""
         self.counts: Final = counts_for(self.service.methods.values())
-        self.replies: dict[int, bytes] = {}
-        """By slot, what a leader sends to the caller in place of the result."""
+        self._pages: Final = MethodPages(self.counts.values())
+        self.replies = {}
         self.before_command: Callable[[Method, int, object, bytes], None] | None = None
         """As ``after_command``, before it runs, and with the encoded command."""
         self.after_command: Callable[[Method, int, object], None] | None = None
@@ -120,6 +123,24 @@ class ServiceMachine(MetadataMachine):
         self._time_ms = 0
         self._databases = self.service.initial.databases
         self._loaded: tuple[bytes, StateHead, bytes, Any] | None = None
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The texts of :attr:`notices`."""
+        return self.notices.texts
+
+    def report_warnings_to(self, report: Callable[[str], None]) -> None:
+        """Give ``report`` each text of :attr:`notices`."""
+        self.notices.report_to(report)
+
+    def figures(self, size: tuple[int, int]) -> ServiceFigures:
+        """The counts of all methods."""
+        return self._figures(size, self._pages.whole())
+
+    def figures_page(self, size: tuple[int, int], now_s: float) -> ServiceFigures | None:
+        """The counts of the next few methods; None if it is too early for them."""
+        page = self._pages.next_page(now_s)
+        return None if page is None else self._figures(size, page)
 
     def service_level_command(self, level: int) -> bytes:
         """The command that raises the service's level."""
@@ -141,8 +162,7 @@ class ServiceMachine(MetadataMachine):
         return ""
 
     def why_too_new(self, command: bytes, lacking: Mapping[int, frozenset[int]]) -> str:
-        """Why a call that :meth:`why_no_call` has accepted would stop another voter; "" if it would
-        not. ``lacking`` has, by voter, what its class lacks of :attr:`interface`."""
+        """Why the call would stop a voter whose class lacks a name in it; "" if it would not."""
         call = decode_request(command)
         names = self.reader.names_in(command, call) if isinstance(call, ServiceCall) else [SHARDS]
         for name in names:
@@ -282,6 +302,9 @@ class ServiceMachine(MetadataMachine):
     def _answer_of_shards(self, request: ShardRequest) -> CallResult:  # noqa: ARG002
         return Declined(self._not_sharded())
 
+    def _packed_buckets(self) -> bytes:
+        return b""
+
     def _captured(self) -> Iterator[bytes]:
         return self.writer.captured([self.instance], self.level)[0]
 
@@ -292,6 +315,10 @@ class ServiceMachine(MetadataMachine):
         return state.restored(self.service, loaded)
 
     # --- helpers ----------------------------------------------------------------------------
+
+    def _figures(self, size: tuple[int, int], page: Page) -> ServiceFigures:
+        buckets = self._packed_buckets()
+        return ServiceFigures(self.service_level, *size, page.first, page.methods, buckets)
 
     def _not_sharded(self) -> str:
         return f"the class {self.service.name} of these voters has no keys, so it is not sharded"

@@ -35,7 +35,7 @@ from trex_paxos.voters.driver.errors import Rejected, Unavailable
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.blocking import BlockingListener
-    from trex_paxos.listeners.blocking_replica import BlockingReplica
+    from trex_paxos.service.listener.blocking_replica import BlockingReplica
 
 P = ParamSpec("P")
 
@@ -101,7 +101,7 @@ class BlockingCluster(Closable):
 
     def replica(self, **options: Any) -> BlockingReplica[Any]:  # noqa: ANN401
         """As :meth:`InProcessCluster.replica`."""
-        from trex_paxos.listeners.blocking_replica import open_replica_blocking
+        from trex_paxos.service.listener.blocking_replica import open_replica_blocking
 
         options.setdefault("name", f"replica-{next(self._numbers)}")
         opener = functools.partial(open_replica_blocking, self._thread.value.service_class)

@@ -58,7 +58,7 @@ from trex_paxos.voters.server.voter import Voter
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener
-    from trex_paxos.listeners.read_replica import ReadReplica
+    from trex_paxos.service.listener.read_replica import ReadReplica
 
 DEADLINE_S: Final = 30.0
 """Default for the longest wait of a method of the cluster, in seconds."""

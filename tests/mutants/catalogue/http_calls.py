@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-CALLS = "listeners/writes/calls.py"
+CALLS = "src/trex_paxos/service/listener/http_calls.py"
 RIGHTS = "listeners/writes/rights.py"
 OF_CALLS = "writes/test_calls.py::test_"
 

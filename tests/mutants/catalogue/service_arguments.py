@@ -17,7 +17,7 @@ MUTANTS = (
     one(
         "short-command-overtakes",
         "the commands of a client are proposed in their order",
-        "voters/server/sliced/long_calls.py",
+        "src/trex_paxos/service/voter/long_calls.py",
         "client not in self._commands and not is_long",
         "not is_long",
         "voters/server/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",

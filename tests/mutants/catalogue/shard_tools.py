@@ -42,7 +42,7 @@ MUTANTS = (
     one(
         "shard-tools-replica-reads-frozen",
         "a read replica does not answer for a frozen bucket",
-        "listeners/read_replica.py",
+        "src/trex_paxos/service/listener/read_replica.py",
         "found := machine.instance_of(bucket), Moved",
         "found := machine.instance.instances.get(bucket) or machine.instance_of(bucket), Moved",
         "testing/test_sharded.py::test_a_replica_answers_only_while_its_group_serves_the_bucket",

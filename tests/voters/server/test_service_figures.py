@@ -21,8 +21,8 @@ from trex_paxos.core.monitoring.vitals import REPORT_S, decode_vitals
 from trex_paxos.core.wire.messages import Transition
 from trex_paxos.service import command, query
 from trex_paxos.service.calls import counts
+from trex_paxos.service.calls.figures import PAGE_METHODS, PAGE_S
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.server.service_figures import PAGE_METHODS, PAGE_S, ServiceReporter
 
 SIZE = (900, 7)
 
@@ -48,7 +48,7 @@ class Till:
 
 
 def figures(local):
-    return ServiceReporter(local.machine).whole(SIZE)
+    return local.machine.figures(SIZE)
 
 
 def counted(found):
@@ -99,7 +99,7 @@ def test_both_groups_show_a_move_until_it_ends():
     assert counted(figures(source))["write"] == (1, 0)
 
 
-def wide_reporter(methods):
+def wide_machine(methods):
     def made():
         def method(self, name: str) -> None: ...
 
@@ -110,26 +110,26 @@ def wide_reporter(methods):
     for each in machine.counts.values():
         each.calls = each.errors = 1 << 40
         each.time_ns = each.longest_ns = 1 << 60
-    return ServiceReporter(machine)
+    return machine
 
 
 def test_hundreds_of_methods_with_long_names_take_turns_in_one_datagram():
-    reporter, stream, roster, seen = wide_reporter(303), Stream(), some_roster(), set()
+    machine, stream, roster, seen = wide_machine(303), Stream(), some_roster(), set()
     changes = tuple(Transition(at, 9, "leader", BALLOT, 1, 9, "y" * 96) for at in range(8))
     for turn in range(303 // PAGE_METHODS + 1):
-        page = reporter.page(SIZE, turn * 2 * PAGE_S)
-        assert reporter.page(SIZE, (turn * 2 + 0.5) * PAGE_S) is None
+        page = machine.figures_page(SIZE, turn * 2 * PAGE_S)
+        assert machine.figures_page(SIZE, (turn * 2 + 0.5) * PAGE_S) is None
         digest = replace(DIGEST, transitions=changes, service=page)
         stream.publisher.tip(BALLOT, True, digest, lambda most: roster.digest(0, most))
         (tip,) = stream.sent()
         assert tip.digest.service == page and tip.digest.transitions[-3:] == changes[-3:]
         seen |= {each.name.partition("_")[0] for each in page.methods}
-    assert len(seen) == len(reporter.whole(SIZE).methods) == 303
+    assert len(seen) == len(machine.figures(SIZE).methods) == 303
 
 
 def test_the_figures_give_way_in_a_tip_that_is_full_of_alarms():
     stream, roster = Stream(), some_roster()
-    digest = replace(worst_digest(), service=wide_reporter(5).page(SIZE, 0))
+    digest = replace(worst_digest(), service=wide_machine(5).figures_page(SIZE, 0))
     stream.publisher.tip(WORST_BALLOT, True, digest, lambda most: roster.digest(0, most))
     (tip,) = stream.sent()
     assert tip.digest.service is None and tip.digest.transitions

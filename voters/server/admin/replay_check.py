@@ -8,29 +8,23 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
+from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.chain import chain_run
 from trex_paxos.core.machine import METADATA, Machine
 from trex_paxos.core.metadata.calls import (
-    ServiceCall,
-    decode_request,
     describe_request,
     is_service,
     without_texts,
 )
-from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import FixedRecord, State, contiguous
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import Kind, OutcomeStatus
-from trex_paxos.service.calls.fingerprint import CodeHistory, parts_in_words
-from trex_paxos.service.calls.meaning import CallMeaning
-from trex_paxos.service.calls.origin import Origin, decode_origin, version_changes
-from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.runtime.code_fingerprint import CodeHistory, parts_in_words
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica
@@ -72,11 +66,12 @@ def has_run(slot: int, delivered: Delivered | None) -> bool:
     return delivered is not None and delivered.slot == slot and delivered.status <= _FAILED
 
 
-def _call_in(command: bytes) -> ServiceCall | None:
-    with suppress(CommandError):
-        if is_service(command) and isinstance(call := decode_request(command), ServiceCall):
-            return call
-    return None
+def replay_check_for(replica: Replica, files: ResultFiles) -> ReplayCheck:
+    """The check that fits the machine of ``replica``. A service has a subclass that checks more."""
+    if replica.service is None:
+        return ReplayCheck(replica, files)
+    check: ReplayCheck = load_add_on("service.voter").ServiceReplayCheck(replica, files)
+    return check
 
 
 class ReplayCheck:
@@ -86,23 +81,15 @@ class ReplayCheck:
     def __init__(self, replica: Replica, files: ResultFiles) -> None:
         self.files: Final = files
         self._replica = replica
-        self._is_service = isinstance(replica.machine, MetadataMachine)
-        self._watch = replica.machine.watch if isinstance(replica.machine, ServiceMachine) else None
-        if self._watch is not None:
-            self._watch.begin_replay()
+        self._has_metadata = isinstance(replica.machine, MetadataMachine)
         self._counts: Counter[str] = Counter()
         """The number of results that differ, by method."""
         self._slots: dict[str, list[int]] = {}
         """The first slots of those."""
-        self._calls: dict[tuple[str, tuple[str, ...]], None] = {}
-        """The replayed methods, with the arguments that were given."""
-        self._meaning = b""
         self._changes: list[str] = []
         """How the class gives the replayed calls another meaning."""
-        machine = replica.machine
-        cls = machine.service.cls if isinstance(machine, ServiceMachine) else type(machine)
+        cls = replica.service.cls if replica.service else type(replica.machine)
         self._code = CodeHistory(cls, files.notes[CODE_FILE])
-        self._versions = machine.origin.versions if isinstance(machine, ServiceMachine) else {}
 
     def applied(self, slot: int, delivered: Delivered | None) -> bool:
         """Take the slot that the replica has just applied. Returns False if its result differs."""
@@ -112,7 +99,7 @@ class ReplayCheck:
             body = delivered.body
             if delivered.status:  # the message of the exception follows its class name
                 body = body.partition(b"\n")[0]
-            elif self._is_service:
+            elif self._has_metadata:
                 body = without_texts(body) if is_service(command) else b""
             checksum = crc32(body, delivered.status)
         files = self.files
@@ -124,7 +111,7 @@ class ReplayCheck:
 
     def _differs(self, slot: int, command: bytes) -> None:
         method = "apply"
-        if self._is_service:
+        if self._has_metadata:
             kind, name = describe_request(command)
             method = name if name and kind == "call" else kind
         self._counts[method] += 1
@@ -135,28 +122,17 @@ class ReplayCheck:
         """As :meth:`applied`, before the voter starts."""
         self.applied(slot, delivered)
         value = self._replica.value
-        if value.kind != Kind.COMMAND or not has_run(slot, delivered):
-            return
-        if not self._is_service:
-            self._code.replayed(slot)
-        elif call := _call_in(value.command):
-            self._code.replayed(slot)
-            self._calls[call.method, tuple(call.arguments)] = None
+        if value.kind == Kind.COMMAND and has_run(slot, delivered):
+            self._ran_again(slot, value.command)
 
     def check_meaning(self, *, is_from_start: bool) -> None:
-        """Compare what the replayed calls mean to this class and to that of the last run."""
-        if isinstance(machine := self._replica.machine, ServiceMachine):
-            machine.watch.end_replay()
-            meaning = CallMeaning(machine.service)
-            recorded, self._meaning = self.files.notes[MEANING_FILE], meaning.data
-            self._changes = meaning.changes(recorded, self._calls, is_from_start=is_from_start)
+        """End the replay. Only the calls of a service have a meaning that can be compared."""
 
     def record_meaning(self, snapshot_slot: int) -> None:
         """Keep the meaning and the code of this run for the next, once the voter starts."""
         code = self._code.continued(snapshot_slot, self._replica.applied)
-        versions = Origin(self._versions).encode() if self._versions else b""
-        notes = {MEANING_FILE: self._meaning, CODE_FILE: code, VERSIONS_FILE: versions}
-        self.files.keep_notes(notes)
+        notes = {MEANING_FILE: b"", CODE_FILE: code, VERSIONS_FILE: b""}
+        self.files.keep_notes(notes | self._notes())
 
     @property
     def doubt(self) -> str:
@@ -175,13 +151,8 @@ class ReplayCheck:
 
     def warn_of_changed_code(self) -> None:
         """Tell the operator of a voter that starts, if it has replayed calls under changed code."""
-        if not self._code.changes:
-            return
-        text = f"{self.doubt}. {CHANGED_CODE_ADVICE}"
-        if isinstance(machine := self._replica.machine, ServiceMachine):
-            machine.notices.add("replay", text)
-        else:
-            log(logging.WARNING, "voter.code.changed", why=text)
+        if self._code.changes:
+            self._warn(f"{self.doubt}. {CHANGED_CODE_ADVICE}")
 
     def require_same(self) -> None:
         """Raise :class:`ResultsDifferError` if any result or meaning has differed."""
@@ -204,10 +175,19 @@ class ReplayCheck:
             more = self._counts[method] - len(slots)
             named = ", ".join(map(str, slots)) + (f" and {more:,} more" if more else "")
             parts.append(f"`{method}` in slot{'s' if slots[1:] else ''} {named}")
-        if parts and self._watch is not None:
-            parts += self._watch.found.values()
-        parts += self._changes
-        last = decode_origin(self.files.notes[VERSIONS_FILE]).versions
-        for package, old, new in version_changes(last, self._versions):
-            parts.append(f"{package} was {old or 'absent'} then, and is {new or 'absent'} now")
-        return "; ".join(parts)
+        return "; ".join(parts + self._likely_causes())
+
+    # --- what the check of a service does otherwise -----------------------------------------
+
+    def _ran_again(self, slot: int, command: bytes) -> None:  # noqa: ARG002
+        if not self._has_metadata:
+            self._code.replayed(slot)
+
+    def _notes(self) -> dict[str, bytes]:
+        return {}
+
+    def _warn(self, text: str) -> None:
+        log(logging.WARNING, "voter.code.changed", why=text)
+
+    def _likely_causes(self) -> list[str]:
+        return []

@@ -16,7 +16,7 @@ import msgspec
 from trex_paxos.core.metadata.calls import is_service, without_texts
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.service.calls.fingerprint import Code, changed_parts, code_of, parts_in_words
+from trex_paxos.runtime.code_fingerprint import Code, changed_parts, code_of, parts_in_words
 
 KEPT_LAYOUT: Final = b"calls"
 """The ``StateHead.layout`` of this form. The mark is in the head, because the bytes of a class's

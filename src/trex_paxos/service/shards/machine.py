@@ -47,6 +47,7 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.monitoring.services import pack_buckets
 from trex_paxos.service.calls.origin import versions_in_words
 from trex_paxos.service.definition.context import with_room
 from trex_paxos.service.definition.service import Service, service_of
@@ -446,6 +447,10 @@ class ShardedMachine(ServiceMachine):
         return Returned(encode_unsorted(part))
 
     # --- snapshots --------------------------------------------------------------------------
+
+    def _packed_buckets(self) -> bytes:
+        held = self.instance
+        return pack_buckets([place.status for place in held.table.places], held.arriving)
 
     def _captured(self) -> Iterator[bytes]:
         held = self.instance

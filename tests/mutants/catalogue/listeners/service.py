@@ -3,8 +3,8 @@
 from tests.mutants.tree import one
 
 REPLICA = "listeners/replica.py"
-READ = "listeners/read_replica.py"
-BLOCKING = "listeners/blocking_replica.py"
+READ = "src/trex_paxos/service/listener/read_replica.py"
+BLOCKING = "src/trex_paxos/service/listener/blocking_replica.py"
 MACHINES = "listeners/machines.py"
 IN_A_LOOP = "listeners/service/test_read_replica.py::"
 IN_THREADS = "listeners/service/test_blocking_replica.py::"
@@ -80,7 +80,7 @@ MUTANTS = (
     one(
         "read-replica-hands-out-its-state",
         "a mutable result is a copy",
-        "listeners/local_queries.py",
+        "src/trex_paxos/service/listener/local_queries.py",
         "            return codec.decode(codec.encode(value))\n",
         "            return value\n",
         IN_A_LOOP + "test_local_offers_only_queries_and_copies_what_is_mutable",
@@ -145,7 +145,7 @@ MUTANTS = (
     one(
         "wait-sleeps-through-a-snapshot",
         "a snapshot is a change of the service",
-        "listeners/read_replica.py",
+        "src/trex_paxos/service/listener/read_replica.py",
         "max(self._machine.request_slot, self._aimed_slot)",
         "self._machine.request_slot",
         "listeners/service/test_wait_changed.py::test_a_snapshot_is_a_change",

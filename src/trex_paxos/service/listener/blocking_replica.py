@@ -16,13 +16,13 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from trex_paxos.listeners.blocking import BlockingListener
 from trex_paxos.listeners.listener import ListenerStoppedError
-from trex_paxos.listeners.local_queries import LocalQueries, Target
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
-from trex_paxos.listeners.read_replica import DEADLINE_S, ReadReplica, open_replica
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.listener.local_queries import LocalQueries, Target
+from trex_paxos.service.listener.read_replica import DEADLINE_S, ReadReplica, open_replica
 
 T = TypeVar("T")
 _WHAT: Final = "read replica"

@@ -15,13 +15,20 @@ from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.calls import Moved
 from trex_paxos.core.replica import LevelNotReached
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NotReadyError, replica_for
-from trex_paxos.listeners.local_queries import LocalQueries, Target, answering, refusing, routing
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.listener.local_queries import (
+    LocalQueries,
+    Target,
+    answering,
+    refusing,
+    routing,
+)
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.shards.machine import ShardedMachine
 
 DEADLINE_S: Final = 5.0
@@ -40,7 +47,7 @@ class ReadReplica(Listener, Generic[T]):
 
     def __init__(self, name: str, follower: ListenerReplica, deadline_s: float) -> None:
         super().__init__(name, None, follower)
-        assert follower.service is not None
+        assert isinstance(follower.service, ServiceMachine)
         self.deadline_s = deadline_s
         """The deadline of a wait that is given none, in seconds."""
         self._machine: Final = follower.service
