@@ -24,13 +24,25 @@ test *args:
     done
     exec .venv/bin/python -m pytest -n 4 --dist worksteal --quick "${parts[@]}" "$@"
 
-# the tests that `test` leaves out
+# the tests that the gate, .ci/run, adds to the quick ones
 test-slow *args:
-    .venv/bin/python -m pytest -n 4 --dist worksteal -m slow {{args}}
+    .venv/bin/python -m pytest -n 4 --dist worksteal -m "slow and not full" {{args}}
 
-# both together
+# the tests that the gate leaves out: long stories with real processes, and older releases
+test-stories *args:
+    .venv/bin/python -m pytest -n 4 --dist worksteal -m full {{args}}
+
+# all three tiers together
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
+
+# the full run: the gate, then the stories, the lowest DuckDB and the other Pythons
+full:
+    .ci/run --full
+
+# run all tests, or the paths named, and record the times that decide their tiers
+times *args:
+    .venv/bin/python -m pytest -n 4 --dist worksteal --record-times {{args}}
 
 # the tests of users' SQL with the lowest DuckDB that pyproject.toml allows; or the tests named
 test-lowest-duckdb *args="tests/listeners/sql/test_allowed.py tests/listeners/sql/test_sql.py tests/listeners/store/test_time_travel.py tests/listeners/store/test_history_size.py tests/listeners/store/test_nodes.py":

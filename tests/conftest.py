@@ -1,4 +1,4 @@
-"""Shared by all tests: the two tiers, the event loop, and the recorded data."""
+"""Shared by all tests: the tiers, the event loop, and the recorded data."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.tiers import FixtureClock, TimeRecorder, mark_tiers
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
 
@@ -39,6 +41,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--quick", action="store_true", help="leave out the tests marked as slow, unless named"
     )
     parser.addoption("--long", action="store_true", help="also run the tests marked as long")
+    parser.addoption(
+        "--record-times", action="store_true", help="write the times that decide the tiers"
+    )
     group = parser.getgroup("maps")
     group.addoption(
         "--without-immutables", action="store_true", help="as if that package were not installed"
@@ -46,9 +51,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register a marker, and restore the signals that background jobs and ``nohup`` ignore: the
-    processes of the tests would inherit that."""
+    """Register a marker and the plugins, and restore the signals that background jobs and ``nohup``
+    ignore: the processes of the tests would inherit that."""
     config.addinivalue_line("markers", "computes: never waits, so load alone makes it long")
+    if config.getoption("--record-times"):
+        config.pluginmanager.register(FixtureClock())
+        if not hasattr(config, "workerinput"):  # the workers of xdist report to one process
+            config.pluginmanager.register(TimeRecorder())
     if config.getoption("--without-immutables"):
         sys.modules["immutables"] = None  # type: ignore[assignment] # an import of it then fails
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -57,9 +66,11 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGHUP, lambda *_: None)  # a child inherits no handler
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects by markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave out the tiers that were not asked for, and spread the files of tests/e2e evenly among
     the others. They wait more than they compute, so no worker should have them all at the end."""
+    mark_tiers(items)
     unwanted = set() if config.getoption("--long") else {"long"}
     if config.getoption("--quick") and config.args_source is not pytest.Config.ArgsSource.ARGS:
         unwanted.add("slow")

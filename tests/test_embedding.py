@@ -87,7 +87,6 @@ client.put("colour", "red")
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "child",
     ["client.close()", "del client; gc.collect()", "pass", "client.__exit__(None, None, None)"],
@@ -98,7 +97,6 @@ async def test_a_forked_process_leaves_the_connection_of_its_parent_alone(fake, 
     assert len({submit.session for submit in fake.commands()}) == 1
 
 
-@pytest.mark.slow
 async def test_it_does_so_without_uvloop(fake, tmp_path):
     plain = "from trex_paxos.runtime.aio import loop_thread\n"
     plain += "loop_thread.loop_options = lambda: {'use_uvloop': False}\n"
@@ -107,7 +105,6 @@ async def test_it_does_so_without_uvloop(fake, tmp_path):
     assert fake.connections == 1
 
 
-@pytest.mark.slow
 async def test_a_forked_process_has_a_connection_and_a_session_of_its_own(fake, tmp_path):
     child = """
     work = [threading.Thread(target=client.put, args=(str(n), "")) for n in range(4)]
@@ -120,7 +117,6 @@ async def test_a_forked_process_has_a_connection_and_a_session_of_its_own(fake, 
     assert len(fake.sessions.open) == 0, "each process closed its own"
 
 
-@pytest.mark.slow
 async def test_a_forked_process_does_not_hold_the_lease_of_its_parent(fake, tmp_path):
     code = """
 import os
@@ -165,7 +161,6 @@ async def main():
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("run", ["asyncio.run(main())", "import uvloop; uvloop.run(main())"])
 async def test_an_asynchronous_client_is_left_to_the_process_that_opened_it(fake, tmp_path, run):
     output = await ran(tmp_path, fake, ASYNC_FORK.format(run=run))
@@ -174,7 +169,6 @@ async def test_an_asynchronous_client_is_left_to_the_process_that_opened_it(fake
     assert fake.connections == 1
 
 
-@pytest.mark.slow
 async def test_it_works_in_a_program_whose_event_loop_runs(fake, tmp_path):
     """As in a notebook."""
     code = """
@@ -213,7 +207,6 @@ async def test_a_program_without_real_threads_learns_at_once_what_to_do(
 # --- the end --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_a_program_ends_that_never_closed_its_client(fake, tmp_path):
     code = """
 import threading, time
@@ -232,7 +225,6 @@ threading.Thread(target=work).start()
     assert fake.log[-1].kind == Kind.CLOSE, "it was closed in order"
 
 
-@pytest.mark.slow
 async def test_a_thread_that_reads_the_states_keeps_no_program_alive(fake, tmp_path):
     code = """
 import threading
@@ -252,7 +244,6 @@ connected.wait()
     assert await ran(tmp_path, fake, code) == "over\n"
 
 
-@pytest.mark.slow
 async def test_a_name_service_that_does_not_answer_keeps_no_program_alive(fake, tmp_path):
     code = """
 import socket, threading
@@ -305,7 +296,6 @@ def test_what_a_thread_has_not_left_is_left_when_the_loop_ends():
     assert left == ["lease", "over"]
 
 
-@pytest.mark.slow
 async def test_a_call_after_the_end_fails_at_once(fake, tmp_path):
     code = """
 import atexit
@@ -329,7 +319,6 @@ client.put("in time", "")
     assert sorted(fake.machine.state.config) == ["in time"]
 
 
-@pytest.mark.slow
 async def test_ctrl_c_ends_a_waiting_write_and_says_that_it_may_be_applied(fake, tmp_path):
     fake.script = lambda _, submit: Do.APPLY if submit.kind == Kind.OPEN else Do.MUTE
     code = """
@@ -345,7 +334,6 @@ client.put("a", "b")
     assert "KeyboardInterrupt\nThe command was sent and may be applied." in output
 
 
-@pytest.mark.slow
 async def test_ctrl_c_ends_each_kind_of_waiting(fake, tmp_path, monkeypatch):
     """All calls wait in the same way, but what they then leave behind differs."""
     answer, mute = fake._answer, set()
@@ -417,7 +405,6 @@ with BlockingListener(cluster, name="a", directory=os.environ["HERE"]) as listen
 """
 
 
-@pytest.mark.slow
 async def test_in_a_forked_process_a_listener_says_at_once_what_to_do(tmp_path):
     backbone = Backbone(make_cluster())
     listener = folder(backbone.cluster, "listener")
@@ -480,7 +467,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 def test_each_opener_is_closed_in_another_task_and_lets_sys_exit_pass(tmp_path):
     with LocalCluster(tmp_path / "c", voters=1) as cluster:
         environment = {**os.environ, "TREX_CONFIG": str(cluster.config_path)}

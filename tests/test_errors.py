@@ -90,7 +90,6 @@ def errors():
     return {each for each in found if isinstance(each, type) and issubclass(each, BaseException)}
 
 
-@pytest.mark.slow
 def test_every_public_error_has_the_one_root():
     assert [kind for kind in errors() if not issubclass(kind, BaseTrexError)] == []
 
@@ -121,7 +120,6 @@ def seen(error):
     return type(error), str(error), error.args, vars(error), getattr(error, "errno", None)
 
 
-@pytest.mark.slow
 def test_every_public_error_survives_pickling():
     kinds, changed = errors(), []
     assert {"Behind", "JournalError", "SqlError", "TooOld"} <= {kind.__name__ for kind in kinds}

@@ -42,7 +42,6 @@ TOTALS = {
 """Those whose answer to bad input is no exception that the table of outcomes could show."""
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*serial number")  # of cryptography, for a spoilt certificate
 @pytest.mark.parametrize("name", DECODERS)
 def test_nothing_else_is_raised(name):
@@ -61,7 +60,6 @@ def test_a_decoder_that_breaks_its_word_is_caught(monkeypatch):
         outcomes("bad", [3])
 
 
-@pytest.mark.slow
 def test_one_that_believes_a_length_is_caught_and_the_table_is_told():
     """The command bounds its memory, which a test in this process must not."""
     done = subprocess.run(
@@ -187,7 +185,6 @@ def decodes(source: str) -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_no_module_decodes_that_is_not_listed():
     found = {
         str(path.relative_to(ROOT))

@@ -22,8 +22,6 @@ FOLDERS = {
     "dashboard": "dashboard",
 }
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def with_links(tmp_path):

@@ -30,7 +30,6 @@ def functions(file: str) -> frozenset[str]:
     return frozenset(node.name for node in tree.body if isinstance(node, kinds))
 
 
-@pytest.mark.slow
 def test_every_edit_fits_and_every_test_named_is_there():
     for mutant in MUTANTS:
         source = (ROOT / mutant.file).read_text()
@@ -48,7 +47,6 @@ def test_there_are_many_each_with_a_name_of_its_own():
     assert {f"D{number}" for number in range(1, 10)} <= defects
 
 
-@pytest.mark.slow
 def test_a_sample_is_killed(tmp_path):
     tree = Tree(tmp_path)
     for name in SAMPLE:
@@ -58,7 +56,6 @@ def test_a_sample_is_killed(tmp_path):
         assert (tmp_path / mutant.file).read_bytes() == (ROOT / mutant.file).read_bytes()
 
 
-@pytest.mark.slow
 def test_only_a_claim_kills(capsys):
     """A mutant that changes nothing a test could see, one that merely breaks the program, and one
     whose test is about another file have not been noticed; the exit code says so."""
@@ -77,7 +74,6 @@ def test_only_a_claim_kills(capsys):
     assert lines[-1] == "3 mutants, 1 killed, 2 survived"
 
 
-@pytest.mark.slow
 def test_a_test_that_fails_or_is_missing_without_a_mutant_proves_nothing(capsys):
     missing = replace(KILLED, name="lost", test="tests/core/test_quorum.py::test_that_nobody_wrote")
     assert play([missing, KILLED], 2) == 1

@@ -60,7 +60,6 @@ def test_each_name_of_a_package_is_there_and_is_known_to_type_checkers(package):
         _ = module.nonsense
 
 
-@pytest.mark.slow
 def test_a_program_loads_what_it_uses_and_no_more():
     code = (
         "import sys\n"
@@ -92,14 +91,12 @@ print([file for file, found in copies.items() if len(found) > 1])
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["installed", "in the checkout"])
 def test_the_older_names_are_the_same_modules(tmp_path, where):
     folder = tmp_path if where == "installed" else ROOT
     assert run(folder, "-c", SAME) == "[]"
 
 
-@pytest.mark.slow
 def test_a_program_of_an_older_release_starts_a_voter_by_its_module(tmp_path):
     for module in ("voters", "listeners", "dashboard.cli", "voters.archive"):
         assert "usage" in run(tmp_path, "-m", module, "--help").lower()
@@ -111,7 +108,6 @@ def test_each_name_that_released_documents_use_is_there(name):
     assert getattr(import_module(module), thing)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("package", ["with __init__.py", "without __init__.py"])
 def test_a_program_may_have_modules_of_these_names(tmp_path, package):
     (tmp_path / "dashboard").mkdir()
@@ -136,7 +132,6 @@ EDITABLE = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("install", EDITABLE)
 def test_an_editable_install_of_these_names_comes_before_the_aliases(tmp_path, install):
     (tmp_path / "mine" / "dashboard").mkdir(parents=True)
@@ -151,7 +146,6 @@ def test_an_editable_install_of_these_names_comes_before_the_aliases(tmp_path, i
     assert run(tmp_path, "-c", code) == "mine too trex_paxos.voters"
 
 
-@pytest.mark.slow
 def test_children_do_not_run_what_lies_in_the_current_folder(tmp_path):
     """The standard library imports ``queue``; so would every program that is started here."""
     (tmp_path / "queue.py").write_text("raise SystemExit('the program of the user was run')")

@@ -15,7 +15,6 @@ from trex_paxos.dashboard.keyfiles import bulk
 from trex_paxos.voters.server import requests
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 
-pytestmark = pytest.mark.slow
 STATUSES = 6
 """More than a caller asks for that does not wait."""
 

@@ -8,7 +8,6 @@ import pytest
 
 from tests.website import ROOT, build
 
-pytestmark = pytest.mark.slow
 LOADED_FROM_ELSEWHERE = re.compile(
     r"""(?:<(?:script|img|link|iframe)\b[^>]*\b(?:src|href)=|url\(|@import )["']?(?:https?:)?//"""
 )

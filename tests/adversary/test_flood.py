@@ -68,7 +68,6 @@ def drawn() -> list[tuple[int, list[tuple]]]:
     return made
 
 
-@pytest.mark.slow
 async def test_of_a_flood_nothing_is_taken_and_each_datagram_is_counted(tmp_path):
     ideas = drawn()
     async with open_arena(tmp_path, 1) as arena:
@@ -87,7 +86,6 @@ async def test_of_a_flood_nothing_is_taken_and_each_datagram_is_counted(tmp_path
     print(dict(arena.sent), dict(arena.totals))
 
 
-@pytest.mark.slow
 async def test_who_stole_the_stream_key_has_nothing_believed_and_cannot_stop_who_listens(tmp_path):
     """Many forged tips and runs: signatures are dear, so most are not even looked at."""
     async with open_arena(tmp_path, 1) as arena:
@@ -122,7 +120,6 @@ def receiver_ignored(monkeypatch):
     monkeypatch.setattr(PeerOpener, "open", opened)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("defect", "kind"), [(replay_allowed, "replayed"), (receiver_ignored, "misdirected")]
 )

@@ -31,7 +31,6 @@ def map_in_python():
 both = pytest.mark.parametrize("make", [maps.Map, map_in_python()], ids=["installed", "python"])
 
 
-@pytest.mark.slow
 @both
 @pytest.mark.parametrize(
     "keys",
@@ -101,7 +100,6 @@ def test_the_map_of_immutables_is_used_where_it_is_installed():
     assert maps.Map.__module__.startswith("immutables" if installed else maps.__name__)
 
 
-@pytest.mark.slow
 def test_the_core_does_the_same_without_immutables():
     which = f"test_maps.py::{test_the_map_of_immutables_is_used_where_it_is_installed.__name__}"
     run = subprocess.run(

@@ -181,7 +181,6 @@ class Model:
         return first, tuple(values)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(4))
 def test_the_merge_is_what_was_promised(number):
     chance = random.Random(number)

@@ -56,7 +56,6 @@ class Both:
         )
 
 
-@pytest.mark.slow
 def test_every_short_history_of_one_session():
     steps = list(itertools.product((Kind.COMMAND, Kind.SKIP), (-1, 0, 1), (-2, -1, 0, 1)))
     for history in itertools.product(steps, repeat=3):
@@ -98,7 +97,6 @@ def test_sessions_at_a_limit(monkeypatch, limit, most):
         assert all(quick == expected for quick, expected in seen), seed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "most"),
     [

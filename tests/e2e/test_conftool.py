@@ -30,7 +30,6 @@ def run_import(cluster: LocalCluster, path: Path, *more: str) -> Child:
     )
 
 
-@pytest.mark.slow
 async def test_the_whole_history_through_a_killed_importer(conftool_events, tmp_path):
     wanted = replayed(conftool_events)
     assert [len(each) for each in wanted] == [982, 100, 1523], "as its README says"

@@ -86,7 +86,6 @@ def test_nothing_is_left_running_when_the_demo_is_killed(start_demo):
     assert marked_processes(mark) == {}
 
 
-@pytest.mark.slow
 def test_a_demo_that_cannot_be_is_refused_in_words(tmp_path):
     for arguments, words in (
         (["--voters", "4"], "3, 5 or 7"),

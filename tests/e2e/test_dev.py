@@ -102,7 +102,6 @@ def test_two_run_at_once_and_their_commands_work_as_printed(dev, place, tmp_path
     assert list(place.iterdir()) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("send", "number", "is_early"),
     [
@@ -124,7 +123,6 @@ def test_nothing_is_left_however_it_ends(dev, place, send, number, is_early):
     assert list(place.iterdir()) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(dev, place, voters):
     file = place / "kept" / "cluster.toml"
@@ -172,7 +170,6 @@ class Counter:
 """
 
 
-@pytest.mark.slow
 @needs_curl
 @pytest.mark.parametrize("level", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, monkeypatch, level):
@@ -191,7 +188,6 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
     assert without.wait(SOON_S) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("option", "shown"), [("--voters=3", 1), ("--no-check-state", 0)])
 def test_a_state_that_cannot_be_restored_is_shown_once(dev, place, monkeypatch, option, shown):
     faulty = COUNTER.replace("self.total += amount", "self.total = print('ran', amount)")
@@ -210,7 +206,6 @@ def test_a_state_that_cannot_be_restored_is_shown_once(dev, place, monkeypatch, 
     assert len(found) == child.output.count("has left") == shown, child.output
 
 
-@pytest.mark.slow
 def test_a_kept_cluster_that_stops_without_a_snapshot_says_so(dev, place, monkeypatch):
     faulty = COUNTER.replace("self.total += amount", "self.total = (n for n in ())")
     faulty = faulty.replace("return self.total", "return 7")
@@ -224,7 +219,6 @@ def test_a_kept_cluster_that_stops_without_a_snapshot_says_so(dev, place, monkey
     assert '"code": 3' in (place / "kept" / "logs" / "voter-1.log").read_text()
 
 
-@pytest.mark.slow
 def test_a_sharded_service_gets_all_buckets(dev, place, monkeypatch):
     monkeypatch.chdir(README.parent / "examples")
     child = dev("--service", "sharded_accounts:Accounts")
@@ -263,7 +257,6 @@ def test_what_a_failed_first_start_has_left_is_replaced(place):
         assert {path.name for path in place.iterdir()} == {DRAFT_FILE, MARK_FILE, "notes.txt"}
 
 
-@pytest.mark.slow
 def test_bad_arguments_are_refused_in_one_line(place):
     for arguments, code, words in (
         (["--voters", "2"], 2, "1, 3, 5 or 7"),

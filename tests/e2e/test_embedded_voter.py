@@ -152,7 +152,6 @@ async def test_an_asynchronous_voter_gives_clients(one):
             voter.connect_service()
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 def test_a_voter_of_either_form_gives_a_proxy_of_its_service(one):
     with open_voter_blocking(one, 1, service=Notes) as voter:
@@ -194,7 +193,6 @@ def test_a_machine_is_replicated_from_threads_and_survives_a_restart(one):
         assert driver.submit(b"2").body == b"42"
 
 
-@pytest.mark.slow
 def test_clients_write_whoever_leads_until_their_voter_loses_its_seat(tmp_path):
     with LocalCluster(tmp_path, 3) as cluster, ExitStack() as stack:
         voters = {
@@ -238,7 +236,6 @@ def test_under_a_leader_of_an_earlier_release_a_write_is_refused_and_reads_work(
                     assert client.client.driver.leader == 1, "a busy machine moved the leadership"
 
 
-@pytest.mark.slow
 def test_an_open_client_takes_a_renewed_certificate_but_not_one_of_another_name(tmp_path):
     with LocalCluster(tmp_path, 1) as here:
         folder, issue = here.credentials("app"), here.authority.issue
@@ -321,7 +318,6 @@ threading.Thread(target=later).start()
 """
 
 
-@pytest.mark.slow
 def test_a_voter_that_is_left_open_works_until_the_program_exits_and_stops_cleanly(program):
     child = program(LEFT_OPEN)
     child.wait_for_line("the program's handler", SOON_S)
@@ -357,7 +353,6 @@ print([entry.key for entry in client.list("")], "voter", voter.status().voter)
 """
 
 
-@pytest.mark.slow
 def test_a_forked_child_gets_clients_and_leaves_the_voter_to_its_parent(program):
     child = program(FORKS)
     child.wait_for_line(r"^\['inherited', 'new', 'parent'\] voter 1$", SOON_S)
@@ -383,7 +378,6 @@ os.wait()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "said"),
     [
@@ -417,7 +411,6 @@ voter.wait()
 """
 
 
-@pytest.mark.slow
 def test_a_fork_that_outlives_its_parent_holds_no_port_lock_connection_or_archive(one, program):
     parent = program(ORPHAN)
     parent.wait_for_line("open", SOON_S)
@@ -440,7 +433,6 @@ def test_a_fork_that_outlives_its_parent_holds_no_port_lock_connection_or_archiv
             os.kill(orphan, signal.SIGKILL)
 
 
-@pytest.mark.slow
 def test_an_archive_gets_its_sockets_although_uvloop_forks_to_start_it(one):
     uvloop = pytest.importorskip("uvloop")
     port = read_cluster(one)[0].stream.port + 2

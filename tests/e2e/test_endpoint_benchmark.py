@@ -62,7 +62,6 @@ def trex(tmp_path, monkeypatch):
         yield TrexEndpoints(tmp_path / "t", opened, 2)
 
 
-@pytest.mark.slow
 def test_each_process_is_in_one_part_and_the_first_turn_does_not_count(trex):
     parts = trex.parts()
     assert sorted(pid for some in parts.values() for pid in some) == sorted(trex.pids())

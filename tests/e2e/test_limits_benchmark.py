@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import json
 
-import pytest
-
 from benchmarks.limits import measure
 
 
-@pytest.mark.slow
 async def test_every_request_works_at_the_limit_of_leases_and_no_node_ends(capsys):
     """Whether there is an election depends on the machine's load, so that is not checked."""
     await measure("leases", has_listener=True, prints_steps=False)

@@ -17,7 +17,6 @@ def cases_of(part, *options):
     return {line["case"]: line for line in map(json.loads, ran.stdout.splitlines())}
 
 
-@pytest.mark.slow
 def test_each_aim_gets_a_ratio():
     compared = [case for case, line in cases_of("ring").items() if "ratio" in line]
     assert compared == [
@@ -40,7 +39,6 @@ def test_both_systems_are_measured_alike():
         assert figure in cases["trex / serf"]
 
 
-@pytest.mark.slow
 def test_each_event_gets_its_costs():
     cases = cases_of("costs")
     assert list(cases) == ["death", "join", "return", "removal"]

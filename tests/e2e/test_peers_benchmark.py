@@ -11,7 +11,7 @@ from benchmarks.peers.__main__ import ratios
 from benchmarks.peers.systems import Trex
 from benchmarks.peers.turns import Load, LoadError, write_in_turns
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 TURN_S = 0.1
 WRITES = (2, 4, 256, TURN_S, 3)
 

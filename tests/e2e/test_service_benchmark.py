@@ -25,7 +25,6 @@ def compared(lines):
     return [line["case"] for line in lines if line.get("voters_us_ratio", 0) > 0]
 
 
-@pytest.mark.slow
 def test_calls_are_compared_with_writes():
     assert compared(lines_of("calls", "--forms", "objects")) == ["put", "put"]
 

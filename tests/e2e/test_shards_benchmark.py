@@ -22,7 +22,6 @@ def lines_of(*arguments):
     return lines
 
 
-@pytest.mark.slow
 def test_a_bucket_moves_and_each_voter_is_measured():
     *voters, whole = lines_of("move", "--kinds", "large")
     assert [line["group"] for line in voters] == ["source"] * 3 + ["target"] * 3

@@ -17,7 +17,6 @@ from trex_paxos.core.access import Grant
 from trex_paxos.voters.driver.driver import open_driver
 
 __all__ = ["cluster", "ports"]
-pytestmark = pytest.mark.slow
 WAIT = f"wait={SOON_S:.0f}s"
 
 
@@ -103,6 +102,7 @@ def test_each_way_of_writing_is_named_and_a_backfill_finds_the_same(cluster, por
         assert [(x["changes"][0]["key"], x["writer"], x.get("caller")) for x in seen] == keys
 
 
+@pytest.mark.full
 def test_a_port_writes_through_a_voter_of_the_last_release(cluster, ports, tmp_path):
     older = environment_of(check_out(WITH_SERVICES, tmp_path))
     voter = cluster.start("voter-1", "trex_paxos.voters", "run", "--id=1", extra=older)

@@ -46,7 +46,6 @@ async def rest_of(stream):
     return b"".join(each.blob for each in responses)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="no etcdctl: apt install etcd-client")
 async def test_a_backup_by_etcdctl_is_restored(tmp_path):
     file, values = tmp_path / "backup", {bytes([97 + n]): bytes([n]) * 900_000 for n in range(4)}
@@ -61,7 +60,6 @@ async def test_a_backup_by_etcdctl_is_restored(tmp_path):
         assert {each.key: each.value for each in found.kvs} == values
 
 
-@pytest.mark.slow
 async def test_it_has_the_service_and_writes_that_the_endpoint_has_not_seen():
     async with open_cluster(service=Diary) as cluster, endpoint_of(cluster) as here:
         await here.keyspace.linearizable()
@@ -73,7 +71,6 @@ async def test_it_has_the_service_and_writes_that_the_endpoint_has_not_seen():
     assert b"a call of the service" in split_state(seed.snapshot.machine)[2]
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_sent_one_piece():
     async with open_here() as here:
         await here.put(b"a", bytes(1_000_000))

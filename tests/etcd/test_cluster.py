@@ -109,7 +109,6 @@ async def test_an_endpoint_whose_leader_commits_nothing_is_not_healthy(here, mon
         assert (await web.get("/health?serializable=true")).status_code == 200
 
 
-@pytest.mark.slow
 async def test_an_endpoint_whose_writes_do_not_reach_the_leader_is_not_healthy(here, monkeypatch):
     monkeypatch.setattr("trex_paxos.listeners.writes.writer.LOOK_S", 0.1)
     monkeypatch.setattr("trex_paxos.listeners.writes.writer.CUT_OFF_LOOKS", 2)

@@ -103,7 +103,6 @@ def web(site, name, port=None):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_only_probes_need_no_certificate(site):
     with web(site, "") as anybody:
         for page in ("/version", "/health", "/livez", "/readyz", "/metrics"):
@@ -124,7 +123,6 @@ def test_only_probes_need_no_certificate(site):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 @needs_etcdctl
 def test_roles_and_prefixes_hold_for_etcdctl(site):
     ctl = site.etcdctl
@@ -164,7 +162,6 @@ def test_roles_and_prefixes_hold_for_etcdctl(site):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 @needs_etcdctl
 def test_a_limit_on_reading_holds_for_etcdctl_and_the_gateway(site, tmp_path):
     ctl = site.etcdctl
@@ -191,7 +188,6 @@ def test_a_limit_on_reading_holds_for_etcdctl_and_the_gateway(site, tmp_path):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_the_gateway_wants_a_certificate_and_holds_locks_to_its_prefixes(site):
     with web(site, "") as nobody, web(site, "app") as app:
         refused = nobody.post("/v3/kv/range", json={"key": "YXBwLw=="})
@@ -206,7 +202,6 @@ def test_the_gateway_wants_a_certificate_and_holds_locks_to_its_prefixes(site):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 async def test_the_c_core_of_grpc_accepts_the_certificates(site, monkeypatch):
     authority, certificate, key = (file.read_bytes() for file in site.files("app"))
     credentials = grpc.ssl_channel_credentials(authority, key, certificate)
@@ -226,7 +221,6 @@ async def test_the_c_core_of_grpc_accepts_the_certificates(site, monkeypatch):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 @needs_etcdctl
 def test_a_revoked_certificate_ends_its_watches_and_keep_alives_and_no_others(site, tmp_path):
     lease = site.etcdctl("gone", "lease grant 600").split()[1]

@@ -241,7 +241,6 @@ async def test_a_new_endpoint_of_a_young_cluster_has_all_revisions() -> None:
             assert not (await new.call("Range", key=b"a", revision=1)).count
 
 
-@pytest.mark.slow
 async def test_below_level_4_it_names_the_raise_and_its_history_begins_there(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -15,7 +15,6 @@ from tests.etcd.judge import ByGrpc, ByJson, DifferenceError, Judge, real_etcd
 from trex_paxos.listeners.etcd.store import history, ranges
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed (etcd-server)"),
 ]
 CLIENTS = pytest.mark.parametrize("client", [ByGrpc, ByJson])

@@ -94,7 +94,6 @@ async def test_a_lease_shows_its_keys_and_deletes_them_in_their_order(here):
     assert await error_of(here.call("LeaseRevoke", ID=lease)) == missing
 
 
-@pytest.mark.slow
 async def test_time_runs_out_unless_the_client_renews(here):
     ends, stays = await grant(here, 2), await grant(here)
 
@@ -221,7 +220,6 @@ async def test_voters_that_may_not_know_the_question_are_not_asked(here, monkeyp
         await drivers.lease_left_ms(here.keyspace.driver, 1, PATIENT_S)
 
 
-@pytest.mark.slow
 async def test_a_new_leader_renews_and_tells_the_time():
     async with open_here(3) as here:
         lease = await grant(here, ID=5)

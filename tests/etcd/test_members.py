@@ -104,7 +104,6 @@ def test_the_place_fits_the_certificate_and_loopback_is_of_one_machine(tmp_path,
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_three_endpoints_list_each_other_but_not_one_that_only_reads(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster, closing(PortBlock()) as block:
         cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))

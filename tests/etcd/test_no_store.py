@@ -35,7 +35,6 @@ def opened(cluster, *, stores):
     )
 
 
-@pytest.mark.slow
 def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports):
     async def stored(slot):
         async with opened(cluster, stores=True) as listener:
@@ -76,7 +75,6 @@ def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports
     assert asyncio.run(stored(revision)) == (("green",),)
 
 
-@pytest.mark.slow
 def test_http_writes_once_resets_a_follower_and_says_that_sql_is_off(cluster, ports):
     def first_event(web, since):
         with web.stream("GET", f"/v1/changes?since={since}") as response:
@@ -111,7 +109,6 @@ def test_an_endpoint_does_not_count_as_one_more_listener(cluster):
     assert asyncio.run(known()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [(False, False), (False, True), (True, False)])
 def test_two_listeners_never_share_a_directory(cluster, first, second):
     async def both():

@@ -32,7 +32,6 @@ __all__ = ["cluster", "ports"]
 pytestmark = pytest.mark.e2e
 
 
-@pytest.mark.slow
 def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports):
     cluster.start_voters()
     listener = start(cluster, "--etcd", f"127.0.0.1:{ports[0]}", f"--health=127.0.0.1:{ports[1]}")
@@ -83,7 +82,6 @@ def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports)
     assert wait_until_gone([pid], SOON_S) == []
 
 
-@pytest.mark.slow
 def test_a_proxy_is_allowed_for_one_port_and_the_old_variable_names_the_credentials(cluster, ports):
     cluster.start_voters()
     folder, path = cluster.credentials("other"), "/v3/kv/put"
@@ -101,7 +99,6 @@ def test_a_proxy_is_allowed_for_one_port_and_the_old_variable_names_the_credenti
     assert put(**{"sec-fetch-site": "same-origin"}).status_code == 403
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
 def test_it_serves_on_a_unix_socket_and_ends_with_its_listener(cluster):
     cluster.start_voters()

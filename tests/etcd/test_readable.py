@@ -79,7 +79,6 @@ async def test_a_named_key_is_refused_whether_it_exists_or_not(here):
         assert keys_of(await here.call("Range", APP, key=key, revision=old)) == (key,)
 
 
-@pytest.mark.slow
 async def test_a_range_is_answered_as_if_the_other_keys_did_not_exist(here):
     rng = random.Random(1)
     for key in rng.choices(SEEN + HIDDEN, k=20) + list(SEEN + HIDDEN):
@@ -289,7 +288,6 @@ def test_two_limits_leave_what_both_allow():
     assert readable_by(reader("a"), reader("b")) == ()
 
 
-@pytest.mark.slow
 async def test_the_limit_of_the_endpoints_credentials_holds_for_all_callers(here):
     lease = (await here.call("LeaseGrant", TTL=600)).ID
     await fill(here, lease=lease)
@@ -314,7 +312,6 @@ async def test_the_limit_of_the_endpoints_credentials_holds_for_all_callers(here
         assert (await its.call("Lock", name=b"app/lock")).key
 
 
-@pytest.mark.slow
 async def test_a_stream_ends_when_new_credentials_change_its_limit(here):
     async with (
         driver_with(here.cluster, APP) as driver,

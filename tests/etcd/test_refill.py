@@ -46,7 +46,6 @@ def revisions(history, first=0):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("events_max", [1000, 20])
 async def test_it_has_what_an_endpoint_has_that_never_stopped(old, events_max):
     choose = random.Random(events_max)
@@ -122,7 +121,6 @@ async def test_it_serves_the_present_while_old_revisions_wait(old, log_is_sent):
         assert (await stream.answer()).watch_id == -1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["GIVE_UP_S", "REPLAY_SLOTS_MAX"])
 async def test_a_watcher_is_told_when_its_revision_will_not_come(
     old, log_is_sent, monkeypatch, limit

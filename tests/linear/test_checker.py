@@ -213,7 +213,6 @@ def test_each_planted_bug_is_caught(bug, model):
     assert caught > SEEDS // 4
 
 
-@pytest.mark.slow
 def test_thousands_of_operations_of_a_key_take_few_steps():
     history = with_slots_met(simulate(7, ops_max=3000, clients=6, lost=0.01))
     assert len(history) > 2500
@@ -284,7 +283,6 @@ def verdict(history, model):
     return True
 
 
-@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(small_histories(), st.booleans())
 def test_any_small_history_is_judged_as_by_the_dumb_twin(history, by_slots):

@@ -12,7 +12,6 @@ from tests.linear.promises import Broken
 A, B, C = (2, "k/a", "1", None), (3, "k/a", "2", "1"), (5, "k/b", "3", None)
 
 
-@pytest.mark.slow
 async def test_three_endpoints_while_the_leader_and_endpoints_are_killed_and_paused(tmp_path):
     with Machines(tmp_path, 3, listeners=()) as machines:
         counts = await run_etcd_trial(machines, SHORT)

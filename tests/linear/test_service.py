@@ -10,8 +10,6 @@ from tests.linear.checker import NotLinearizable
 from tests.linear.machines import Machines
 from tests.linear.service import SERVICE, deaf_replica, run_service_trial
 
-pytestmark = pytest.mark.slow
-
 
 async def test_calls_and_reads_while_the_leader_is_killed_and_cut_off(tmp_path):
     apart = not hosts.why_not()

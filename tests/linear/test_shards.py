@@ -12,7 +12,6 @@ from tests.linear.history import History
 from tests.linear.shards import MOVES, UNDOES, Kills, deposits, run_shards_trial
 
 
-@pytest.mark.slow
 async def test_groups_grow_and_are_drained_with_a_kill_in_each_step_of_a_move(tmp_path):
     growing = [Kills("freeze", "sent", "both"), Kills("install", "sent", "leader")]
     figures = await run_shards_trial(tmp_path, 1, growing, [Kills("drop", "sent", "both")])

@@ -50,7 +50,6 @@ async def test_a_node_is_told_once_what_it_must_fetch_now(backbone):  # noqa: F8
     assert told == [first, again], "it has said that it has these"
 
 
-@pytest.mark.slow
 async def test_a_quiet_cluster_does_not_keep_a_restarted_node_waiting(backbone, tmp_path):  # noqa: F811
     slot = backbone.append(
         engine(MemberJoin("a")),

@@ -211,7 +211,6 @@ async def play(seed: int) -> tuple[int, int]:
     return listener.over, len(cluster.eras)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("share", range(4))
 async def test_no_read_misses_what_was_acknowledged_before_it(share: int, monkeypatch):
     for name in ("AGAIN_S", "HEDGE_S", "ALL_S"):

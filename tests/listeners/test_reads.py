@@ -95,7 +95,6 @@ async def test_a_majority_of_the_voters_is_enough_and_needed(tmp_path: Path):
             tasks.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 async def test_what_only_a_dead_leader_had_accepted_holds_nobody_up(tmp_path: Path):
     with LocalCluster(tmp_path / "c", voters=3) as cluster:

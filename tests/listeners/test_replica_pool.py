@@ -40,7 +40,6 @@ def following(backbone, name, **arguments):
     return open_listener(cluster, folder(cluster, "listener"), name=name, **arguments)
 
 
-@pytest.mark.slow
 async def test_they_follow_once_and_each_reports(backbone):
     backbone.append(*workload(random.Random(1), 60))
     async with AsyncExitStack() as stack:
@@ -120,7 +119,6 @@ async def test_who_comes_later_may_read_from_where_the_others_began(backbone):
             assert [(await anext(changes)).slot for _ in range(2)] == [last - 1, last]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [{"seed": 1}, {"options": ListenerOptions(helps=False)}, {"keep": lambda _: True}],

@@ -89,7 +89,6 @@ async def test_many_nodes_make_few_series_and_those_that_are_down_come_first():
     assert found["zone_loss_share"] == {}
 
 
-@pytest.mark.slow
 async def test_a_ring_is_built_off_the_loop_and_only_when_its_places_change(monkeypatch):
     threads, build = [], ring_vitals.ring_of
 

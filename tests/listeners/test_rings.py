@@ -93,7 +93,6 @@ async def test_a_plan_from_before_a_ring_brings_no_other_members_into_it(backbon
         assert listener.writers("k", ring="cache") == ("cache/1",)
 
 
-@pytest.mark.slow
 async def test_the_rings_are_there_after_a_jump_and_after_a_restart(backbone, tmp_path):  # noqa: F811
     first = backbone.append(engine(MemberJoin("cache/1")))
     async with following(backbone, directory=tmp_path) as listener:

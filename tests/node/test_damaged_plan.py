@@ -10,7 +10,7 @@ from tests.node.stores import open_stores
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 async def test_nodes_write_and_join_beside_plans_with_impossible_places():

@@ -12,8 +12,6 @@ from tests.node.rings import KEYS, SOON_S, Disk, ids, in_threads, soon
 from trex_paxos import open_node
 from trex_paxos.core.node import holding
 
-pytestmark = pytest.mark.slow
-
 
 def deleting(store):
     """Three nodes, of which the first is in the middle of a deletion. Returns it and the gate."""

@@ -26,7 +26,6 @@ def asked(store, node):
     return store.called("version").count(node.name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("by", ["node", "gateway"])
 def test_an_owner_that_fails_is_reported_and_taken_out_and_comes_back(store, by, monkeypatch):
     a, b, c = store.serve("abc")
@@ -52,7 +51,6 @@ def test_an_owner_that_fails_is_reported_and_taken_out_and_comes_back(store, by,
     assert store.values([KEY]) == {"missed"}
 
 
-@pytest.mark.slow
 def test_an_owner_that_fails_stays_if_the_writes_need_it(store):
     a, b, c = store.serve("abc")
     store.stop(b)
@@ -69,7 +67,6 @@ def test_an_owner_that_fails_stays_if_the_writes_need_it(store):
     assert store.row(c) == row and not store.report_on(c)
 
 
-@pytest.mark.slow
 def test_a_node_whose_listener_is_stuck_steps_down_and_comes_back(store, monkeypatch):
     note = NodeProcess.note_stream
 
@@ -106,7 +103,6 @@ def test_a_node_that_steps_down_answers_nothing_and_returns_with_its_data(store)
     assert store.get(a, KEY) == "value" and store.disk(a).label == label
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 def test_a_node_that_has_lost_its_data_is_no_source_and_copies_again(store, restarts):
     a, b = store.serve("ab", replicas=2)
@@ -129,7 +125,6 @@ def test_a_node_that_has_lost_its_data_is_no_source_and_copies_again(store, rest
     assert store.values() == {"value"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("noticed", ["stamped", "unstamped", "idle"])
 def test_a_node_whose_label_vanishes_answers_no_key_as_absent(store, noticed, monkeypatch):
     monkeypatch.setattr(holding, "LABEL_MS", 50 if noticed == "idle" else 10**6)
@@ -147,7 +142,6 @@ def test_a_node_whose_label_vanishes_answers_no_key_as_absent(store, noticed, mo
     assert "its data is gone" in store.report_on(b) and store.values() == {"value"}
 
 
-@pytest.mark.slow
 def test_a_node_that_learns_late_of_its_removal_wakes_its_program(store, monkeypatch):
     _, b = store.serve("ab", replicas=2)
     catch_up, prepare, has_asked = work.NodeWork._catch_up, NodeMachine.prepare, threading.Event()
@@ -184,7 +178,6 @@ def test_a_read_that_is_refused_is_repeated_with_growing_pauses(store):
     assert len(store.called("read")) <= 5, "the pauses are at least 15, 30, 60, 120 and 240 ms"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("form", "error"), [("async", TimeoutError), ("blocking", StopIteration)])
 def test_a_source_that_has_failed_once_is_asked_again(store, error):
     a, b, c = store.serve("abc")

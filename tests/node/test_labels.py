@@ -13,7 +13,6 @@ from tests.node.rings import KEY, KEYS, Disk, Store, soon
 from trex_paxos.testing import open_cluster_blocking
 from trex_paxos.voters import Rejected
 
-pytestmark = pytest.mark.slow
 EMPTY = "To join as a new node, start it with an empty disk"
 
 

@@ -120,7 +120,6 @@ def test_labels_that_are_not_kept_end_the_start(store):
     assert not store.client.members(ring=store.name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["blocking"])
 def test_a_start_names_the_function_that_does_not_return(store):
     store.create(replicas=1)
@@ -173,7 +172,6 @@ def test_a_gateway_needs_a_ring_of_nodes(store):
         store.gateway()
 
 
-@pytest.mark.slow
 def test_below_level_8_only_a_node_without_labels_starts(store, monkeypatch):
     with monkeypatch.context() as old:
         old.setattr(MetadataMachine, "level_known", NODES_LEVEL)

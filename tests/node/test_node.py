@@ -45,7 +45,6 @@ async def test_a_node_returns_with_what_it_has_missed_and_nothing_moves(stores):
     assert await stores.owners() == owners
 
 
-@pytest.mark.slow
 async def test_a_lost_lease_is_followed_by_a_return_in_the_same_block(stores, cluster):
     await stores.serve(*"ab")
     await stores.serve("c", ttl_ms=6000)
@@ -61,7 +60,6 @@ async def test_a_lost_lease_is_followed_by_a_return_in_the_same_block(stores, cl
     assert member.lease > lease and member.attributes == {"load": "7"}
 
 
-@pytest.mark.slow
 async def test_an_old_disk_is_no_source_after_the_node_has_run_on_a_new_one(stores, caplog):
     await stores.serve(*"ab")
     await stores.serve("c", disk="first")
@@ -81,7 +79,6 @@ async def test_an_old_disk_is_no_source_after_the_node_has_run_on_a_new_one(stor
     assert stores.values() == {"new"}
 
 
-@pytest.mark.slow
 async def test_a_paused_process_is_no_source_after_another_has_been_the_node(
     stores, cluster, monkeypatch
 ):
@@ -112,7 +109,6 @@ async def test_a_paused_process_is_no_source_after_another_has_been_the_node(
     assert stores.values() == {"new"}
 
 
-@pytest.mark.slow
 async def test_a_stale_node_waits_for_a_source_until_the_loss_is_accepted(stores):
     plans = stores.client.plans
     await stores.serve(*"abc")
@@ -140,7 +136,6 @@ async def test_a_stale_node_waits_for_a_source_until_the_loss_is_accepted(stores
     assert await plans.accept_loss(ring=stores.name) == ()
 
 
-@pytest.mark.slow
 async def test_a_write_needs_enough_current_owners(stores):
     plans = stores.client.plans
     await stores.serve(*"abc")
@@ -160,7 +155,6 @@ async def test_a_write_needs_enough_current_owners(stores):
         await plans.why_not_stop(stores.id("z"))
 
 
-@pytest.mark.slow
 async def test_a_node_that_has_died_does_not_let_another_stop(stores, monkeypatch):
     """Its lease has not ended, so the log still shows it as current."""
     monkeypatch.setattr(may_stop, "RUNNING_S", 1.0)
@@ -169,7 +163,6 @@ async def test_a_node_that_has_died_does_not_let_another_stop(stores, monkeypatc
     assert stores.id("a") in await stores.client.plans.why_not_stop(stores.id("b"))
 
 
-@pytest.mark.slow
 async def test_nodes_leave_move_and_are_replaced_by_plans_that_wait_their_turn(stores):
     plans, client = stores.client.plans, stores.client
     await stores.serve(*"abcde")
@@ -203,7 +196,6 @@ async def test_nodes_leave_move_and_are_replaced_by_plans_that_wait_their_turn(s
     assert not await client.list(f"ring-plans/{stores.name}/")
 
 
-@pytest.mark.slow
 async def test_a_client_finishes_a_plan_while_no_node_runs(stores):
     plans, name = stores.client.plans, stores.id("a")
     await stores.serve(*"abc")
@@ -218,7 +210,6 @@ async def test_a_client_finishes_a_plan_while_no_node_runs(stores):
     await stores.client.rings.delete(stores.name)
 
 
-@pytest.mark.slow
 async def test_a_copy_that_fails_is_shown_and_tried_again(stores):
     client, name = stores.client, stores.id("d")
     await stores.serve(*"abc")
@@ -243,7 +234,6 @@ async def test_a_copy_that_fails_is_shown_and_tried_again(stores):
     assert stores.values() == {"value"} and await client.get(failure_key(name)) is None
 
 
-@pytest.mark.slow
 async def test_a_dead_node_is_removed_by_itself_if_the_ring_is_set_so(stores):
     await stores.serve(*"abcd")
     await stores.put_all("a", "value")
@@ -253,7 +243,6 @@ async def test_a_dead_node_is_removed_by_itself_if_the_ring_is_set_so(stores):
     assert stores.values() == {"value"}
 
 
-@pytest.mark.slow
 async def test_a_start_that_could_lose_data_is_refused(stores, cluster):
     with pytest.raises(Rejected, match="its ring has no members"):
         await stores.start("a", has_data=True)
@@ -275,7 +264,6 @@ async def test_a_start_that_could_lose_data_is_refused(stores, cluster):
         assert "`async def`" in (await stores.client.get(failure_key(node.name))).value
 
 
-@pytest.mark.slow
 @pytest.mark.trex(voters=1)
 @pytest.mark.usefixtures("trex_cluster")
 def test_nodes_with_threads(trex_client):

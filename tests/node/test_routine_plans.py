@@ -21,7 +21,6 @@ from trex_paxos.node import open_node, work
 from trex_paxos.voters import Rejected
 from trex_paxos.voters.client.plans.hand_run import look_at_ring
 
-pytestmark = pytest.mark.slow
 one_form = pytest.mark.parametrize("form", ["blocking"])
 
 

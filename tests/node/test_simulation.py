@@ -9,24 +9,16 @@ import pytest
 
 from tests.node.simulation.events import EVENTS, WITH_LABELS, simulate
 
-QUICK_SEEDS = 4
 SEEDS = 60
 
 seen_in = cache(simulate)
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [
-        *range(QUICK_SEEDS),
-        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(QUICK_SEEDS, SEEDS)),
-    ],
-)
+@pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_write_is_lost_and_all_become_current(seed):
     seen_in(seed)
 
 
-@pytest.mark.slow
 def test_the_histories_repeat_and_have_the_hard_cases():
     wanted = {event.__name__ for event in EVENTS | WITH_LABELS}
     wanted |= {"acknowledged", "read", "deleted", "needed consent", "given up", "taken out"}

@@ -19,8 +19,6 @@ from trex_paxos.listeners.listener import DeadlineError, replica_of
 from trex_paxos.listeners.reports import Reports
 from trex_paxos.voters.driver.connection import _Link
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def form():

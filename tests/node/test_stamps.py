@@ -89,7 +89,6 @@ def test_the_stamp_of_another_answer_does_not_count(store):
         store.put(a, KEY, "value", send=cached, deadline_s=0.1)
 
 
-@pytest.mark.slow
 def test_a_gateway_that_is_cut_off_during_a_join_loses_no_write(store):
     a, *_ = store.serve("abc")
     with pytest.warns(UserWarning, match="Use open_gateway"):
@@ -117,7 +116,6 @@ def test_a_gateway_that_is_cut_off_during_a_join_loses_no_write(store):
     assert store.get(gateway, moved) == "new"
 
 
-@pytest.mark.slow
 def test_a_read_is_confirmed_by_all_owners_only_if_that_is_asked_for(store):
     a, b = store.serve("ab")
     (c,) = store.join("c", confirm_reads=True)
@@ -132,7 +130,6 @@ def test_a_read_is_confirmed_by_all_owners_only_if_that_is_asked_for(store):
     assert asked_by(c) == asked_by(store.gateway(confirm_reads=True)) == {a.name, b.name, c.name}
 
 
-@pytest.mark.slow
 def test_with_confirmed_reads_a_node_whose_clock_stands_still_answers_no_old_value(store):
     a, _ = store.serve("ab")
     (c,) = store.join("c", confirm_reads=True)
@@ -147,7 +144,6 @@ def test_with_confirmed_reads_a_node_whose_clock_stands_still_answers_no_old_val
     assert store.get(c, KEY) == "new"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"has_data": False}], ids=["stamps", "none"])
 def test_a_silence_of_the_voters_is_followed_by_no_copy(store, options, monkeypatch):
     clock_s, ahead_s = leases.clock_s, 0
@@ -180,7 +176,6 @@ def test_a_silence_of_the_voters_is_followed_by_no_copy(store, options, monkeypa
     assert [store.row(node) for node in nodes] == rows and not store.called("copy")
 
 
-@pytest.mark.slow
 def test_a_return_waits_for_no_node_that_gets_no_stream(store):
     a, b, c, d = store.serve("abcd")
     store.stop(d)
@@ -190,7 +185,6 @@ def test_a_return_waits_for_no_node_that_gets_no_stream(store):
     assert store.values() == {"missed"}
 
 
-@pytest.mark.slow
 def test_in_a_mixed_ring_all_write_and_copies_wait_only_for_nodes_without_stamps(
     store, monkeypatch
 ):
@@ -221,7 +215,6 @@ def test_in_a_mixed_ring_all_write_and_copies_wait_only_for_nodes_without_stamps
     assert store.values() == {"missed"}
 
 
-@pytest.mark.slow
 def test_a_node_needs_only_the_rights_that_the_manual_lists(store, tmp_path, caplog):
     prefixes = [f"--prefix={each}{store.name}/" for each in ("", "ring-plans/", "ring-fetched/")]
     words = ["cert", "issue", "--role", "writer", *prefixes, "--follow", store.name, "--json"]

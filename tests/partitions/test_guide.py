@@ -10,8 +10,6 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from tests.readme import README, blocks
 from tests.waiting import SOON_S, until
 from trex_paxos.voters import partition_of
@@ -60,7 +58,6 @@ def test_the_shell_computes_the_same_partition():
     assert int(output_of("bash", "-c", HASH)) == partition_of("ann@example.org", 8)
 
 
-@pytest.mark.slow
 def test_its_workers_share_work_and_release_it_at_ctrl_c(trex_client, tmp_path):
     first, second, threads, cameras = (tmp_path / name for name in "abcd")
     with running(first, sys.executable, "-c", MAIL):

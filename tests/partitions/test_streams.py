@@ -18,7 +18,6 @@ from trex_paxos import connect_blocking
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.slow,
     pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not on the PATH"),
 ]
 DRIFT_MS = 700

@@ -335,7 +335,6 @@ async def test_wrong_arguments_are_refused_at_once(client, crew):
     assert not await client.partitions.list()
 
 
-@pytest.mark.slow
 async def test_one_worker_owns_the_largest_group(client, crew):
     async with crew.worker(client, "a", count=layout.PARTITIONS_MAX):
         await until_async(lambda: len(crew.running) == layout.PARTITIONS_MAX, every_s=0.05)

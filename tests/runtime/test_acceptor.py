@@ -135,7 +135,6 @@ async def still_open(accepted):
 until = partial(until_async, within_s=SOON_S, every_s=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("server", [voter_port, archive, relay, http, https, sql])
 async def test_no_connection_outlives_its_server(server, tmp_path_factory, accepted):
     for passes in range(PASSES):

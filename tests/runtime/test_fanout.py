@@ -162,7 +162,6 @@ async def test_who_gets_no_stream_or_gets_it_through_the_asker_carries_none():
         await feed.aclose()
 
 
-@pytest.mark.slow
 async def test_a_subscription_ends_by_itself_unless_it_is_renewed(monkeypatch):
     monkeypatch.setattr(module, "FOLLOW_LEASE_S", 0.5)
     monkeypatch.setattr(module, "FOLLOW_RENEW_S", 0.0)
@@ -236,7 +235,6 @@ async def test_garbage_ends_the_subscription(garbage):
         await feed.aclose()
 
 
-@pytest.mark.slow
 async def test_a_feed_is_not_silent_because_its_reader_was_busy(monkeypatch):
     monkeypatch.setattr(module, "SILENCE_S", 0.2)
     async with node() as archive:

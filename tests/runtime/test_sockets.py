@@ -202,7 +202,6 @@ def test_one_file_finds_the_interface_of_each_machine(names):
             stream_address(cluster("db1", "db2", "db4", interface="auto"))
 
 
-@pytest.mark.slow
 def test_a_group_is_joined_again_however_often_its_interface_is_made_again():
     with own_network(), socket.socket(type=socket.SOCK_DGRAM) as ear:
         stream = cluster("127.0.0.1").stream

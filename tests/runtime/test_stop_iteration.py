@@ -64,7 +64,6 @@ async def test_the_task_that_waits_gets_an_error(way, kind):
     assert caught.value.__cause__ is stop
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [StopIteration, NoMorePages], ids=["plain", "subclass"])
 def test_a_blocking_copy_that_raises_it_is_called_again(kind):
     calls = []

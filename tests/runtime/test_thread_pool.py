@@ -152,7 +152,6 @@ def test_a_word_is_sent_again_when_there_was_no_memory_for_it(monkeypatch):
     assert gone.called == []
 
 
-@pytest.mark.slow
 async def test_an_open_listener_begins_no_thread(tmp_path, monkeypatch):
     """While a query takes all memory, a new thread may end before it says that it began, and who
     started it, the loop, waited for that word for ever."""

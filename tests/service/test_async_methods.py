@@ -173,7 +173,6 @@ def test_a_lock_of_the_instance_works_after_a_restore_also_if_it_was_found_taken
     assert counter.restored()("add") == counter("add") == 3
 
 
-@pytest.mark.slow
 async def test_callers_and_read_replicas_use_it_as_any_method():
     async with open_cluster(service=Diary) as cluster:
         diary, replica = await cluster.service(), await cluster.replica()
@@ -187,6 +186,5 @@ async def test_callers_and_read_replicas_use_it_as_any_method():
         assert replica.local.entry(-1) == "before"
 
 
-@pytest.mark.slow
 def test_it_can_be_checked_for_determinism():
     check_deterministic(Diary, [(Diary.write, "a"), ("wait", "sleep"), "read"])

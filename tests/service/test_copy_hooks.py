@@ -63,7 +63,6 @@ class OwnHotel(Hotel):
             self.book(guest)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cls", [Hotel, OwnHotel])
 def test_no_snapshot_hash_or_check_restores_into_a_live_singleton(cls, monkeypatch):
     monkeypatch.setattr(Room, "known", {})

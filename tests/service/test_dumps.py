@@ -45,7 +45,7 @@ def check_round_trip(seed):
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(100), marks=pytest.mark.slow),
+        range(100),
         pytest.param(range(100, 3000), marks=pytest.mark.long),
     ],
 )

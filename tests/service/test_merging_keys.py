@@ -98,7 +98,6 @@ def test_a_state_keeps_both_entries():
     assert local.restored().machine.instance.table == {Colour.RED: HUGE, True: 5}
 
 
-@pytest.mark.slow
 async def test_a_result_that_would_lose_an_entry_raises():
     async with open_cluster(service=Tables, check_state=False) as cluster:
         tables = await cluster.service()

@@ -120,7 +120,6 @@ def check_all_states(epochs):
         assert max(place.epoch for place in places) == epochs + 2
 
 
-@pytest.mark.slow
 def test_no_state_has_two_servers_or_loses_a_write():
     check_all_states(5)
 
@@ -236,7 +235,6 @@ def check_runs(seeds, monkeypatch):
         assert seen[case], f"the runs never reach {case}"
 
 
-@pytest.mark.slow
 def test_real_groups_keep_both_rules_with_parts_init_and_snapshots(monkeypatch):
     check_runs(range(12), monkeypatch)
 

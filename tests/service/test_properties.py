@@ -200,21 +200,18 @@ def sizes(quick, many=20_000):
     return pytest.mark.parametrize("count", [pytest.param(quick, id="quick"), long])
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("without_forks")
 @sizes(60)
 def test_what_is_supported_comes_back_without_an_alarm_or_a_hook(count):
     for_seeds(check_restore, count, 0.0)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("without_forks")
 @sizes(200)
 def test_any_state_comes_back_the_same_or_raises_the_alarm(count):
     for_seeds(check_restore, count, 0.08)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("without_forks")
 @sizes(40)
 @pytest.mark.parametrize("as_objects", [False, True], ids=["typed", "objects"])
@@ -222,7 +219,6 @@ def test_at_level_7_only_a_wrong_hook_is_refused_and_the_rest_comes_back_exactly
     for_seeds(check_wide, count, 0.08, as_objects)
 
 
-@pytest.mark.slow
 @sizes(25, 1000)
 def test_a_snapshot_never_changes_the_live_state_and_a_new_process_gets_it_or_a_warning(count):
     written = []
@@ -237,7 +233,6 @@ def test_a_snapshot_never_changes_the_live_state_and_a_new_process_gets_it_or_a_
     assert {each[-1] for each in written} == {False, True}
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("without_forks")
 @sizes(130)
 def test_a_new_version_reads_the_same_state_or_is_refused(count):

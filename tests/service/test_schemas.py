@@ -270,7 +270,6 @@ def test_a_group_names_the_one_to_ask():
     assert "shards init" in parsed(LocalGroup(), "read", {"name": KEY}).why
 
 
-@pytest.mark.slow
 def test_for_random_types_each_result_fits_its_schema():
     checked = 0
     for seed in range(120):

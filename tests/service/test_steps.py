@@ -173,7 +173,6 @@ def test_a_key_that_is_repeated_has_no_equal_hash(why_not):
     assert not why_not("numbers", [7] * 500 + [n * PRIME for n in range(100)])
 
 
-@pytest.mark.slow
 def test_as_many_values_as_the_limits_name_are_read():
     most = range(VALUES_MAX - 5)
     assert not why_not_json("form", {"ids": list(most)})
@@ -192,7 +191,6 @@ def test_as_many_values_as_the_limits_name_are_read():
     ids=range(4),
 )
 @pytest.mark.parametrize("level", [6, 7])
-@pytest.mark.slow
 def test_a_call_over_the_budget_is_not_proposed_but_is_applied_from_the_log(name, value, level):
     desk, call = Local(Desk, level), packed(name, value)
     assert "250,000 steps" in desk.machine.why_no_call(call)

@@ -292,7 +292,6 @@ class Trap:
         self.held = Stuck(pipe)
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 async def test_a_voter_that_is_killed_during_a_trial_leaves_no_process_and_no_file(tmp_path):
     (temporary := tmp_path / "temporary").mkdir()
@@ -346,7 +345,6 @@ server.stop(0).wait()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(
     importlib.util.find_spec("grpc") is None,
     reason="the environments of the other Pythons have no grpcio",
@@ -387,7 +385,6 @@ print(processes.Child.forked(free_the_block).receive())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(ctypes.CDLL(None), "_Fork"), reason="it needs glibc 2.34")
 def test_a_fork_beside_grpc_does_not_keep_a_lock_of_malloc():
     program = [sys.executable, "-c", WITH_A_THREAD_IN_MALLOC]

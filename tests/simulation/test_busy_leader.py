@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulator.busy import Holder
 
-pytestmark = [pytest.mark.computes, pytest.mark.slow]
+pytestmark = pytest.mark.computes
 
 TTL_US = 1_500_000
 SEEDS = range(4)

@@ -61,7 +61,6 @@ OPTIONS = Options(
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("boundary", POINTS_AT_LEAST)
 def test_every_point_of_a_small_run(boundary, capsys):
     """For all voters and all k: the k-th time it gets there."""
@@ -79,7 +78,6 @@ def test_every_point_of_a_small_run(boundary, capsys):
     assert points >= POINTS_AT_LEAST[boundary], "the run is too small"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("boundary", ["step", "synced", "half_sent", "fixed"])
 def test_points_of_a_change(boundary):
     """All voters are replaced at once, and then one more: each of the old and the new ones crashes
@@ -97,7 +95,6 @@ def test_points_of_a_change(boundary):
         assert world.counts["crashes"] >= 1, point
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("boundary", ["step", "written", "synced", "half_sent"])
 @pytest.mark.parametrize("k", range(1, 13))
 def test_crash(boundary, k):

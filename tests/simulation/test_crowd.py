@@ -38,13 +38,11 @@ def check(options: Options) -> dict:
     return row
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("way", "scenario"), CASES)
 def test_a_hundred(way, scenario):
     check(Options(100, way, scenario, rate=4, seconds=7))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("way", "scenario"), CASES)
 def test_a_thousand_around_three_voters(way, scenario):
     row = check(Options(1000, way, scenario, voters=3, rate=4, seconds=5))
@@ -60,7 +58,6 @@ def test_ten_thousand(way, scenario):
     check(Options(10_000, way, scenario))
 
 
-@pytest.mark.slow
 def test_the_command_repeats_its_figures_plots_them_and_fails_if_listeners_starve(capsys, tmp_path):
     arguments = ["--listeners", "10", "40", "--scenario", "switch", "--json"]
     assert main([*arguments, "--plot", str(tmp_path / "plot.svg")]) == 0

@@ -27,7 +27,6 @@ HARSH = Options(
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("heal_all", [True, False], ids=["all", "quorum"])
 @pytest.mark.parametrize("loss_after", [0.0, 0.2])
 def test_well_soon_after_healing(heal_all, loss_after):
@@ -37,7 +36,6 @@ def test_well_soon_after_healing(heal_all, loss_after):
     assert leader[len(leader) // 2] < 3, f"half of the worlds lead within 3 timeouts: {leader}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", BROKEN)
 def test_a_healed_core_commits_while_the_rest_stays_broken(way, monkeypatch):
     """Just a quorum is well. The others are all broken in one way, for good."""
@@ -52,7 +50,6 @@ def test_a_healed_core_commits_while_the_rest_stays_broken(way, monkeypatch):
     assert 0 < worst <= CORE_COMMIT_TICKS
 
 
-@pytest.mark.slow
 def test_listeners_catch_up_from_each_other_when_no_archive_answers():
     """Cut off from all voters in turn, and found by other listeners."""
     helped = 0
@@ -69,7 +66,6 @@ def test_listeners_catch_up_from_each_other_when_no_archive_answers():
     assert helped > 5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 3, 5, 7])
 def test_calm_cluster_elects_once(voters):
     """Without faults there is one election and nobody ever steps down."""
@@ -87,7 +83,6 @@ def test_a_core_that_is_healed_alone_commits_though_those_that_are_not_well_lead
     assert world.leader_after_us > 0
 
 
-@pytest.mark.slow
 def test_slow_disks_still_elect():
     """Found by seed 300385: with syncs longer than half an election timeout a candidate that gives
     up after one timeout, each time anew, never gets its promises."""
@@ -105,7 +100,6 @@ def test_slow_disks_still_elect():
             assert world.counts["elections"] >= 1
 
 
-@pytest.mark.slow
 def test_no_capacity_is_lost_to_pauses():
     """Pauses of single voters and listeners never lose a command or a slot."""
     for seed in range(10):

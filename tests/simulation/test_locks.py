@@ -38,7 +38,6 @@ AT_LEAST = {
 """About half of what the seeds from 0 go through."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("part", range(SLICES))
 def test_nobody_holds_what_another_holds(request, part):
     runs = (request.config.getoption("--runs") or SEEDS) // SLICES
@@ -62,7 +61,6 @@ FEW_FAULTS = Options(
 """Processes die or stand still and leaders change; all else is well, so that much is granted."""
 
 
-@pytest.mark.slow
 def test_locks_where_only_their_holders_and_leaders_come_to_harm():
     held = 0
     for seed in range(12):

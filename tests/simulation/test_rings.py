@@ -16,9 +16,7 @@ from trex_paxos.core.metadata.state import state_of
 pytestmark = pytest.mark.computes
 
 
-@pytest.mark.parametrize(
-    "seeds", [pytest.param(8, marks=pytest.mark.slow), pytest.param(500, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("seeds", [8, pytest.param(500, marks=pytest.mark.long)])
 def test_a_member_stays_in_its_ring_at_every_replica(seeds, monkeypatch):
     seen, carry_out = Counter(), Machine.carry_out
 

@@ -11,7 +11,7 @@ from tests.simulator.judge import Violation
 from tests.simulator.options import Options
 from tests.simulator.world import World
 
-pytestmark = [pytest.mark.computes, pytest.mark.slow]
+pytestmark = pytest.mark.computes
 
 BUSY = Options(
     listeners=2,

@@ -105,7 +105,6 @@ def too_rare(totals, at_least, runs):
     return [name for name, number in at_least.items() if totals[name] < number * runs // SEEDS]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("part", range(SLICES))
 def test_swarm(request, capsys, part):
     runs = (request.config.getoption("--runs") or SEEDS) // SLICES
@@ -133,14 +132,12 @@ def test_swarm(request, capsys, part):
         assert off >= OFF_AT_LEAST * runs // SEEDS, f"one fault masks others: {switch}"
 
 
-@pytest.mark.slow
 def test_swarm_with_accepts_held_for_spare_followers():
     totals, failures = run_seeds(0, 30, EVENTS, drawn=draw_spares)
     assert not failures, failures[0]
     assert totals["accepts_after_their_commit"] >= 10
 
 
-@pytest.mark.slow
 def test_swarm_with_values_in_parts():
     totals, failures = run_seeds(0, 60, EVENTS, drawn=draw_parts)
     assert not failures, failures[0]

@@ -20,7 +20,6 @@ FREEZERS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("date", ["1970-01-02", "2200-01-01"])
 @pytest.mark.parametrize("freezer", FREEZERS)
 def test_a_cluster_works_at_any_date(trex_cluster, freezer, date):
@@ -30,7 +29,6 @@ def test_a_cluster_works_at_any_date(trex_cluster, freezer, date):
             assert cluster.listener().state.config["colour"].value == "green"
 
 
-@pytest.mark.slow
 def test_the_first_cluster_of_a_process_may_be_frozen():
     code = (
         "import contextlib, freezegun\n"
@@ -43,7 +41,6 @@ def test_the_first_cluster_of_a_process_may_be_frozen():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-@pytest.mark.slow
 def test_an_event_loop_needs_a_clock_that_runs():
     async def leader():
         async with open_cluster() as cluster:

@@ -59,7 +59,6 @@ def test_a_stopped_leader_is_replaced_and_catches_up_when_it_starts_again(trex_c
     assert client.status(old).fixed >= slot
 
 
-@pytest.mark.slow
 @pytest.mark.trex(voters=3)
 def test_a_voter_that_is_cut_off_learns_nothing_until_it_is_healed(trex_cluster):
     client, listener = trex_cluster.client(deadline_s=SOON_S), trex_cluster.listener()
@@ -76,7 +75,6 @@ def test_a_voter_that_is_cut_off_learns_nothing_until_it_is_healed(trex_cluster)
     assert client.status(old).fixed >= slot
 
 
-@pytest.mark.slow
 @pytest.mark.trex(voters=3)
 def test_without_a_majority_nobody_leads_and_nothing_waits(trex_cluster):
     leader = trex_cluster.leader()
@@ -101,7 +99,6 @@ def test_a_lone_voter_recovers_from_its_journal(trex_cluster):
     assert client.get("a").value == "1"
 
 
-@pytest.mark.slow
 def test_a_voter_catches_up_from_the_snapshot_of_an_archive(monkeypatch, caplog):
     small = {"segment_bytes": 1 << 16, "retain_bytes": 0, "snapshot_slots": 16}
     monkeypatch.setattr(in_process, "JOURNAL", small)
@@ -148,7 +145,6 @@ async def test_the_block_of_a_lock_whose_lease_is_ended_is_fenced():
         assert not await client.locks()
 
 
-@pytest.mark.slow
 async def test_a_listener_has_every_earlier_write_and_sql(tmp_path):
     async with open_cluster() as cluster:
         slot = (await (await cluster.client(deadline_s=SOON_S)).put("a", "1")).slot
@@ -199,13 +195,11 @@ async def test_a_wait_ends_at_the_deadline_and_says_for_what():
             await cluster.leader()
 
 
-@pytest.mark.slow
 def test_the_command_trex_reaches_the_cluster_of_the_fixture(trex_client):
     trex_client.put("a", "found", deadline_s=SOON_S)
     assert "found" in trex("config", "get", "a", "--deadline", SOON_S, check=True).stdout
 
 
-@pytest.mark.slow
 async def test_many_clusters_at_once_share_nothing():
     all_open = asyncio.Barrier(8)
 
@@ -246,7 +240,6 @@ def test_it_starts_no_process_uses_loopback_only_and_leaves_nothing(tmp_path, mo
     assert not started and not list(tmp_path.iterdir())
 
 
-@pytest.mark.slow
 def test_the_threads_of_its_listeners_end_with_it():
     before = set(threading.enumerate())
     with open_cluster_blocking() as cluster:

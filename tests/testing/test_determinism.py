@@ -20,7 +20,7 @@ from trex_paxos.testing import NotDeterministic, check_deterministic
 from trex_paxos.testing.call_lists import listed_calls
 
 ROOT = Path(__file__).parent.parent.parent
-slow, long = pytest.mark.slow, pytest.mark.long
+long = pytest.mark.long
 
 
 def finding(cls, calls) -> str:
@@ -30,7 +30,6 @@ def finding(cls, calls) -> str:
     return str(raised.value)
 
 
-@slow
 @pytest.mark.parametrize(
     ("cls", "cause"),
     [
@@ -46,7 +45,6 @@ def test_a_planted_fault_is_named_with_call_attribute_and_cause(cls, cause):
     assert re.search(f"Likely cause: it {cause}", found) and ". Or " not in found
 
 
-@slow
 @pytest.mark.parametrize(
     ("cls", "calls", "what"),
     [
@@ -61,7 +59,6 @@ def test_a_query_that_changes_the_state_is_found(cls, calls, what):
     assert what in finding(cls, calls)
 
 
-@slow
 @pytest.mark.parametrize(
     ("source", "cause"),
     [
@@ -91,29 +88,24 @@ def test_what_two_processes_may_have_alike_by_luck_is_found(source, cause):
     assert "Faulty.text is" in found and cause in likely
 
 
-@slow
 def test_an_attribute_in_a_snapshot_of_the_class_is_named():
     assert "OwnStamp._at is" in finding(OwnStamp, ["stamp"])
 
 
-@slow
 def test_a_result_that_differs_is_found():
     found = finding(Faulty, [("answer", "uuid")])
     assert "the result is" in found and "Faulty." not in found and "random" in found
 
 
-@slow
 def test_the_clock_of_sqlite_is_found_with_its_row():
     found = finding(Faulty, ["log"])
     assert "Faulty.db.log[0]['at'] is" in found and "reads the clock" in found
 
 
-@slow
 def test_a_zone_and_an_int_in_a_float_are_no_fault():
     check_deterministic(Faulty, ["change_types"], deadline_s=200)
 
 
-@slow
 @pytest.mark.parametrize(
     ("cls", "call", "what"),
     [
@@ -128,7 +120,6 @@ def test_what_a_snapshot_cannot_hold_is_named(cls, call, what):
     assert what in finding(cls, [call])
 
 
-@slow
 def test_a_class_that_begins_with_a_wrong_state_is_refused():
     with pytest.raises(
         ServiceError, match=r"after __init__, StartsWrong\.count is not of the type"
@@ -136,7 +127,6 @@ def test_a_class_that_begins_with_a_wrong_state_is_refused():
         check_deterministic(StartsWrong, ["nothing"], deadline_s=200)
 
 
-@slow
 def test_models_collections_and_hooks_pass_and_a_fault_within_them_is_named():
     from tests.testing.library import Library, Loan
 
@@ -146,7 +136,6 @@ def test_models_collections_and_hooks_pass_and_a_fault_within_them_is_named():
     assert "Library.loans['ann'][0].at is" in found and "reads the clock" in found
 
 
-@slow
 def test_right_classes_pass():
     def calls(right):
         for name in ("ann", "bob"):
@@ -256,7 +245,6 @@ def python(folder, *arguments):
     )
 
 
-@slow
 @pytest.mark.parametrize("mode", ["prepend", "importlib"])
 def test_a_class_in_a_test_module(tmp_path, mode):
     (tmp_path / "my-tests").mkdir()
@@ -266,7 +254,6 @@ def test_a_class_in_a_test_module(tmp_path, mode):
     assert re.search(r"After call 1, stamp\(\), replicas differ", ran.stdout), ran
 
 
-@slow
 def test_a_class_in_a_script_whose_top_level_is_not_guarded(tmp_path):
     script = """
 try:
@@ -296,7 +283,6 @@ open("ended", "a").write("x")
     assert (tmp_path / "ended").read_text() == "x"
 
 
-@slow
 def test_a_name_that_only_the_first_process_has_is_no_success(tmp_path):
     script = """
 if __name__ == "__main__":
@@ -321,7 +307,6 @@ def test_a_class_that_cannot_be_imported_is_refused():
 # --- processes ---------------------------------------------------------------------------------
 
 
-@slow
 def test_a_process_that_dies_is_reported():
     with pytest.raises(ChildProcessError, match=r"(?s)code 3 at call 1, crash\(\).*last words"):
         check_deterministic(Faulty, ["crash"], deadline_s=200)
@@ -343,7 +328,6 @@ check_deterministic(Faulty, [("hang", {str(folder)!r})], deadline_s={deadline_s}
     return child, os.fdopen(alive, "rb", buffering=0)
 
 
-@slow
 def test_an_endless_call_ends_at_the_deadline_and_leaves_no_process(tmp_path):
     program, alive = _hanging(tmp_path, 1.5)
     with program, alive:
@@ -352,7 +336,6 @@ def test_an_endless_call_ends_at_the_deadline_and_leaves_no_process(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["alive"]
 
 
-@slow
 def test_no_process_outlives_a_killed_caller(tmp_path):
     program, alive = _hanging(tmp_path, 1000)
     with program, alive:

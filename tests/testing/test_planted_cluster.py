@@ -18,7 +18,6 @@ from trex_paxos.voters.driver.driver import open_driver
 ROOT = Path(__file__).parent.parent.parent
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -8,8 +8,6 @@ import sys
 import tomllib
 from pathlib import Path
 
-import pytest
-
 from tests.readme import README, blocks
 
 PROJECT = tomllib.loads((README.parent / "pyproject.toml").read_text())["project"]
@@ -96,20 +94,17 @@ def test_unchecked(trex_cluster):
 """
 
 
-@pytest.mark.slow
 def test_a_state_that_cannot_be_restored_fails_the_test_itself(tmp_path):
     (tmp_path / "test_user.py").write_text(FAULTY)
     assert " 1 passed, 1 xfailed in " in run_pytest(tmp_path)
 
 
-@pytest.mark.slow
 def test_the_fixtures_and_the_marker(tmp_path):
     assert NAME == PLUGIN, "else pytest refuses a project that names the plugin itself"
     (tmp_path / "test_user.py").write_text(FIXTURES)
     assert "6 passed" in run_pytest(tmp_path)
 
 
-@pytest.mark.slow
 def test_the_examples_of_the_page_pass(tmp_path):
     text = "\n\n".join(blocks("python", PAGE))
     (tmp_path / "test_page.py").write_text(text)

@@ -7,8 +7,6 @@ from tests.service.local import Local
 from tests.service.objects.libraries import Everything
 from trex_paxos.testing import check_deterministic
 
-pytestmark = pytest.mark.slow
-
 
 def test_the_guide_s_port_keeps_its_sessions_and_frees_those_that_have_ended():
     live = Local(Logins, level=7)

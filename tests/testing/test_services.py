@@ -64,7 +64,6 @@ def test_set_current_repeats_what_a_replica_saw(trex_cluster):
         Dice().roll()
 
 
-@pytest.mark.slow
 async def test_a_class_inside_a_test_has_proxies_and_replicas():
     @dataclass
     class Item:
@@ -91,7 +90,6 @@ async def test_a_class_inside_a_test_has_proxies_and_replicas():
         assert await stack.top() == (await cluster.replica()).local.top() == Item("a")
 
 
-@pytest.mark.slow
 @pytest.mark.trex(service=Notes)
 def test_a_database_is_made_in_the_thread_of_the_voters(trex_cluster):
     trex_cluster.service(deadline_s=SOON_S).add("a")

@@ -13,8 +13,6 @@ from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.service.shards.mover import Mover
 from trex_paxos.testing import NotDeterministic, check_deterministic, open_shards
 
-pytestmark = pytest.mark.slow
-
 
 class Shelves:
     items: dict[str, list[int]]

@@ -102,7 +102,6 @@ def test_a_database_of_empty_tables_is_small():
             cluster.close()
 
 
-@pytest.mark.slow
 def test_each_slot_is_checked_once_and_a_large_state_only_at_the_end(monkeypatch):
     checked, check = [], state.why_not_restorable
     with open_cluster_blocking(3, service=Stock) as cluster:
@@ -151,7 +150,6 @@ async def put(**options):
         await shelves.put("a", None)
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_groups_of_shards_are_checked_unless_that_is_turned_off():
     with pytest.raises(NotRestorable, match=NAMED):

@@ -25,7 +25,7 @@ from trex_paxos.service.listener import http_calls as calls
 from trex_paxos.service.shards.buckets import founded
 from trex_paxos.testing.cluster import open_cluster, open_shards
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 RIGHTS = {
     Grant("r", "reader"): (200, 403),
     Grant("w", "writer"): (200, 200),

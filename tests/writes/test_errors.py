@@ -20,7 +20,7 @@ from trex_paxos.listeners.etcd.wire import calls
 from trex_paxos.listeners.etcd.wire.messages import METHODS
 from trex_paxos.listeners.writes import orders, sender
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 async def logged(client, listener, since):

@@ -23,7 +23,6 @@ EXAMPLE = README.parent / "examples" / "http"
 ALONE = '{"members":["cache/1"],"owner":"cache/1"}'
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.slow,
     pytest.mark.skipif(
         not all(map(shutil.which, ("node", "curl"))), reason="node or curl is not installed"
     ),

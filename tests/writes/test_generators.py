@@ -90,7 +90,6 @@ async def web(tmp_path):
         yield web
 
 
-@pytest.mark.slow
 async def test_the_document_has_nothing_that_generators_are_known_to_refuse(web):
     described = await document(web)
     schemas = list(objects_in([described["paths"], described["components"]]))
@@ -120,7 +119,6 @@ def test_a_schema_allows_the_same_values_as_before(schema):
     assert list(map(new.is_valid, values)) == list(map(old.is_valid, values))
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not GENERATOR, reason="openapi-python-client is not on the PATH")
 async def test_a_generated_client_sends_a_result_back(web, tmp_path, monkeypatch):
     (tmp_path / "openapi.json").write_text(json.dumps(await document(web)))

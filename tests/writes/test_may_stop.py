@@ -14,7 +14,7 @@ from trex_paxos.core.metadata.nodes import faults, notes
 from trex_paxos.voters.client.plans import may_stop
 from trex_paxos.voters.client.plans.hand_run import look
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 _numbers = itertools.count(1)
 
 

@@ -15,7 +15,7 @@ from tests.node.stores import KEYS, open_stores
 from tests.releases import FOURTH, check_out
 from tests.writes.http_nodes import HttpNode, HttpStore, is_in
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 @contextmanager
@@ -41,6 +41,7 @@ def answering_copies(store):
             server.shutdown()
 
 
+@pytest.mark.full
 async def test_the_guides_store_does_not_copy_from_a_restarted_node(cluster, web, tmp_path):
     keys = sorted(KEYS[:20])  # as many as the program prints
     program = check_out(FOURTH, tmp_path / "release") / "examples" / "ring_store.py"

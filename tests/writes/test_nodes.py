@@ -17,7 +17,7 @@ from trex_paxos.core.metadata.commands import NodeHold
 from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.listeners.writes.sender import WriteSender
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 _numbers = itertools.count(1)
 
 

@@ -145,7 +145,6 @@ async def test_without_its_file_a_key_is_refused_and_not_ignored(cluster, client
         assert (await web.put("config/file")).status == 200
 
 
-@pytest.mark.slow
 async def test_a_write_that_no_voter_got_may_be_sent_again(tmp_path):
     async with open_cluster(1) as cluster, serving(cluster, tmp_path) as web:
         await cluster.stop(1)

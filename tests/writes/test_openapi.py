@@ -25,7 +25,6 @@ def check(port: int) -> None:
     assert case.call_and_validate().status_code == 200
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Do not use the `random` module")  # the voter does, meanwhile
 async def test_each_answer_to_a_write_is_what_the_document_promises(web):
     await anyio.to_thread.run_sync(check, web.address)

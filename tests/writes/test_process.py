@@ -17,7 +17,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.runtime.process import REFUSED
 
 __all__ = ["cluster"]
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 
 
 def test_it_uses_new_credentials_and_knows_its_keys_after_a_crash(cluster):

@@ -60,7 +60,6 @@ async def test_a_writer_stays_within_its_prefixes(cluster, secure):
     assert await statuses(app, "other/a") == {403}
 
 
-@pytest.mark.slow
 async def test_both_certificates_must_allow_a_write(cluster, tmp_path):
     own = issued(cluster, Grant("etcd", "writer", ("app/a/", "other/")))
     async with serving(cluster, tmp_path, own, tls=True) as web:

@@ -24,7 +24,7 @@ from trex_paxos.listeners.http_nodes import hold as node_hold
 from trex_paxos.listeners.http_nodes.work import WorkRequest
 from trex_paxos.listeners.listener import DeadlineError, replica_of
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 REFUSED, NOT_NOW, ENDED = (409, "refused"), (409, "exists"), (404, "lease_not_found")
 SOME_KEYS = KEYS[:6]
 _numbers = itertools.count(1)

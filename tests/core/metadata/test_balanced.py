@@ -135,7 +135,7 @@ def check_history(seed):
 
 
 @pytest.mark.parametrize("jumps", [False, True])
-@pytest.mark.parametrize("seeds", [12, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [12, 200])
 def test_any_history_is_as_in_the_model(monkeypatch, seeds, jumps):
     monkeypatch.setattr(ring, "TOUCHED_SHARE", 0)  # never compare the whole ring for its size
     monkeypatch.setattr(ordered, "CHUNK_MAX", 4)

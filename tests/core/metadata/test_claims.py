@@ -340,7 +340,6 @@ COMMANDS = some.one_of(
 )
 
 
-@pytest.mark.slow
 @settings(max_examples=80, deadline=None, derandomize=True, phases=[Phase.generate])
 @given(some.lists(COMMANDS, min_size=15, max_size=40))
 def test_any_history_is_what_a_naive_model_says(commands_):

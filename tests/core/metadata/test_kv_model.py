@@ -274,7 +274,6 @@ def assert_same(state, store):
 
 
 @pytest.mark.parametrize("seeds", [12, pytest.param(600, marks=pytest.mark.long)])
-@pytest.mark.slow
 def test_any_history_is_what_etcd_would_do(seeds):
     """``apply``, a machine that buffers its puts, and one that is often restored all agree."""
     seen = Counter()
@@ -331,7 +330,6 @@ def assert_ranges(keys, ranges):
         assert min(len(expected), 3) <= count_in(state, start, end, 2) <= len(expected)
 
 
-@pytest.mark.slow
 def test_every_range_over_a_few_bytes(monkeypatch):
     monkeypatch.setattr(ordered, "CHUNK_FILL", 3)
     keys = words([b"\0", b"a", b"\x80", b"\xa9", b"\xc3", b"\xff"], 2)
@@ -340,7 +338,6 @@ def test_every_range_over_a_few_bytes(monkeypatch):
         assert is_within(key, start, end) == inside(key, start, end)
 
 
-@pytest.mark.slow
 def test_every_bound_at_the_edges_of_utf_8():
     letters = [each.encode() for each in "\x7f\x80\u07ff\u0800\ud7ff\ue000\uffff\U0010ffff"]
     broken = b"\xc0\x80 \xdf \xe0\x80 \xed\x9f \xed\xa0\x80 \xed\xc0 \xf0 \xf4\x8f \xf4\x90".split()

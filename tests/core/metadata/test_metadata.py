@@ -444,7 +444,6 @@ drawn_commands = st.one_of(
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(drawn_commands, max_size=25))
 def test_any_history_keeps_the_state_whole_and_its_changes_tell_all(history):
@@ -628,7 +627,6 @@ def test_no_change_and_no_way_to_ask_derives_a_ring_that_need_not_be(monkeypatch
 # --- the recorded cluster
 
 
-@pytest.mark.slow
 def test_the_recorded_cluster_applies_whole(google_trace):
     log = Log()
     changed = 0

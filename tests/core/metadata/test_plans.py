@@ -35,7 +35,6 @@ def some_change(chance, members):
     return change(members[name], chance.choice((None, new)))
 
 
-@pytest.mark.slow
 def test_changes_that_do_not_meet_move_the_same_ranges_whichever_is_done_first():
     chance = random.Random(1)
     apart = 0

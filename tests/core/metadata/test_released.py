@@ -8,8 +8,6 @@ import random
 import subprocess
 import sys
 
-import pytest
-
 from tests.releases import FOURTH, SECOND, check_out, environment_of
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv import commands as kv
@@ -90,7 +88,6 @@ def replayed(logs, folder, environment):
     return pickle.loads(done.stdout)
 
 
-@pytest.mark.slow
 def test_older_levels_do_what_they_did(tmp_path):
     release = check_out(SECOND, tmp_path / "release")
     chance = random.Random(1)
@@ -117,7 +114,6 @@ def ring_log(level):
     return [c.encode_command(each) for each in commands]
 
 
-@pytest.mark.slow
 def test_ring_settings_below_level_8_do_what_they_did(tmp_path):
     release = check_out(FOURTH, tmp_path / "release")
     logs = [ring_log(level) for level in range(2, 8)]

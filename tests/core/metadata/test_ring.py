@@ -292,7 +292,6 @@ edits = st.one_of(
 DEFAULTS = {"replication_factor": "3", "spread": "zone", "tokens_per_weight": "8"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("share", [0, 8])
 @settings(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
@@ -404,7 +403,6 @@ def test_a_join_moves_only_to_the_joiner_and_a_leave_only_from_the_leaver():
 # --- the persistent sequence under it
 
 
-@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.booleans(), st.sets(st.integers(0, 60), max_size=20)), max_size=20))
 def test_ordered_equals_a_sorted_set(steps):

@@ -353,9 +353,7 @@ def few_tokens(monkeypatch):
 
 
 @pytest.mark.usefixtures("few_tokens")
-@pytest.mark.parametrize(
-    "length", [pytest.param(3, marks=pytest.mark.slow), pytest.param(5, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("length", [3, pytest.param(5, marks=pytest.mark.long)])
 def test_every_short_history_is_as_in_the_model(length):
     for steps in itertools.product(STEPS, repeat=length):
         play([(step,) for step in steps])
@@ -363,9 +361,7 @@ def test_every_short_history_is_as_in_the_model(length):
 
 
 @pytest.mark.usefixtures("few_tokens")
-@pytest.mark.parametrize(
-    "seeds", [pytest.param(30, marks=pytest.mark.slow), pytest.param(3000, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("seeds", [30, pytest.param(3000, marks=pytest.mark.long)])
 def test_any_history_is_as_in_the_model(seeds):
     for seed in range(seeds):
         chance = random.Random(seed)
@@ -400,9 +396,7 @@ def test_the_default_ring_ignores_the_keys_of_named_rings():
     assert repr(ring_specs(log.state)).startswith("RingSpecs([RingSpec(name='a'")
 
 
-@pytest.mark.parametrize(
-    "sets", [pytest.param(100, marks=pytest.mark.slow), pytest.param(5000, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("sets", [100, pytest.param(5000, marks=pytest.mark.long)])
 def test_ten_equal_members_stay_within_one_and_a_half_to_one(sets):
     count = ring_specs(log_of(create("a", "a/")).state)["a"].settings.tokens_per_weight
     for number in range(sets):
@@ -526,7 +520,6 @@ def test_many_keys_of_rings_in_one_command_may_take_long():
 # --- plans
 
 
-@pytest.mark.slow
 def test_the_plan_of_one_member_fits_its_limit_whatever_the_ids():
     ids = [f"a/{n:0254}" for n in range(21)]
     log = log_of(

@@ -95,7 +95,6 @@ def test_a_large_map_is_built_whole(monkeypatch):
     assert dict(maps.map_of(entries)) == entries
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_ring_in_steps_is_that_of_its_slot_whatever_changes_meanwhile(monkeypatch, seed):
     for module in (ring, queries):
@@ -133,7 +132,6 @@ def test_a_ring_in_steps_is_that_of_its_slot_whatever_changes_meanwhile(monkeypa
     assert len(checked) > 50
 
 
-@pytest.mark.slow
 def test_no_step_of_a_ring_grows_with_the_ring():
     def largest_step(members):
         machine = machine_after(Txn(then=tuple(MemberJoin(f"m{n}", weight=16) for n in members)))

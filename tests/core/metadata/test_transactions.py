@@ -713,7 +713,6 @@ class History(RuleBasedStateMachine):
         check(self.machine.state)
 
 
-@pytest.mark.slow
 def test_any_history_is_what_a_naive_model_says():
     once = settings(
         max_examples=80,

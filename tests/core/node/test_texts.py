@@ -62,7 +62,6 @@ def test_the_longest_stamp_is_within_the_limit():
 # --- versions
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(slots, write_ids, st.integers(0, 255)), max_size=8))
 def test_a_version_is_newer_than_all_that_its_owners_have(writes):
     """Whatever the stamps are: they begin again if the voters are set up again."""
@@ -74,7 +73,6 @@ def test_a_version_is_newer_than_all_that_its_owners_have(writes):
         given_so_far.append(version)
 
 
-@pytest.mark.slow
 @given(slots, slots, write_ids, write_ids, st.integers(0, 3))
 def test_a_newer_view_beats_a_write_that_it_has_not_seen(one, other, old_id, new_id, count):
     old = version_after((), min(one, other), old_id)
@@ -95,7 +93,6 @@ def test_versions_keep_their_form():
 # --- labels
 
 
-@pytest.mark.slow
 @given(st.text(min_size=1), slots.filter(lambda slot: slot < 10**19))
 def test_a_label_is_one_line_of_ascii_whatever_the_name(name, slot):
     label = Label("ab", "ring", name, "salt-3", slot)

@@ -123,7 +123,6 @@ def messages(before: st.State, sender: int) -> Iterator[m.PeerMessage]:
     yield m.StaleJournal(2, 5, 777)
 
 
-@pytest.mark.slow
 def test_messages_where_voters_change():
     product = Product()
     for before in worlds():
@@ -149,7 +148,6 @@ def test_messages_where_voters_change():
     )
 
 
-@pytest.mark.slow
 def test_a_vote_of_another_disk_counts_nowhere():
     """The same message from the disk that has the seat and from another of the same voter."""
     product = Product()
@@ -167,7 +165,6 @@ def a_change(after: int, *seats: Seat) -> bytes:
     return era_value(EraChange(after, seats), Value(Kind.COMMAND, BEFORE))
 
 
-@pytest.mark.slow
 def test_other_events_where_voters_change():
     """Time, proposals and what is learned: values that change the voters are among them."""
     product = Product()
@@ -211,7 +208,6 @@ def test_other_events_where_voters_change():
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("promised_at", [BEFORE, OLDER])
 def test_a_plan_longer_than_the_window(promised_at):
     """What is recovered above it is left alone, and nothing is proposed over it."""
@@ -315,7 +311,6 @@ class Walk:
                 self.take(to, st.Receive(sender, disk, boot, message))
 
 
-@pytest.mark.slow
 def test_a_walk_over_many_borders():
     """Whatever happens, both take each step alike, and no slot is fixed twice."""
     eras = slots = steps = 0

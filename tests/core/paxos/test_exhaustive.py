@@ -364,7 +364,6 @@ EVERY_MESSAGE: tuple[m.PeerMessage, ...] = (
 )
 
 
-@pytest.mark.slow
 def test_admission():
     """Strangers, disks without a seat and older boots: no message of theirs has any effect."""
     assert {type(each) for each in EVERY_MESSAGE} == set(m.PeerMessage.__args__)
@@ -402,7 +401,6 @@ def test_a_halted_voter_takes_nothing():
     product.report("Halted", 1_900, "nothing")
 
 
-@pytest.mark.slow
 def test_fenced():
     product = Product()
     for before, sender, reason, expected, disk in itertools.product(
@@ -424,7 +422,6 @@ def test_poll():
     product.report("Poll", 1_300, "PollAnswer")
 
 
-@pytest.mark.slow
 def test_poll_answer():
     product = Product()
     for quorum in QUORUMS:
@@ -449,7 +446,6 @@ def test_poll_answer():
 # --- phase 1 (R2, R3) -----------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_prepare():
     product = Product()
     for before in worlds(promises=(OWN, Ballot(1, 5, 1), THEIRS)):
@@ -537,7 +533,6 @@ STANDING: tuple[RoleCase, ...] = (
 )
 
 
-@pytest.mark.slow
 def test_promise():
     product = Product()
     for quorum in QUORUMS:
@@ -581,7 +576,6 @@ def test_prepare_of_the_first_election():
     product.report("Prepare, first election", 280, "Promise", "Refused", "chase", "nothing")
 
 
-@pytest.mark.slow
 def test_promise_of_the_first_election():
     """E9: slot 1 needs every voter, whatever the quorums are, and records all incarnations."""
     product = Product()
@@ -616,7 +610,6 @@ def test_promise_of_the_first_election():
     product.report("Promise, slot 1", 3_800, "Candidate->Leader", "Fetch", "AcceptRecord")
 
 
-@pytest.mark.slow
 def test_refused():
     product = Product()
     for before in worlds():
@@ -640,7 +633,6 @@ def test_refused():
     )
 
 
-@pytest.mark.slow
 def test_fetch():
     product = Product()
     wants = some(
@@ -667,7 +659,6 @@ def test_fetch():
     product.report("Fetch", 25_000, "Fetched", "Refused", "nothing")
 
 
-@pytest.mark.slow
 def test_fetched():
     product = Product()
     lacking: tuple[RoleCase, ...] = (
@@ -724,7 +715,6 @@ def tips(before: st.State, fixed: int = FIXED) -> tuple[Tip, ...]:
     return tuple(out)
 
 
-@pytest.mark.slow
 def test_accept():
     product = Product()
     for before in worlds():
@@ -819,7 +809,6 @@ COUNTING: tuple[RoleCase, ...] = (
 )
 
 
-@pytest.mark.slow
 def test_accepted():
     product = Product()
     for quorum in QUORUMS:
@@ -847,7 +836,6 @@ def many_runs(count: int) -> st.State:
     return state(("many runs", leader(*flights, quorum_tick=95), {}, held))
 
 
-@pytest.mark.slow
 def test_propose():
     product = Product()
     a = value("a")
@@ -881,7 +869,6 @@ def test_propose():
 # --- leader and followers (R7, R9) ----------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_heartbeat():
     product = Product()
     for before in worlds():
@@ -913,7 +900,6 @@ def test_heartbeat():
     )
 
 
-@pytest.mark.slow
 def test_heartbeat_ack():
     product = Product()
     for quorum in QUORUMS:
@@ -946,7 +932,6 @@ def test_beat():
 # --- handover -------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_hand_over():
     product = Product()
     for before in worlds(promises=(OWN, Ballot(1, 5, 1), THEIRS)):
@@ -963,7 +948,6 @@ def test_hand_over():
     )
 
 
-@pytest.mark.slow
 def test_start_hand_over():
     product = Product()
     acks = [
@@ -985,7 +969,6 @@ def test_start_hand_over():
     product.report("StartHandOver, DiskRoom", 3_000, "HandOver", "Heartbeat", "nothing")
 
 
-@pytest.mark.slow
 def test_ended():
     product = Product()
     for before, voter, heard, deadline in itertools.product(
@@ -1024,7 +1007,6 @@ LEARNERS: tuple[RoleCase, ...] = (
 )
 
 
-@pytest.mark.slow
 def test_learn():
     product = Product()
     own = {name: value(name) for name in "abc"}
@@ -1059,7 +1041,6 @@ def test_learn():
     )
 
 
-@pytest.mark.slow
 def test_install():
     product = Product()
     eras = (
@@ -1100,7 +1081,6 @@ def test_catch_up_failed():
 # --- chain check ----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_chain_report():
     product = Product()
     mine, other, third = b"\1" * 32, b"\2" * 32, b"\3" * 32
@@ -1165,7 +1145,6 @@ def test_the_chain_is_told_at_its_marks():
 # --- time (R9) ------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_tick():
     product = Product()
     waiting: list[RoleCase] = [

@@ -86,7 +86,6 @@ def test_however_many_start_at_once_they_never_flood_and_each_is_heard(count, ov
     assert seen.looks <= 12 * len(seen.sent_ms) + 12 * count, "to reconsider costs little"
 
 
-@pytest.mark.slow
 def test_thousands_at_once_stay_within_twice_the_rate():
     seen = Reports([0] * 4000, 60)
     assert seen.most_in_a_second() <= 2 * REPORTS_PER_S_MAX

@@ -150,7 +150,6 @@ def test_plain_frames_do_not_pass_as_sealed_nor_sealed_ones_as_plain():
         frames.unframe(data, CLUSTER, Channel.STREAM)
 
 
-@pytest.mark.slow
 @given(some.binary(max_size=200), some.integers(0, 99))
 @settings(max_examples=500, deadline=None)
 def test_random_bytes_raise_nothing_but_frame_error(tail, seed):
@@ -317,7 +316,6 @@ class Twin:
         return number >= self.floor and not old and number not in self.taken
 
 
-@pytest.mark.slow
 @given(
     some.integers(1, 10_000),
     some.lists(
@@ -444,7 +442,6 @@ def test_keys_are_never_shown():
 # --- strangers --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_strangers_push_out_nothing_and_cost_no_memory():
     sealer, opener = stream_pair()
     opener.open(sealer.datagrams(b"a")[0])
@@ -457,7 +454,6 @@ def test_strangers_push_out_nothing_and_cost_no_memory():
     assert len(opener._ciphers) == 1
 
 
-@pytest.mark.slow
 def test_more_holders_of_the_key_than_are_remembered_are_all_heard():
     _, opener = stream_pair()
     for number in range(SUB_KEYS_MAX + 50):

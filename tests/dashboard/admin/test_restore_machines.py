@@ -25,7 +25,6 @@ from trex_paxos.voters.driver.errors import Unauthorized
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.storage.machine_file import MACHINE_FILE
 
-pytestmark = pytest.mark.slow
 COUNTER = "tests.dashboard.with_machine:Counter"
 DIARY = f"{__name__}:Diary"
 
@@ -91,6 +90,7 @@ def test_a_backup_of_a_machine_is_restored_without_being_understood(tmp_path, ma
         assert new.submit(b"1").startswith(before + b" 1@")
 
 
+@pytest.mark.full
 def test_the_previous_release_saves_the_same_bytes_for_a_machine(tmp_path):
     environment = os.environ | environment_of(check_out(SECOND, tmp_path / "release"))
     with running(tmp_path / "old", 1) as old:

@@ -30,7 +30,6 @@ from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.segments import JournalError
 
-pytestmark = pytest.mark.slow
 WITHOUT_ARCHIVES = pytest.mark.usefixtures("without_archives")
 PATIENT = ("--deadline", str(SOON_S))
 

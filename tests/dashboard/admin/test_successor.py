@@ -202,7 +202,6 @@ def test_the_old_cluster_may_be_named_by_its_file_or_its_authority(old):
         assert successor.read_old(place).config == old.config
 
 
-@pytest.mark.slow
 def test_an_application_goes_on_after_a_restore_and_a_revoked_one_does_not(tmp_path, monkeypatch):
     monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.OLD_S", SOON_S)
     monkeypatch.setattr("trex_paxos.dashboard.health.revoked.ASK_S", SOON_S)
@@ -233,7 +232,7 @@ def test_an_application_goes_on_after_a_restore_and_a_revoked_one_does_not(tmp_p
             connect_blocking(path, base / "credentials" / "billing")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize(
     "release", [pytest.param(RELEASES[0], marks=pytest.mark.long), RELEASES[1]]
 )

@@ -103,7 +103,6 @@ def test_init_refuses_what_cannot_be(arguments, tmp_path):
 # --- verbs ----------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_config_verbs(fake):
     (put,) = Ran("config", "put", "a/b", "1", "--json").rows
     assert put == {"key": "a/b", "value": "1", "slot": put["slot"]}
@@ -121,7 +120,6 @@ def test_config_verbs(fake):
     assert "not_found" in Ran("config", "delete", "a/b").err
 
 
-@pytest.mark.slow
 def test_member_ring_and_lease_verbs(fake):
     (lease,) = Ran("lease", "grant", "30", "--json").rows
     name = str(lease["lease"])
@@ -147,7 +145,6 @@ def test_member_ring_and_lease_verbs(fake):
     assert Ran("members", "join", "m3", "--attribute", "nonsense").code == 2
 
 
-@pytest.mark.slow
 def test_leader_handover_and_snapshot(fake):
     (row,) = Ran("leader", "--json").rows
     assert row["leader"] == 1
@@ -167,7 +164,6 @@ def test_tables_are_for_people(fake):
 # --- certificates and keys ------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_revoking_adds_all_that_a_name_ever_had(fake, tmp_path):
     made = make_authority(tmp_path, fake.config)
     place = tmp_path / FOLDER / "ann"
@@ -212,7 +208,6 @@ def test_what_may_not_be_issued_is_told_and_rotation_says_what_it_does_not_know(
 # --- exit codes -----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_exit_codes(fake, portal, monkeypatch, tmp_path):
     assert Ran("config", "put", "a", "1").code == 0
     assert Ran("config", "put", "a").code == 2
@@ -259,7 +254,6 @@ def test_a_damaged_disk_has_its_code(tmp_path):
 # --- status ---------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_status_as_json_and_watched(fake, portal):
     portal.call(fake.stop, 2)
     rows = Ran("status", "--json").rows
@@ -318,7 +312,6 @@ def test_sql_prints_rows_and_nests_json(listener, tmp_path):
     assert (ran.code, ran.out, ran.err) == (1, "", "trex: only one SELECT\n")
 
 
-@pytest.mark.slow
 def test_sql_without_a_listener_says_what_to_do(fake, tmp_path):
     ran = Ran("sql", "select 1")
     assert ran.code == 1 and "no listener runs in" in ran.err and "--dir" in ran.err
@@ -329,7 +322,6 @@ def test_sql_without_a_listener_says_what_to_do(fake, tmp_path):
 # --- import ---------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_import_says_what_it_did(fake, listener, tmp_path):
     trace = tmp_path / "trace.csv"
     trace.write_bytes(b"".join(b"0,%d,0,x,1,1\n" % machine for machine in range(300)))
@@ -349,7 +341,6 @@ def test_import_says_what_it_did(fake, listener, tmp_path):
 # --- values ---------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     [b"", b"-", b"-5", b"a\n", b"\r\n\t \xc3\xa9\r\n\n", b"\xef\xbb\xbfx", b"\0", b"x" * 1_000_000],
@@ -367,7 +358,6 @@ def test_a_value_from_standard_input_or_a_file_comes_back_byte_for_byte(fake, va
         assert Ran("config", "get", "--raw", f"c{number}").bytes == value
 
 
-@pytest.mark.slow
 def test_a_value_can_be_typed(fake):
     typed, terminal = os.openpty()
     command = [sys.executable, "-m", "trex_paxos.dashboard.cli", "config", "put", "k", "-"]
@@ -396,7 +386,6 @@ def test_what_cannot_be_a_value_is_refused_by_name(fake, value, why, tmp_path):
     assert "k" not in fake.machine.state.config
 
 
-@pytest.mark.slow
 def test_a_value_that_is_not_text(fake, tmp_path):
     fake.machine.apply(fake.slot, encode_command(LevelRaise(3)))
     value = b"\x89PNG\r\n\0\xff"
@@ -507,7 +496,6 @@ def test_a_variable_never_means_two_things():
     assert several <= known
 
 
-@pytest.mark.slow
 def test_the_cluster_and_the_credentials_are_named_before_or_after_the_verb(fake, monkeypatch):
     config, papers = os.environ["TREX_CONFIG"], os.environ["TREX_CREDENTIALS"]
     monkeypatch.delenv("TREX_CONFIG")
@@ -695,7 +683,6 @@ def test_the_verbs_that_are_meant_exist():
             command = command.commands[word]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("more", [(), ("--json",)])
 def test_an_answer_that_cannot_be_written_is_one_line_and_says_that_the_work_is_done(fake, more):
     with open("/dev/full", "w") as full:  # noqa: PTH123 - a device
@@ -705,7 +692,6 @@ def test_an_answer_that_cannot_be_written_is_one_line_and_says_that_the_work_is_
     assert fake.machine.state.config["a"].value == "b"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
 def test_what_an_encoding_lacks_is_escaped_and_the_exit_code_tells_of_the_work(fake, encoding):
     value = "é ✓ 🦖"
@@ -719,7 +705,6 @@ def test_what_an_encoding_lacks_is_escaped_and_the_exit_code_tells_of_the_work(f
     assert (ran.returncode, ran.stdout) == (0, value.encode())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sent", "said"), [(True, "may be applied"), (False, "Nothing was written")]
 )
@@ -750,7 +735,6 @@ def test_ctrl_c_before_a_voter_was_asked_says_that_nothing_was_written(fake, mon
     assert (ran.code, ran.err) == (130, "trex: interrupted. Nothing was written\n")
 
 
-@pytest.mark.slow
 def test_closed_streams_are_no_error(fake):
     shell = '"$0" -m trex_paxos.dashboard.cli config put a "$1" >&- 2>&- <&-'
     assert subprocess.run(["sh", "-c", shell, sys.executable, "b"], timeout=120).returncode == 0

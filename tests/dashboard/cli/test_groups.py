@@ -25,7 +25,6 @@ from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.testing import open_cluster_blocking
 
 # ruff: noqa: F811 - the fixtures
-pytestmark = pytest.mark.slow
 
 
 class NewerTills(Tills):

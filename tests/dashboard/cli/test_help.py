@@ -33,7 +33,6 @@ def walk(line: str, command):
         yield from walk(f"{line} {name}", inner)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_every_help_fits_shows_no_python_type_and_cuts_no_name(program):
     for line, command in walk(program, get_command(PROGRAMS[program])):

@@ -121,7 +121,6 @@ def test_a_command_runs_while_its_lock_is_held(client):
         assert row["value"] == f"admin@{socket.gethostname()} pid {os.getpid()}"
 
 
-@pytest.mark.slow
 def test_a_command_that_is_not_started_has_an_exit_code_and_a_reason(client, tmp_path):
     with client.lock("l"):
         ran = run(*LOCK, "--deadline", "0", "--", "echo", "never")
@@ -138,7 +137,6 @@ def test_a_command_that_is_not_started_has_an_exit_code_and_a_reason(client, tmp
     assert len(client.locks()) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("client")
 def test_the_command_starts_as_under_env(tmp_path):
     (tmp_path / "file").write_text("from a file\n")
@@ -159,14 +157,12 @@ def test_the_command_starts_as_under_env(tmp_path):
     assert (ran.stdout, ran.stderr) == (expected.stdout, "")
 
 
-@pytest.mark.slow
 def test_trex_keeps_no_pipe_of_the_command_open(start):
     trex = start(*LOCK, "--", "sh", "-c", "exec >&-; read line")
     assert select.select([trex.stdout], [], [], SOON_S)[0] and trex.stdout.read() == ""
     assert trex.poll() is None
 
 
-@pytest.mark.slow
 def test_each_signal_arrives_once_whether_sent_to_trex_or_its_group(client, start):
     trex = start(*TREX, "elect", "e", "--value", "here", "--", sys.executable, "-c", COUNTER)
     assert trex.out.line() == "ready"
@@ -184,7 +180,6 @@ def test_each_signal_arrives_once_whether_sent_to_trex_or_its_group(client, star
     assert len(client.elections()) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("send", [os.kill, os.killpg])
 def test_a_signal_ends_the_wait_and_the_claim(client, start, send):
     with client.lock("l"):
@@ -197,7 +192,6 @@ def test_a_signal_ends_the_wait_and_the_claim(client, start, send):
         assert len(client.locks()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("send", "number", "code"),
     [
@@ -215,7 +209,6 @@ def test_the_lock_is_held_until_the_last_process_has_ended(client, start, send, 
     assert trex.wait(SOON_S) == code
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("client")
 def test_the_command_runs_only_after_a_slow_keeper_has_left_the_group():
     stalled = (
@@ -228,7 +221,6 @@ def test_the_command_runs_only_after_a_slow_keeper_has_left_the_group():
     assert keeper == its_session
 
 
-@pytest.mark.slow
 def test_a_lost_lock_ends_every_process_of_the_command(client, start):
     trex = start(*LOCK, "--kill-after", "0.5", "--", "sh", "-c", f"{STUBBORN}; true")
     grandchild = int(trex.out.line())
@@ -238,7 +230,6 @@ def test_a_lost_lock_ends_every_process_of_the_command(client, start):
     assert "'l' was lost. The command gets SIGTERM" in err and "0.5 s after SIGTERM" in err
 
 
-@pytest.mark.slow
 def test_a_command_may_take_its_time_after_sigterm(client, start):
     script = "trap 'echo term; read line; echo $line; exit' TERM; echo ready; read line"
     trex = start(*LOCK, "--kill-after", "inf", "--", "sh", "-c", script)
@@ -248,7 +239,6 @@ def test_a_command_may_take_its_time_after_sigterm(client, start):
     assert trex.communicate("done\n", SOON_S)[0] == "done\n" and trex.returncode == LOST
 
 
-@pytest.mark.slow
 def test_the_command_and_nothing_else_ends_when_the_keeper_is_killed(start):
     command = shlex.join((*LOCK, "--kill-after", "0", "--", "sh", "-c", f"echo $PPID; {STUBBORN}"))
     trex = start("sh", "-c", f"sleep 99 >&- 2>&- & echo $!; exec {command}")
@@ -261,7 +251,6 @@ def test_the_command_and_nothing_else_ends_when_the_keeper_is_killed(start):
     os.kill(stranger, signal.SIGKILL)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["by itself", "with the lock", "left"])
 def test_background_processes_keep_the_lock_but_not_the_caller(client, ending):
     options = ["--leave-background"] if ending == "left" else []
@@ -279,7 +268,6 @@ def test_background_processes_keep_the_lock_but_not_the_caller(client, ending):
     until(lambda: not state(daemon) and len(client.locks()) == 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("whom", ["trex", "command"])
 def test_trex_stops_and_continues_with_the_command(start, whom):
     trex = start(*LOCK, "--", "sh", "-c", "echo $$; read line")
@@ -291,7 +279,6 @@ def test_trex_stops_and_continues_with_the_command(start, whom):
     assert trex.communicate("\n", SOON_S) == ("", "") and trex.returncode == 0
 
 
-@pytest.mark.slow
 def test_the_command_inherits_the_global_options(trex_cluster):
     config, credentials = str(trex_cluster.config_path), str(trex_cluster.credentials())
     del os.environ["TREX_CONFIG"]  # trex_cluster restores it; monkeypatch would do that too late
@@ -325,7 +312,6 @@ def terminal(client):  # noqa: ARG001 - the voter must outlive the shell
         shell.kill()
 
 
-@pytest.mark.slow
 def test_a_job_in_the_background_gets_input_after_fg(terminal):
     terminal.type(f"$lock -- {ECHO} &\n")
     terminal.expect("Stopped")
@@ -337,7 +323,6 @@ def test_a_job_in_the_background_gets_input_after_fg(terminal):
     terminal.expect("code=5")
 
 
-@pytest.mark.slow
 def test_ctrl_z_stops_the_command_and_keeps_its_lock(terminal):
     terminal.type(f"$lock --ttl 3 -- {ECHO}\n")
     command = int(terminal.expect(r"pid=(\d+)\.")[1])
@@ -357,7 +342,6 @@ def test_ctrl_z_stops_the_command_and_keeps_its_lock(terminal):
     assert not state(command)
 
 
-@pytest.mark.slow
 def test_the_command_decides_what_the_keys_do(terminal, tmp_path):
     (tmp_path / "counter.py").write_text(COUNTER.replace('"ready"', 'f"pid={os.getpid()}."'))
     terminal.type(f"$lock -- {sys.executable} {tmp_path}/counter.py; echo code=$?\n")
@@ -374,7 +358,6 @@ def test_the_command_decides_what_the_keys_do(terminal, tmp_path):
     assert terminal.expect(r"code=(\d+)")[1] == "0"
 
 
-@pytest.mark.slow
 def test_ctrl_c_ends_the_loop_of_a_script(terminal):
     script = shlex.quote(f"for n in 1 2; do $lock -- {ECHO}; done")
     terminal.type(f"bash -c {script}\n")
@@ -383,7 +366,6 @@ def test_ctrl_c_ends_the_loop_of_a_script(terminal):
     assert terminal.expect(r"prompt> |pid=\d+")[0] == "prompt> "
 
 
-@pytest.mark.slow
 def test_a_closed_terminal_ends_the_command_and_frees_the_lock(client, terminal):
     terminal.type(f"$lock --ttl 600 --kill-after 0 -- sh -c {shlex.quote(STUBBORN + '; true')}\n")
     grandchild = int(terminal.expect(r"(?m)^(\d+)\s")[1])

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.command import Ran
 from trex_paxos.voters import Client
 from trex_paxos.voters.driver.errors import TrexError
-
-pytestmark = pytest.mark.slow
 
 
 def warns(member, *options):

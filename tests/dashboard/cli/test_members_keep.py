@@ -8,8 +8,6 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-import pytest
-
 from tests.command import Ran
 
 SOON_S = 60
@@ -29,7 +27,6 @@ def kept(ttl):
             child.kill()
 
 
-@pytest.mark.slow
 def test_a_process_that_was_stopped_for_longer_than_its_lease_comes_back(trex_client):
     with kept("1") as (child, first):
         child.send_signal(signal.SIGSTOP)
@@ -46,7 +43,6 @@ def test_a_process_that_was_stopped_for_longer_than_its_lease_comes_back(trex_cl
     assert trex_client.member(ID) is None
 
 
-@pytest.mark.slow
 def test_it_ends_with_1_when_an_operator_removes_the_member(trex_client):
     with kept("600") as (child, first):
         member = trex_client.member(ID)

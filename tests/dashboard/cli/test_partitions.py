@@ -20,8 +20,6 @@ from trex_paxos.dashboard.cli.wrapper.job import LOST
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client.blocking import connect_blocking
 
-pytestmark = pytest.mark.slow
-
 NOTE = 'echo "$TREX_PARTITION_GROUP $TREX_PARTITION $TREX_FENCING_TOKEN $$" >> starts'
 PLAIN = f"{NOTE}; exec sleep 999"
 STUBBORN = f"""

@@ -84,7 +84,6 @@ def test_verify_refuses_what_is_damaged_and_what_is_not_there(write, tmp_path):
     assert (ran.code, str(tmp_path / "none") in ran.err) == (3, True)
 
 
-@pytest.mark.slow
 def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monkeypatch):
     assert Ran("init", str(tmp_path), "--voters", "1").code == 0
     monkeypatch.setenv("TREX_CONFIG", str(tmp_path / "cluster.toml"))
@@ -131,7 +130,6 @@ def test_a_backup_needs_no_confirmation_and_the_next_steps_are_printed(write, tm
     assert life.stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.slow
 def test_a_second_restore_goes_on_above_the_first(write, tmp_path):
     first = Ran("init", str(tmp_path / "first"), "--voters", "1", "--seed", write("b"))
     assert f"add --after-slot {LIFE_SLOTS}." in first.err

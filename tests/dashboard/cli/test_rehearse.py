@@ -94,7 +94,6 @@ def changes(found):
     return {(it["class"], it["attribute"], it["change"], it["objects"]) for it in found["changes"]}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["typed", "objects"])
 def test_the_rename_of_the_guide_is_refused_then_listed_and_has_a_way_back(shop, form):
     form = ("class Shop:\n", f"class Shop:\n    state_form = {form!r}\n")
@@ -117,7 +116,6 @@ def test_the_rename_of_the_guide_is_refused_then_listed_and_has_a_way_back(shop,
     assert rehearsed(back, backup="next")[0] == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("level", "way_back", "code_back"), [(2, "until_raise", 0), (1, "no", 1)])
 def test_the_way_back_from_an_added_field_is_as_predicted(shop, level, way_back, code_back):
     save(with_orders(old := shop()))
@@ -128,7 +126,6 @@ def test_the_way_back_from_an_added_field_is_as_predicted(shop, level, way_back,
     assert rehearsed(old, backup="next")[0] == code_back
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
@@ -148,14 +145,12 @@ def test_code_that_would_misread_the_old_calls_needs_a_stop(shop, old, new, word
     assert rehearsed(edited, "--after-stop")[0] == 0
 
 
-@pytest.mark.slow
 def test_a_new_command_and_a_new_argument_with_a_default_need_no_stop(shop):
     save(with_orders(shop()))
     more = "    @command(level=2)\n    def close(self) -> None: print('hello')\nprint('imported')"
     assert rehearsed(shop(("size: Size", "size: Size, box: int = 0"), more=more))[0] == 0
 
 
-@pytest.mark.slow
 def test_what_a_voter_would_refuse_is_no_success(shop):
     local = with_orders(shop(more="    level_known = 2"))
     local.apply(local.machine.service_level_command(2))
@@ -171,7 +166,6 @@ def test_what_a_voter_would_refuse_is_no_success(shop):
         assert (code, found["starts"]) == (1, False) and words in found["faults"][0]
 
 
-@pytest.mark.slow
 def test_it_says_what_a_backup_cannot_show(shop):
     save(with_orders(service := shop(), ORIGIN_LEVEL - 1))
     assert "trex upgrade raise" in rehearsed(service)[1]["unchecked"][0]
@@ -197,7 +191,6 @@ TO_DEFAULTDICT = """
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", [ORIGIN_LEVEL - 1, ORIGIN_LEVEL])
 def test_another_container_in_init_is_no_success_until_the_hook_converts_it(shop, level):
     save(with_orders(shop(holding("{}"), more=OBJECTS), level))
@@ -209,14 +202,12 @@ def test_another_container_in_init_is_no_success_until_the_hook_converts_it(shop
     assert (code, changes(found), found["warnings"]) == (0, {("Shop", "more", "changed", 1)}, [])
 
 
-@pytest.mark.slow
 def test_a_command_may_have_replaced_a_container(shop):
     replacing = "return len(", "self.more = []; return len("
     save(with_orders(service := shop(holding("{}"), replacing, more=OBJECTS)))
     assert rehearsed(service)[0] == 0
 
 
-@pytest.mark.slow
 def test_an_edited_closure_is_listed_and_one_with_swapped_variables_is_refused(shop):
     def with_lambda(variables, body):
         scale = f"def scale({variables}):\n    return lambda v: {body}"
@@ -235,7 +226,6 @@ def test_out_overwrites_nothing(shop):
     assert ran.code == 2 and "needs a new file" in ran.err
 
 
-@pytest.mark.slow
 def test_a_snapshot_names_its_origin_from_level_8_on_and_replicas_do_not_compare_that(shop):
     below = with_orders(service := shop(), 7)
     assert split_state(below.snapshot())[0].origin == b""
@@ -249,7 +239,6 @@ def test_a_snapshot_names_its_origin_from_level_8_on_and_replicas_do_not_compare
     assert hashed() == hashed(origin=Origin({"Python": "3.2"}).encode()) != hashed(time_ms=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("origin", "words"),
     [

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-import pytest
-
 from tests.command import Ran, patient
 from tests.dashboard.clusters import client  # noqa: F401 - a fixture
 
@@ -15,7 +13,6 @@ def step(*arguments):
     return row["change"], row["step"], row["fetching"]
 
 
-@pytest.mark.slow
 def test_a_plan_is_taken_step_by_step(client):  # noqa: F811 - the fixture
     for number in range(4):
         client.join(f"n{number}", tokens=(number * 100,))

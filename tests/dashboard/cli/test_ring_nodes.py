@@ -26,7 +26,6 @@ from trex_paxos.dashboard.health import probes
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.client.plans import may_stop
 
-pytestmark = pytest.mark.slow
 DOCS = Path(__file__).parents[3] / "docs"
 
 

@@ -24,7 +24,6 @@ from trex_paxos.service import bucket_of, command, query
 from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.testing import open_cluster_blocking, open_shards_blocking
 
-pytestmark = pytest.mark.slow
 ANN = bucket_of("ann")
 
 

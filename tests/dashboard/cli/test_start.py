@@ -45,7 +45,6 @@ def loaded(*words: str) -> set[str]:
     return set(ran.stderr.split())
 
 
-@pytest.mark.slow
 def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert Ran("config", "put", "a", "b").code == 0
     modules = loaded("config", "get", "a")
@@ -107,7 +106,6 @@ def parameters(command):
         yield from parameters(inner)
 
 
-@pytest.mark.slow
 def test_no_later_typer_is_allowed_than_the_one_whose_internals_are_tested():
     """``conversion``, ``suggestions`` and ``commands`` override parts that typer may change. Raise
     the bound in pyproject.toml when the tests of this folder pass with the new version."""

@@ -14,7 +14,7 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.cluster_file import reading_credentials
 
 # ruff: noqa: F811 - the fixtures
-DOCTOR = pytest.param(("doctor", "--seconds", "1.2"), marks=pytest.mark.slow)
+DOCTOR = ("doctor", "--seconds", "1.2")
 
 
 @pytest.mark.parametrize("command", ["status", "voters"])
@@ -56,7 +56,6 @@ def test_credentials_that_were_named_are_never_replaced(tmp_path, monkeypatch):
     assert reading_credentials(tmp_path, None) == tmp_path / "missing"
 
 
-@pytest.mark.slow
 def test_status_fails_at_once_after_the_majority_was_killed(tmp_path, monkeypatch):
     with LocalCluster(tmp_path, voters=3) as cluster:
         monkeypatch.setenv("TREX_CONFIG", str(cluster.config_path))

@@ -61,7 +61,6 @@ def test_a_dash_is_no_folder(fake, tmp_path, monkeypatch, words):
     assert Ran(*words.split()).code == USAGE and not Path("-").exists()
 
 
-@pytest.mark.slow
 def test_a_backup_and_a_seed_go_through_pipes(tmp_path, monkeypatch, left):
     monkeypatch.chdir(tmp_path)
     Path("link").symlink_to("/proc/self/fd/1")
@@ -89,7 +88,6 @@ def test_a_recording_is_read_from_a_pipe(tmp_path):
             assert list(Recording(copy).frames()) == list(Recording(recorded).frames())
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("trex_cluster")
 def test_an_exit_code_that_is_an_answer_means_nothing_else(tmp_path, monkeypatch, left):
     def txn(exists, *more, **how):
@@ -114,7 +112,6 @@ def test_a_bug_has_an_exit_code_of_its_own(monkeypatch):
     assert ended.value.code == CRASHED
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["trex", "trex-voter", "trex-listener", "trex-dash"])
 def test_a_version_that_cannot_be_printed_is_one_line(program, tmp_path):
     (tmp_path / "file").touch()
@@ -124,7 +121,6 @@ def test_a_version_that_cannot_be_printed_is_one_line(program, tmp_path):
     assert (ran.returncode, ran.stderr.count(b"\n")) == (BROKEN, 1), ran.stderr
 
 
-@pytest.mark.slow
 def test_the_command_of_a_lock_gets_the_cluster_file(trex_cluster):
     folder = trex_cluster.config_path.parent.resolve()
     words = ("lock", "a", "--config", "cluster.toml", "--", "printenv", "TREX_CONFIG")
@@ -132,7 +128,6 @@ def test_the_command_of_a_lock_gets_the_cluster_file(trex_cluster):
     assert ran.stdout == f"{folder / 'cluster.toml'}\n", ran.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["status --deadline 1", "doctor --seconds 1.2"])
 def test_a_reader_that_left_does_not_make_a_stopped_cluster_healthy(tmp_path, left, words):
     with LocalCluster(tmp_path, voters=1) as cluster:

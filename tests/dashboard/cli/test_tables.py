@@ -67,7 +67,6 @@ def shown(rows, columns: int, encoding: str, *, terminal: bool, with_rich: bool,
     return stream.read()
 
 
-@pytest.mark.slow
 @given(
     st.lists(st.fixed_dictionaries({"key": VALUES, "long_name": VALUES}), min_size=1, max_size=3),
     st.integers(10, 80),
@@ -84,7 +83,6 @@ def test_a_table_is_the_same_with_and_without_rich(rows, columns, encoding):
     assert re.sub(r"\x1b\[\d+m", "", plain) == re.sub(r"\x1b\[\d+m", "", rich)
 
 
-@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.integers(1, 30), st.text("#語 ", max_size=90)), min_size=1, max_size=6),
     st.integers(20, 100),

@@ -172,7 +172,6 @@ def on_terminal(*words: str) -> str:
     return COLOURS.sub("", screen.buffer.getvalue().decode())
 
 
-@pytest.mark.slow
 def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
@@ -197,7 +196,6 @@ def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
     assert json.loads(shown["config get X", "1"])[0]["value"] == X
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_no_tab_of_the_dashboard_shows_a_control_character():
     state = after(

@@ -142,7 +142,6 @@ def test_all_or_nothing_and_what_became_of_each_part(run):
     assert ran.code == 2, "1 means that `else` was done"
 
 
-@pytest.mark.slow
 def test_a_thousand_comparisons_and_operations(run):
     keys = [f"key-{number}" for number in range(1024)]
     asked = {

@@ -73,7 +73,6 @@ def fake(tmp_path, monkeypatch):
             yield cluster
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("fake")
 def test_it_is_raised_once_all_know_the_level():
     assert "All voters know feature level 2. To use it, see `trex upgrade`." in Ran("status").out
@@ -108,7 +107,6 @@ def test_an_older_leader_is_to_be_upgraded(fake):
     assert (ran.code, "Voter 1, which leads, runs an older version" in ran.err) == (1, True)
 
 
-@pytest.mark.slow
 def test_the_level_of_a_service_is_shown_and_raised_beside_it(fake):
     fake.level, fake.service_level, fake.service_known = 2, 1, {1: 1, 2: 3, 3: 3}
     fake.listeners += (ListenerLevel("web-7", 2, "0.2", 5, 2), ListenerLevel("b", 2, "0.2", 5, 3))

@@ -120,7 +120,6 @@ def test_no_voter_answers(fake):
 # --- changes ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_add_replace_and_remove(fake):
     ran = Ran("voters", "add", at(fake, 4))
     assert ran.err == "Voter 4 is new. Copied 10,000 of 10,000 slots.\n"
@@ -134,7 +133,6 @@ def test_add_replace_and_remove(fake):
     assert [row["voter"] for row in rows] == [1, 2]
 
 
-@pytest.mark.slow
 def test_replacing_a_disk_twice_removes_nobody(fake):
     fake.seats[3] = fake.seat(3, incarnation=7)
     ran = Ran("voters", "replace", "3")
@@ -166,7 +164,6 @@ def test_what_is_wrong_is_said(fake, arguments, code, said):
     assert not fake.changes
 
 
-@pytest.mark.slow
 def test_what_a_voter_says_is_text_in_every_terminal(fake):
     why = "Voter 2 [red]doesn't[/] answer\x1b]0;title\x07. Start it first."
     fake.change = lambda request: Refusal(request.id, RefusalReason.MALFORMED, 1, why)
@@ -175,14 +172,12 @@ def test_what_a_voter_says_is_text_in_every_terminal(fake):
     assert (ran.code, ran.err) == (1, f"trex: {said}\n")
 
 
-@pytest.mark.slow
 def test_an_answer_that_does_not_come_leaves_the_outcome_open(fake):
     fake.change = lambda _: None
     ran = Ran("voters", "remove", "3", "--deadline", "2")
     assert ran.code == 5 and "You may give the same command again" in ran.err
 
 
-@pytest.mark.slow
 def test_for_whom_it_waits_is_said_before_the_deadline(fake, monkeypatch):
     monkeypatch.setattr(change_voters, "SAY_S", 0)
     monkeypatch.setattr(voters, "LEADER_S", 0)
@@ -194,7 +189,6 @@ def test_for_whom_it_waits_is_said_before_the_deadline(fake, monkeypatch):
     assert ran.code == 4 and end.startswith("trex: unavailable: the new voter")
 
 
-@pytest.mark.slow
 def test_interrupted_while_a_voter_copies_nothing_has_changed(fake):
     fake.fixed[4] = 100
     command = [sys.executable, "-m", "trex_paxos.dashboard.cli", "voters", "add", at(fake, 4)]

@@ -369,7 +369,6 @@ def test_the_median_counts_where_a_voter_has_too_few_syncs_for_a_percentile():
     assert "60 ms (median)" in about(world.view, "voter 2")[0]
 
 
-@pytest.mark.slow
 def test_a_loop_of_restarts_and_leaders_that_come_and_go_are_told():
     world = healthy_world()
     for round_ in range(18, 23):
@@ -481,7 +480,6 @@ def well_for(world: World) -> int:
     return max(0, len(good) - world.majority + 1)
 
 
-@pytest.mark.slow
 @SLOW
 @given(seed=st.integers(0, 10**6))
 def test_never_healthy_without_a_leader_and_a_majority_that_are_heard_now(seed):
@@ -555,7 +553,6 @@ def test_time_alone_makes_nothing_healthy(seed, gap_ms):
         assert verdict(view).state == "unknown"
 
 
-@pytest.mark.slow
 @SLOW
 @given(seed=st.integers(0, 10**6))
 def test_whatever_a_view_holds_all_that_is_said_can_be_said(seed):
@@ -704,7 +701,6 @@ def views_bound(leads: bool) -> int:
     return LEADER_SILENT_MS if leads else VOTER_SILENT_MS
 
 
-@pytest.mark.slow
 async def test_a_recorded_failover_is_told_as_it_was(tmp_path):
     told = await replayed("failover", tmp_path)
     view = told[-1][2]
@@ -727,7 +723,6 @@ async def test_a_recorded_failover_is_told_as_it_was(tmp_path):
     assert not falsely_healthy(told)
 
 
-@pytest.mark.slow
 async def test_a_recorded_loss_of_the_majority_is_told_as_it_was(tmp_path):
     told = await replayed("quorum", tmp_path)
     states = [said.state for _, said, _ in told]
@@ -741,7 +736,6 @@ async def test_a_recorded_loss_of_the_majority_is_told_as_it_was(tmp_path):
     assert not falsely_healthy(told)
 
 
-@pytest.mark.slow
 async def test_a_recorded_listener_that_lags_is_named_and_the_cluster_is_healthy(tmp_path):
     told = await replayed("lagging", tmp_path)
     named = {

@@ -398,7 +398,6 @@ async def test_work_that_hangs_is_not_waited_for(monkeypatch):
     never.set()
 
 
-@pytest.mark.slow
 async def test_a_name_service_that_hangs_is_not_waited_for(monkeypatch, nobody):
     never = threading.Event()
     monkeypatch.setattr(probes, "PROBE_S", 0.2)
@@ -586,7 +585,6 @@ def nobody(tmp_path):
     block.close()
 
 
-@pytest.mark.slow
 def test_the_command_says_that_nobody_is_there_within_its_time(nobody):
     ran, took_s = run_doctor("--config", nobody, "--seconds", "1.2", "--json")
     assert ran.returncode == NO_LEADER, ran
@@ -598,7 +596,6 @@ def test_the_command_says_that_nobody_is_there_within_its_time(nobody):
     assert took_s < 1.2 + 3 + 4 * start_s, "three seconds more than it listens, and its start"
 
 
-@pytest.mark.slow
 def test_the_command_prints_a_list_for_people(nobody, tmp_path):
     ran, _ = run_doctor(
         "--seconds", "1.2", "--dir", tmp_path, TREX_CONFIG=str(nobody), COLUMNS="80"
@@ -608,7 +605,6 @@ def test_the_command_prints_a_list_for_people(nobody, tmp_path):
     assert lines[0].startswith("✓ cluster file") and any("verdict" in line for line in lines)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words"),
     [(None, "cannot read the cluster file"), ("voters = 3", "cluster.toml"), ("\x00", "cluster")],
@@ -623,7 +619,6 @@ def test_a_bad_cluster_file_is_told_in_words_and_as_json(tmp_path, text, words):
     assert "Traceback" not in ran.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seconds", ["0", "-1", "nan", "soon"])
 def test_bad_usage_exits_2(seconds):
     ran, _ = run_doctor("--seconds", seconds)

@@ -16,7 +16,6 @@ from trex_paxos.voters.client import connect
 pytestmark = pytest.mark.anyio
 
 
-@pytest.mark.slow
 async def test_a_voter_whose_certificate_was_revoked_is_named_and_not_its_network():
     async with FakeCluster() as fake:
         config, admin = fake.config, folder(fake.config)

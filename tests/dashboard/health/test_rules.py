@@ -131,7 +131,6 @@ def check(truth: Truth) -> Health:
     return found
 
 
-@pytest.mark.slow
 def test_following_the_advice_never_ends_the_writes_in_any_cluster_of_three():
     stoppable = 0
     for truth in every(3, CONDITIONS, cuts_max=2):
@@ -144,7 +143,6 @@ def test_nor_in_any_cluster_of_one():
         assert not check(truth).may_stop
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("voters", [5, 7])
 def test_nor_in_larger_ones(voters):
     chance = random.Random(voters)

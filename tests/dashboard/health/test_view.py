@@ -6,7 +6,6 @@ import itertools
 import random
 
 import msgspec
-import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -632,7 +631,6 @@ ANYTHING = st.one_of(
 )
 
 
-@pytest.mark.slow
 @SLOW
 @given(events=st.lists(ANYTHING, max_size=40), opened_first=st.booleans())
 def test_whatever_comes_nothing_raises_and_every_view_is_whole(events, opened_first):
@@ -682,7 +680,6 @@ def mend(world: World, round_: int = 90) -> View:
     return world.run(6_000)
 
 
-@pytest.mark.slow
 @SLOW
 @given(seed=st.integers(0, 10**6), mix=st.integers(0, 10**6))
 def test_lost_late_and_repeated_events_never_break_a_view_and_it_heals(seed, mix):
@@ -777,7 +774,6 @@ def _plain(value: object) -> object:
     raise TypeError(type(value))
 
 
-@pytest.mark.slow
 def test_a_view_of_90_000_events_is_as_large_as_one_of_half_as_many():
     """Everything goes on happening: elections, restarts, listeners that lag, members that move."""
     chance = random.Random(1)

@@ -152,7 +152,6 @@ def test_what_is_no_json_is_refused(tmp_path):
 # --- importing ------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_nodes_become_members_and_objects_become_keys(tmp_path):
     async with Cluster() as fake:
         imported, _ = await run_import(fake, saved(tmp_path / "x", EVENTS[:2]))
@@ -187,7 +186,6 @@ async def test_interrupted_at_any_point_each_commit_is_done_once(few, point):
         assert held(fake) == expected(few)
 
 
-@pytest.mark.slow
 async def test_in_bad_weather_and_twice_at_once_each_commit_is_done_once(few):
     async with Cluster() as fake:
 
@@ -256,7 +254,6 @@ async def test_what_the_cluster_cannot_hold_is_named(tmp_path):
         assert not fake.machine.state.config and not fake.machine.state.members
 
 
-@pytest.mark.slow
 async def test_a_cluster_of_level_1_must_be_raised(tmp_path, monkeypatch):
     """A real voter, whose cluster was not raised because it knows no higher level."""
     monkeypatch.setattr(MetadataMachine, "level_known", 1)
@@ -274,7 +271,6 @@ async def test_a_cluster_of_level_1_must_be_raised(tmp_path, monkeypatch):
             )
 
 
-@pytest.mark.slow
 async def test_without_an_answer_it_says_how_far_it_came(tmp_path):
     async with Cluster() as fake:
         fake.script = lambda _, submit: Do.MUTE if submit.sequence > 2 else Do.APPLY

@@ -91,7 +91,6 @@ def ann(*its: EtcdPermission) -> EtcdUser:
     return EtcdUser("ann", False, its)
 
 
-@pytest.mark.slow
 @given(etcd_users, st.lists(st.tuples(st.sampled_from(KEYS), ends), max_size=4))
 @example(ann(), RANGES)
 @example(ann(on_prefix("WRITE", b"a"), on_prefix("READ", b"a/")), RANGES)
@@ -171,7 +170,6 @@ def real_rights(address: str, name: str) -> tuple[set[bytes], set[bytes]]:
     return reads, writes
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not all(map(shutil.which, ("etcd", "etcdctl"))), reason="no etcd or etcdctl")
 def test_the_users_of_a_real_etcd(tmp_path, monkeypatch, capsys):
     file = tmp_path / "users.json"

@@ -139,7 +139,6 @@ def test_a_malformed_row_is_refused_with_the_reason(line, why):
         row_command(line)
 
 
-@pytest.mark.slow
 def test_the_recorded_trace_is_read_whole(google_trace, tmp_path):
     source = examine(google_trace)
     assert source.rows == 37_780
@@ -188,7 +187,6 @@ def test_an_unreadable_file_is_refused_by_name(what, tmp_path):
 # --- importing ------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_each_row_once_and_in_order(few):
     async with FakeCluster() as fake:
         imported, told = await run_import(fake, few)
@@ -206,7 +204,6 @@ async def test_each_row_once_and_in_order(few):
         assert members_only(fake) == expected(few)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("point", [*range(1, 14), 40, 100, 300, 700, 752, 753, 754, 756, 757])
 async def test_interrupted_at_any_point_it_goes_on_where_it_was(few, point):
     """What was in flight may arrive before the next import begins."""
@@ -216,7 +213,6 @@ async def test_interrupted_at_any_point_it_goes_on_where_it_was(few, point):
         assert members_only(fake) == expected(few)
 
 
-@pytest.mark.slow
 async def test_in_bad_weather_it_still_does_each_row_once(few):
     async with FakeCluster() as fake:
 
@@ -236,7 +232,6 @@ async def test_in_bad_weather_it_still_does_each_row_once(few):
         assert members_only(fake) == expected(few)
 
 
-@pytest.mark.slow
 async def test_two_imports_at_once_are_one(few):
     async with FakeCluster() as fake:
         async with anyio.create_task_group() as group:
@@ -245,7 +240,6 @@ async def test_two_imports_at_once_are_one(few):
         assert members_only(fake) == expected(few)
 
 
-@pytest.mark.slow
 async def test_an_import_that_another_has_finished_meanwhile_is_done(few, monkeypatch):
     async with FakeCluster() as fake:
 
@@ -367,7 +361,6 @@ async def test_a_change_by_somebody_else_during_an_import_is_named(tmp_path):
         assert (await run_import(fake, path))[0].first_row == 7
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rows", range(1, 7))
 @pytest.mark.parametrize("change", ["corrected", "grown", "saved again", "done"])
 async def test_a_changed_file_goes_on_where_the_earlier_one_stopped(rows, change, tmp_path):
@@ -399,7 +392,6 @@ async def test_a_changed_file_goes_on_where_the_earlier_one_stopped(rows, change
         assert (await run_import(fake, path))[0].first_row == imported.rows + 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after", [MemberList, ConfigList])
 async def test_rows_on_their_way_may_still_come_when_a_changed_file_begins(after, tmp_path):
     path = tmp_path / "x.csv"
@@ -422,7 +414,6 @@ async def test_rows_on_their_way_may_still_come_when_a_changed_file_begins(after
         assert not late and members_only(fake) == expected(path)
 
 
-@pytest.mark.slow
 async def test_an_import_of_other_machines_is_no_earlier_one(tmp_path):
     one, two = tmp_path / "one.csv", tmp_path / "two.csv"
     one.write_bytes(ROWS)
@@ -439,7 +430,6 @@ async def test_an_import_of_other_machines_is_no_earlier_one(tmp_path):
         assert len(members_only(fake)) == 12
 
 
-@pytest.mark.slow
 async def test_an_expired_session_is_told_not_guessed(few):
     async with FakeCluster() as fake:
         source = examine(few)
@@ -454,7 +444,6 @@ async def test_an_expired_session_is_told_not_guessed(few):
                 await run_import(fake, few)
 
 
-@pytest.mark.slow
 async def test_nothing_is_ever_skipped_in_an_import(few):
     """A driver fills the sequence of a command it gave up; an import must not: a row is a row."""
     async with FakeCluster() as fake:
@@ -466,7 +455,6 @@ async def test_nothing_is_ever_skipped_in_an_import(few):
         assert not [submit for submit in fake.log if submit.kind == Kind.SKIP]
 
 
-@pytest.mark.slow
 async def test_killed_with_9_again_and_again_it_ends_right(few, tmp_path):
     """The real command, killed at a few real moments."""
     async with FakeCluster() as fake:

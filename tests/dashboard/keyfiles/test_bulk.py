@@ -99,7 +99,6 @@ def test_a_difference_looks_like_that_of_diff():
 # --- apply --------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_apply_shows_the_difference_and_writes_it(fake, file):
     put(fake, same="1", other="2", old="3")
     path = file("same = 1\nother = 4\n[new]\nkey = true\n")
@@ -143,7 +142,6 @@ def test_an_export_applied_changes_nothing(fake, format_):
     assert stored(fake) == values | RING | NOTES
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("format_", ["toml", "json", "yaml"])
 def test_bytes_survive_an_export(fake, latest, format_):
     values = {"a": RAW, "a/value": "x", "b": RAW * 9999, "c": "text"}
@@ -210,7 +208,6 @@ def test_what_somebody_changed_since_is_left_and_named(fake, portal):
     assert slots.keys() == {"a", "c"}, "c is as it should be, whoever wrote it"
 
 
-@pytest.mark.slow
 def test_one_transaction_writes_all_or_nothing(fake, file, portal, raised):
     put(fake, a="1", b="1", c="1", d="1")
     before = stored(fake) | {"b": "theirs", "c": "2"}
@@ -237,7 +234,6 @@ def test_a_transaction_that_the_cluster_refuses_names_the_key(fake, file, raised
     assert "0 of 4 keys are written" in ran.err and not stored(fake)
 
 
-@pytest.mark.slow
 def test_a_run_that_lost_the_cluster_is_completed_by_the_next(fake, file):
     path = file("".join(f"key{number:03} = {number}\n" for number in range(300)))
     fake.script = lambda _voter, submit: (
@@ -267,7 +263,6 @@ def test_a_change_that_the_cluster_refuses_is_named(fake, file, monkeypatch):
 # --- from elsewhere, and away -------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_import_writes_what_etcd_exported(fake):
     put(fake, **{"/app/colour": "red", "/app/more": "1"})
     path = str(EXPORTS / "etcdctl-3.4.23.json")
@@ -290,7 +285,6 @@ def test_import_keeps_bytes(fake, latest):
     assert ran.code == REFUSED and "'trex/x' means something to the cluster itself" in ran.err
 
 
-@pytest.mark.slow
 def test_delete_by_prefix(fake):
     put(fake, **{"app/a": "1", "app/b": "2", "apple": "3"}, **RING, **NOTES)
     assert [row["key"] for row in config("delete", "--prefix", "app/", "--json").rows] == [

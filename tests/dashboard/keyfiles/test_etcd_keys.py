@@ -31,7 +31,6 @@ def exported_by_etcd(key):
     return json.dumps({"header": {}, "kvs": [pair]}).encode()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("format_", ["toml", "json", "yaml"])
 def test_an_export_restores_every_key(fake, monkeypatch, format_):
     raised_to(4, fake, monkeypatch)

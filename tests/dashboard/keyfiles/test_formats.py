@@ -27,7 +27,6 @@ def read(text, format_="toml"):
     return formats.read(text, format_, "the file")
 
 
-@pytest.mark.slow
 @settings(max_examples=60, database=None, deadline=None, derandomize=True)
 @given(st.dictionaries(TEXTS.filter(bool), TEXTS | st.binary(max_size=9).map(text_or_bytes)))
 @example({"/": "", "a": "", "a/b": "no", "a.b": "0755", "a//b/": "null", " ": "1e3", "~": "~"})

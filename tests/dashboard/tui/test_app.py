@@ -30,7 +30,6 @@ from trex_paxos.voters.driver.errors import NoQuorum
 # --- opening and leaving --------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_the_first_line_counts_the_rings():
     nodes = NodeFeed()
     stage, test = staged(size=(160, 24))
@@ -53,7 +52,6 @@ async def test_the_first_line_counts_the_rings():
         await first_line_begins("✓ healthy")
 
 
-@pytest.mark.slow
 async def test_while_the_feed_opens_it_says_so():
     gate = anyio.Event()
     stage, test = staged(gate=gate)
@@ -65,7 +63,6 @@ async def test_while_the_feed_opens_it_says_so():
         assert advice.verdict(stage.app.view).words.split(",")[0] in stage.text()
 
 
-@pytest.mark.slow
 async def test_a_feed_that_cannot_be_opened_ends_it_with_the_error():
     error = OSError(19, "No such device")
     stage, test = staged(error=error)
@@ -92,7 +89,6 @@ LEAVE_S = 5
 """Far longer than ``QUIT_S``, for a busy machine; a feed that will not close keeps it for ever."""
 
 
-@pytest.mark.slow
 async def test_leaving_closes_the_feed():
     stage, test = staged()
     async with test as pilot:
@@ -102,7 +98,6 @@ async def test_leaving_closes_the_feed():
     assert stage.app.return_code == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keys", [(), ("e",), ("question_mark",), ("h",), ("g",), ("ctrl+p",)])
 async def test_leaving_is_quick_in_any_state(keys):
     stage, test = staged(admin=True)
@@ -115,7 +110,6 @@ async def test_leaving_is_quick_in_any_state(keys):
     assert stage.feed.closed
 
 
-@pytest.mark.slow
 async def test_leaving_while_the_feed_opens_or_will_not_close_is_quick():
     _, test = staged(gate=anyio.Event())
     async with test as pilot:
@@ -128,7 +122,6 @@ async def test_leaving_while_the_feed_opens_or_will_not_close_is_quick():
 # --- the frame ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_the_verdict_is_the_first_line_with_its_sign():
     for view in (samples.healthy(), samples.election(), samples.two_down(), samples.no_quorum()):
         stage, test = staged(view=view, size=(120, 30))
@@ -141,7 +134,6 @@ async def test_the_verdict_is_the_first_line_with_its_sign():
             assert verdict.words in shown, "the verdict is never cut"
 
 
-@pytest.mark.slow
 async def test_a_long_verdict_takes_more_lines(monkeypatch):
     words = "no quorum: " + "voter 3 was not heard for 12 min, " * 4 + "look at it"
     told = advice.Verdict("bad", "no quorum", words, 0, 0)
@@ -154,7 +146,6 @@ async def test_a_long_verdict_takes_more_lines(monkeypatch):
         assert stage.app.query_one(Top).size.height == 3
 
 
-@pytest.mark.slow
 async def test_keys_and_clicks_change_the_tab():
     stage, test = staged()
     async with test as pilot:
@@ -173,7 +164,6 @@ async def test_keys_and_clicks_change_the_tab():
         assert stage.app.pane in stage.app.focused.ancestors
 
 
-@pytest.mark.slow
 async def test_only_the_visible_tab_is_drawn(monkeypatch):
     stage, test = staged()
     async with test as pilot:
@@ -191,7 +181,6 @@ async def test_only_the_visible_tab_is_drawn(monkeypatch):
         assert set(drawn) == {"Listeners"}
 
 
-@pytest.mark.slow
 async def test_what_is_old_says_how_old_and_what_is_stale_is_dim():
     stage, test = staged()
     async with test as pilot:
@@ -211,7 +200,6 @@ async def test_what_is_old_says_how_old_and_what_is_stale_is_dim():
             assert (stage.app.pane.opacity < 1) is stale
 
 
-@pytest.mark.slow
 async def test_nothing_heard_yet():
     feed = FakeFeed([[Opened(1_000, "orion", (1, 2, 3), 1_000, "live"), Clock(1_250)]])
     stage, test = staged(feed=feed)
@@ -224,7 +212,6 @@ async def test_nothing_heard_yet():
         assert "healthy" not in stage.app.query_one(Top).text()
 
 
-@pytest.mark.slow
 async def test_trouble_of_the_feed_is_shown_as_it_is_and_goes():
     stage, test = staged()
     async with test as pilot:
@@ -239,7 +226,6 @@ async def test_trouble_of_the_feed_is_shown_as_it_is_and_goes():
         assert "here: cannot join" not in stage.text()
 
 
-@pytest.mark.slow
 async def test_a_name_from_outside_steers_nothing():
     view = msgspec.structs.replace(samples.healthy(), cluster="[red]o\x1b[31m\nrion")
     stage, test = staged(view=view)
@@ -248,7 +234,6 @@ async def test_a_name_from_outside_steers_nothing():
         assert "[red]o\\x1b[31m" in stage.text()
 
 
-@pytest.mark.slow
 async def test_below_the_least_size_it_says_what_to_do_and_comes_back():
     stage, test = staged(size=(79, 24))
     async with test as pilot:
@@ -266,7 +251,6 @@ async def test_below_the_least_size_it_says_what_to_do_and_comes_back():
         assert "make it at least 80 × 24" in stage.text()
 
 
-@pytest.mark.slow
 async def test_without_colour_the_same_words_are_there(monkeypatch):
     texts = []
     for variable in (None, "1"):
@@ -293,7 +277,6 @@ def _colours(svg):
 # --- a replay -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_the_footer_of_a_replay_shows_how_to_quit_at_80_columns():
     stage, test = staged(feed=FakeFeed(source="night.trexrec.gz", whole_ms=31_000))
     async with test as pilot:
@@ -309,7 +292,6 @@ async def test_the_footer_of_a_replay_shows_how_to_quit_at_80_columns():
                 assert f"{each.key_display} {each.description}" in footer, "no key is cut"
 
 
-@pytest.mark.slow
 async def test_a_replay_says_where_it_is_and_is_paused_and_sped_up():
     feed = FakeFeed(source="night.trexrec.gz", whole_ms=31_000)
     feed.played_ms = 12_400
@@ -338,7 +320,6 @@ async def test_a_replay_says_where_it_is_and_is_paused_and_sped_up():
         assert "REPLAY 00:12/00:31 ×64" in stage.text()
 
 
-@pytest.mark.slow
 async def test_live_has_no_pause():
     stage, test = staged()
     async with test as pilot:
@@ -351,7 +332,6 @@ async def test_live_has_no_pause():
 # --- help, explain, go to, commands ---------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_help_tells_keys_signs_and_the_tab():
     stage, test = staged(size=(120, 50))
     async with test as pilot:
@@ -369,7 +349,6 @@ async def test_help_tells_keys_signs_and_the_tab():
             assert not isinstance(stage.app.screen, Words)
 
 
-@pytest.mark.slow
 async def test_explain_what_is_selected_and_keep_it_true():
     stage, test = staged()
     async with test as pilot:
@@ -391,7 +370,6 @@ async def test_explain_what_is_selected_and_keep_it_true():
             assert len(stage.app.screen_stack) == 1
 
 
-@pytest.mark.slow
 async def test_explain_scrolls():
     stage, test = staged()
     async with test as pilot:
@@ -405,7 +383,6 @@ async def test_explain_scrolls():
         assert box.scroll_offset.y == 0
 
 
-@pytest.mark.slow
 async def test_go_to_asks_again_until_it_understands():
     stage, test = staged()
     async with test as pilot:
@@ -448,7 +425,6 @@ def test_text_from_outside_is_no_markdown():
     assert plain("**b** [x](y) \x1b#") == r"\*\*b\*\* \[x\]\(y\) \\x1b\#"
 
 
-@pytest.mark.slow
 async def test_every_command_is_in_the_palette_and_can_be_called():
     stage, test = staged(admin=True)
     async with test as pilot:
@@ -481,7 +457,6 @@ async def test_every_command_is_in_the_palette_and_can_be_called():
         assert "Search" in stage.text()
 
 
-@pytest.mark.slow
 async def test_a_screenshot_is_saved(tmp_path, monkeypatch):
     stage, test = staged()
     async with test as pilot:
@@ -497,7 +472,6 @@ async def test_a_screenshot_is_saved(tmp_path, monkeypatch):
 # --- what is done to the cluster ------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", ["h", "s"])
 async def test_without_admin_nothing_can_be_done(key):
     stage, test = staged()
@@ -509,7 +483,6 @@ async def test_without_admin_nothing_can_be_done(key):
         assert "Hand over" not in stage.text()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", ["h", "s"])
 async def test_nothing_can_be_done_to_a_recording(key):
     stage, test = staged(feed=FakeFeed(whole_ms=1_000), admin=True)
@@ -520,7 +493,6 @@ async def test_nothing_can_be_done_to_a_recording(key):
         assert not isinstance(stage.app.screen, Choice)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keys", [("enter",), ("escape",), ("right", "left", "enter")])
 async def test_pressed_in_haste_nothing_happens(keys):
     stage, test = staged(admin=True)
@@ -534,7 +506,6 @@ async def test_pressed_in_haste_nothing_happens(keys):
         assert stage.asked == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "action", "words"),
     [
@@ -565,7 +536,6 @@ async def test_what_is_confirmed_is_done_and_told(keys, action, words):
         assert "it is done: [b]voter 2[/b]" in told.words
 
 
-@pytest.mark.slow
 async def test_a_choice_can_be_made_with_the_mouse():
     stage, test = staged(admin=True)
     async with test as pilot:
@@ -578,7 +548,6 @@ async def test_a_choice_can_be_made_with_the_mouse():
         assert stage.asked == [HandOverAction(3)]
 
 
-@pytest.mark.slow
 async def test_what_failed_is_told_in_words():
     for error in (NoQuorum("only 2 of 5 voters answer"), OSError(111, "Connection refused")):
         stage, test = staged(admin=True, answer=error)
@@ -592,7 +561,6 @@ async def test_what_failed_is_told_in_words():
             assert words in stage.app.view.log[-1].words
 
 
-@pytest.mark.slow
 async def test_the_screen_lives_while_something_is_done():
     stage, test = staged(admin=True)
     gate = anyio.Event()
@@ -647,7 +615,6 @@ def test_every_binding_of_the_frame_is_told_in_the_help():
         assert key in KEYS
 
 
-@pytest.mark.slow
 async def test_every_style_is_known_to_every_theme():
     stage, test = staged()
     async with test:

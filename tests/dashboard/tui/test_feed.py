@@ -136,7 +136,6 @@ async def tables(feed: Feed) -> dict[str, list[str]]:
 # --- live -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_it_opens_at_once_though_nobody_is_heard(tmp_path):
     cluster = make_cluster()
     async with open_feed(cluster, folder(cluster), name="dash", directory=tmp_path) as feed:
@@ -152,7 +151,6 @@ async def test_it_opens_at_once_though_nobody_is_heard(tmp_path):
         assert feed.speed == 1.0
 
 
-@pytest.mark.slow
 async def test_tips_slots_and_reports_become_events_in_order(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         say(backbone, REPORT)
@@ -181,7 +179,6 @@ async def test_tips_slots_and_reports_become_events_in_order(backbone, tmp_path)
     assert [event.tip for event in of(events, Followed)][:1] == [0] or of(events, Followed)
 
 
-@pytest.mark.slow
 async def test_kind_and_key_of_a_slot_are_those_of_commits(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         last = stream(backbone, *workload(random.Random(3), 60))
@@ -196,7 +193,6 @@ async def test_kind_and_key_of_a_slot_are_those_of_commits(backbone, tmp_path):
     assert told == list(rows.rows)
 
 
-@pytest.mark.slow
 async def test_of_many_slots_only_the_newest_are_told_in_detail(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         feed.take()
@@ -209,7 +205,6 @@ async def test_of_many_slots_only_the_newest_are_told_in_detail(backbone, tmp_pa
     ]
 
 
-@pytest.mark.slow
 async def test_members_come_change_and_go_in_words(backbone, tmp_path):
     stream(backbone, engine(MemberJoin("old")))
     async with following(backbone, tmp_path) as feed:
@@ -232,7 +227,6 @@ async def test_members_come_change_and_go_in_words(backbone, tmp_path):
         assert (many.member, many.slot, many.words) == ("", last, "127 members changed")
 
 
-@pytest.mark.slow
 async def test_who_led_before_is_told_once(backbone, tmp_path):
     earlier = Ballot(0, 1, 2)
     stream(backbone, Value(Kind.ENGINE, earlier, 1_600_000_000_000, command=put("a", "1").command))
@@ -247,7 +241,6 @@ async def test_who_led_before_is_told_once(backbone, tmp_path):
     assert (led[1].from_ms, led[1].to_ms) == (1_600_000_000_000,) * 2
 
 
-@pytest.mark.slow
 async def test_a_jump_is_told(backbone, tmp_path):
     last = stream(backbone, *(put(f"k{n}", "v") for n in range(20)))
     cut_snapshot(backbone)
@@ -257,7 +250,6 @@ async def test_a_jump_is_told(backbone, tmp_path):
         assert len(feed.listener.state.config) == 20
 
 
-@pytest.mark.slow
 async def test_a_listener_that_fails_leaves_what_it_knew(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         good = stream(backbone, put("a", "1"))
@@ -282,14 +274,12 @@ async def test_a_group_that_cannot_be_joined_is_a_clear_error(tmp_path):
     assert not (tmp_path / "r").exists()
 
 
-@pytest.mark.slow
 async def test_an_error_of_the_block_leaves_as_it_is(backbone, tmp_path):
     with pytest.raises(KeyError, match="mine"):
         async with following(backbone, tmp_path):
             raise KeyError("mine")
 
 
-@pytest.mark.slow
 def test_what_nobody_takes_is_bounded_and_no_slot_is_lost():
     now = 0
     inbox = feeds.EventInbox(lambda: now)
@@ -341,7 +331,6 @@ async def recorded(backbone: Backbone, tmp_path: Path, name: str = "live") -> tu
     return path, told
 
 
-@pytest.mark.slow
 async def test_a_replay_is_as_it_was(backbone, tmp_path):
     path, told = await recorded(backbone, tmp_path)
     async with open_replay(path, directory=tmp_path / "again", speed=0, at_ms=10**9) as feed:
@@ -363,7 +352,6 @@ async def test_a_replay_is_as_it_was(backbone, tmp_path):
     assert times == sorted(times)
 
 
-@pytest.mark.slow
 async def test_events_are_in_order_though_time_passes_while_they_are_made(
     backbone, tmp_path, monkeypatch
 ):
@@ -398,7 +386,6 @@ async def test_an_event_that_was_written_late_is_told_when_it_was_written(tmp_pa
     assert times == sorted(times)
 
 
-@pytest.mark.slow
 async def test_the_same_moment_gives_the_same_events(backbone, tmp_path):
     path, _ = await recorded(backbone, tmp_path)
     for at_ms in (0, 700, 1234):
@@ -413,7 +400,6 @@ async def test_the_same_moment_gives_the_same_events(backbone, tmp_path):
         assert seen[0][0][-1].at_ms == seen[0][0][0].at_ms + at_ms
 
 
-@pytest.mark.slow
 async def test_a_replay_can_be_paused_hurried_and_ends_by_itself(backbone, tmp_path):
     path, _ = await recorded(backbone, tmp_path)
     async with open_replay(path, directory=tmp_path / "again", speed=0) as feed:
@@ -433,7 +419,6 @@ async def test_a_replay_can_be_paused_hurried_and_ends_by_itself(backbone, tmp_p
         assert feed.speed == 0  # nothing is left to play
 
 
-@pytest.mark.slow
 async def test_a_jump_is_replayed_whole(backbone, tmp_path):
     path = tmp_path / "r"
     async with following(backbone, tmp_path / "a", path) as feed:
@@ -452,7 +437,6 @@ async def test_a_jump_is_replayed_whole(backbone, tmp_path):
         assert await tables(feed) == told
 
 
-@pytest.mark.slow
 async def test_a_recording_begins_with_what_its_listener_had_stored(backbone, tmp_path):
     place, path = tmp_path / "kept", tmp_path / "r"
     first = stream(backbone, *workload(random.Random(9), 40))
@@ -472,7 +456,6 @@ async def test_a_recording_begins_with_what_its_listener_had_stored(backbone, tm
         assert again.rows == held.rows
 
 
-@pytest.mark.slow
 async def test_a_replay_wants_a_directory_of_its_own(backbone, tmp_path):
     path, _ = await recorded(backbone, tmp_path)
     with pytest.raises(ConfigError, match="a directory of its own"):
@@ -480,7 +463,6 @@ async def test_a_replay_wants_a_directory_of_its_own(backbone, tmp_path):
             pytest.fail("it opened")
 
 
-@pytest.mark.slow
 async def test_runs_that_do_not_follow_from_each_other_are_said_so(backbone, tmp_path):
     path = tmp_path / "r"
     recorder = Recorder(path, Header("0", backbone.cluster, "dash", 1000))
@@ -514,7 +496,6 @@ async def small_recording(path: Path) -> bytes:
     return path.read_bytes()  # noqa: ASYNC240
 
 
-@pytest.mark.slow
 async def test_a_file_cut_off_anywhere_plays_up_to_there(tmp_path):
     whole = await small_recording(tmp_path / "whole")
     path, counts, words = tmp_path / "cut", [], set()
@@ -533,7 +514,6 @@ async def test_a_file_cut_off_anywhere_plays_up_to_there(tmp_path):
     assert counts == sorted(counts) and set(counts) == {0, 1, 2, 3, 4}
 
 
-@pytest.mark.slow
 async def test_any_changed_byte_is_found_and_named(tmp_path):
     whole = await small_recording(tmp_path / "whole")
     path, found = tmp_path / "changed", []
@@ -547,7 +527,6 @@ async def test_any_changed_byte_is_found_and_named(tmp_path):
     assert len(named) == 6 and min(named) == 8  # the header, four frames and the end
 
 
-@pytest.mark.slow
 async def test_a_packed_file_is_read_all_the_same(tmp_path):
     whole = await small_recording(tmp_path / "whole")
     frames = list(Recording(tmp_path / "whole").frames())
@@ -585,7 +564,6 @@ def test_what_is_no_recording_is_refused_in_words(tmp_path):
         Recording(tmp_path / "nothing")
 
 
-@pytest.mark.slow
 async def test_a_file_that_is_there_is_not_overwritten(backbone, tmp_path):
     (tmp_path / "r").write_text("precious")
     for path, words in (
@@ -599,7 +577,6 @@ async def test_a_file_that_is_there_is_not_overwritten(backbone, tmp_path):
     assert (tmp_path / "r").read_text() == "precious"
 
 
-@pytest.mark.slow
 async def test_a_full_disk_ends_the_recording_only(backbone, tmp_path, monkeypatch):
     opened = os.open
 
@@ -628,7 +605,6 @@ async def test_a_disk_that_does_not_keep_up_ends_the_recording_only(tmp_path, mo
     await recorder.run()
 
 
-@pytest.mark.slow
 async def test_killed_while_recording(backbone, tmp_path):
     """What was written within the last second may be missing, nothing else."""
     path, copied = tmp_path / "r", tmp_path / "copied"
@@ -654,7 +630,6 @@ def test_a_kept_store_can_be_opened_again_under_the_default_name(monkeypatch):
 # --- recorded real runs -----------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["failover", "quorum", "lagging"])
 async def test_recorded_real_runs_play_whole(name, tmp_path):
     path = RUNS / f"{name}.trexrec.gz"

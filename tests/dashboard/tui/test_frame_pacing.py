@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from textual import events
 
 from tests.dashboard.tui.staging import settled, staged
@@ -31,7 +30,6 @@ def test_a_picture_on_its_way_holds_back_the_next_and_its_time_is_told():
     assert delay.late_ms == 0
 
 
-@pytest.mark.slow
 async def test_pictures_that_were_overtaken_are_not_drawn(monkeypatch):
     now_s = 0.0
     monkeypatch.setattr(app_module, "monotonic", lambda: now_s)
@@ -63,7 +61,6 @@ async def test_pictures_that_were_overtaken_are_not_drawn(monkeypatch):
         assert len(drawn) > before and "8 s late: slow connection" in stage.text()
 
 
-@pytest.mark.slow
 async def test_keys_typed_after_q_do_nothing():
     """In one burst, faster than the dashboard ends."""
     stage, test = staged(admin=True)
@@ -75,7 +72,6 @@ async def test_keys_typed_after_q_do_nothing():
     assert stage.app.return_code == 0
 
 
-@pytest.mark.slow
 async def test_keys_before_a_box_is_drawn_do_no_harm():
     stage, test = staged()
     async with test as pilot:

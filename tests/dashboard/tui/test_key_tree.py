@@ -134,7 +134,6 @@ def test_the_deepest_keys_need_no_recursion():
     assert tree.cursor.path == "k"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_screen_of_200_000_keys_costs_about_as_much_as_one_of_2_000(shape):
     def cost(count):
@@ -155,7 +154,6 @@ def test_a_screen_of_200_000_keys_costs_about_as_much_as_one_of_2_000(shape):
     assert cost(200_000) < 2 * cost(2_000)
 
 
-@pytest.mark.slow
 def test_a_search_takes_short_steps_and_then_looks_only_at_what_changed():
     keys = Ordered.of(map(SHAPES["flat"], range(200_000)))
     search, matches, steps = KeySearch(), None, []

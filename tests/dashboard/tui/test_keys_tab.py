@@ -31,7 +31,7 @@ from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.listeners.sql.queries import QueryResult, SqlDeadlineError, SqlError, SqlMemoryError
 from trex_paxos.testing import open_cluster
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 RECORDING = Path(__file__).parents[1] / "recordings" / "applications.trexrec.gz"
 

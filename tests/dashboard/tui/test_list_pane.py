@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-import pytest
 from textual import on
 from textual.app import App
 
@@ -70,7 +69,6 @@ async def test_the_filter_applies_while_it_is_typed_and_enter_returns_to_the_lis
         assert pane.table.has_focus
 
 
-@pytest.mark.slow
 async def test_the_cursor_stays_in_sight_and_only_real_moves_are_announced():
     async with Host().run_test() as pilot:
         pane = pilot.app.query_one(Numbers)

@@ -116,14 +116,12 @@ def test_what_is_old_is_stale_before_it_is_silent():
 # --- the table
 
 
-@pytest.mark.slow
 async def test_nobody_was_heard_of_yet():
     async with on_stage(ListenersPane()) as (stage, _):
         assert "no listener was heard of yet" in stage.text()
         assert stage.pane.subject() is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [(80, 24), (160, 50)])
 async def test_the_worst_is_first_and_every_row_tells_its_age(size):
     told = [
@@ -147,7 +145,6 @@ async def test_the_worst_is_first_and_every_row_tells_its_age(size):
         assert "5 listeners: 2 at tip, 1 behind (1 over 3 s), 1 silent, 1 starting" in summary
 
 
-@pytest.mark.slow
 async def test_a_wide_screen_shows_every_column():
     async with on_stage(ListenersPane(), seen([report()]), size=(160, 50)) as (stage, _):
         heading = stage.lines()[2]
@@ -157,14 +154,12 @@ async def test_a_wide_screen_shows_every_column():
             assert word in heading
 
 
-@pytest.mark.slow
 async def test_through_a_voter_is_said():
     async with on_stage(ListenersPane(), seen([report()], direct=False)) as (stage, _):
         assert "now via" in stage.text()
         assert "heard through a voter just now" in stage.text()
 
 
-@pytest.mark.slow
 async def test_the_dashboard_itself_is_marked():
     async with on_stage(ListenersPane(), seen([report("dash"), report("cache")])) as (stage, _):
         for line in stage.lines()[3:5]:
@@ -172,7 +167,6 @@ async def test_the_dashboard_itself_is_marked():
         assert " dash " in stage.text()
 
 
-@pytest.mark.slow
 async def test_o_goes_through_the_orders_and_r_turns_them_round():
     told = [
         report("a", 1, repairs=1, version="0.3"),
@@ -190,7 +184,6 @@ async def test_o_goes_through_the_orders_and_r_turns_them_round():
         assert names(stage) == ["c", "a", "b"]
 
 
-@pytest.mark.slow
 async def test_a_click_on_a_heading_sorts_by_it_and_again_reverses():
     told = [report("a", 1, repairs=1), report("b", 2, repairs=9), report("c", 3, repairs=5)]
     async with on_stage(ListenersPane(), seen(told)) as (stage, pilot):
@@ -203,7 +196,6 @@ async def test_a_click_on_a_heading_sorts_by_it_and_again_reverses():
         assert "repairs▴" in stage.lines()[2]
 
 
-@pytest.mark.slow
 async def test_the_cursor_stays_on_its_listener_while_rows_move():
     told = [report(f"cache-{at}", at) for at in range(5)]
     async with on_stage(ListenersPane(), seen(told)) as (stage, pilot):
@@ -224,14 +216,12 @@ async def test_the_cursor_stays_on_its_listener_while_rows_move():
         assert stage.pane.subject() == Subject("listener", "cache-1", 1)
 
 
-@pytest.mark.slow
 async def test_a_click_selects_a_row():
     async with on_stage(ListenersPane(), seen([report("a", 1), report("b", 2)])) as (stage, pilot):
         await pilot.click(RowTable, offset=(5, 2))
         assert stage.pane.subject() == Subject("listener", "b", 2)
 
 
-@pytest.mark.slow
 async def test_slash_keeps_names_that_begin_so_and_escape_shows_all():
     told = [report("cache-1", 1), report("cache-2", 2), report("queue-1", 3)]
     async with on_stage(ListenersPane(), seen(told)) as (stage, pilot):
@@ -248,7 +238,6 @@ async def test_slash_keeps_names_that_begin_so_and_escape_shows_all():
         assert stage.pane.subject() is None
 
 
-@pytest.mark.slow
 async def test_mixed_versions_and_a_name_used_twice_are_told():
     told = [
         report("cache-1", 1),
@@ -267,7 +256,6 @@ async def test_mixed_versions_and_a_name_used_twice_are_told():
         assert "twice" not in stage.text(), "it was killed and started again"
 
 
-@pytest.mark.slow
 async def test_what_voters_know_beyond_what_was_heard_is_told():
     digest = VoterDigest(
         "leader", NO_BALLOT, 0, 0, 0, 0, 0, 0, "", listeners=ListenerDigest(500, 3, 2, 70)
@@ -280,7 +268,6 @@ async def test_what_voters_know_beyond_what_was_heard_is_told():
         assert "voters know 500, 3 behind, 2 silent" in stage.lines()[0]
 
 
-@pytest.mark.slow
 async def test_names_from_outside_are_shown_as_they_are():
     name = "[red]x[/] \x1b[2J\n"
     async with on_stage(ListenersPane(), seen([report(name, 1)])) as (stage, _):
@@ -290,7 +277,6 @@ async def test_names_from_outside_are_shown_as_they_are():
 # --- the map
 
 
-@pytest.mark.slow
 async def test_hundreds_are_a_map_and_m_changes_that():
     async with on_stage(ListenersPane(), seen(many(500)), focus="HeatMap") as (stage, pilot):
         cells = "".join(stage.lines()[2:15]).replace(" ", "")
@@ -306,7 +292,6 @@ async def test_hundreds_are_a_map_and_m_changes_that():
         assert stage.query_one(HeatMap).has_focus
 
 
-@pytest.mark.slow
 async def test_few_are_a_table_until_the_operator_wants_a_map():
     async with on_stage(ListenersPane(), seen(many(MAP_LISTENERS))) as (stage, pilot):
         assert stage.query_one(RowTable).display
@@ -317,7 +302,6 @@ async def test_few_are_a_table_until_the_operator_wants_a_map():
         assert stage.pane.subject() == selected, "the one selected stays selected"
 
 
-@pytest.mark.slow
 async def test_arrows_move_over_the_map_and_tell_who_is_there():
     async with on_stage(ListenersPane(), seen(many(500)), focus="HeatMap") as (stage, pilot):
         assert stage.pane.subject() == Subject("listener", "cache-0000", 0)
@@ -334,7 +318,6 @@ async def test_arrows_move_over_the_map_and_tell_who_is_there():
         assert stage.pane.subject() == Subject("listener", "cache-0043", 43)
 
 
-@pytest.mark.slow
 async def test_more_than_fit_are_scrolled():
     async with on_stage(ListenersPane(), seen(many(4_000)), focus="HeatMap") as (stage, pilot):
         await pilot.press("end")
@@ -344,7 +327,6 @@ async def test_more_than_fit_are_scrolled():
         assert "cache-3999" in stage.text()
 
 
-@pytest.mark.slow
 async def test_the_map_keeps_its_places_while_listeners_come_and_go():
     async with on_stage(ListenersPane(), seen(many(100)), focus="HeatMap") as (stage, pilot):
         await pilot.press("right", "right")
@@ -353,7 +335,6 @@ async def test_the_map_keeps_its_places_while_listeners_come_and_go():
         assert stage.pane.subject() == Subject("listener", "cache-0002", 2)
 
 
-@pytest.mark.slow
 async def test_the_map_follows_the_filter():
     async with on_stage(ListenersPane(), seen(many(500)), focus="HeatMap") as (stage, pilot):
         await pilot.press("slash", *"cache-001", "enter")
@@ -365,7 +346,6 @@ async def test_the_map_follows_the_filter():
 # --- what it costs
 
 
-@pytest.mark.slow
 async def test_nothing_is_drawn_when_nothing_changed():
     async with on_stage(ListenersPane(), seen(many(20))) as (stage, _):
         drawn = []
@@ -384,7 +364,6 @@ async def test_nothing_is_drawn_when_nothing_changed():
         assert len(drawn) <= 3, "one row, and those whose seconds passed"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("as_map", [True, False])
 async def test_a_thousand_listeners_are_cheap(as_map):
     focus = "HeatMap" if as_map else None

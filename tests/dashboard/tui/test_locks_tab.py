@@ -26,7 +26,6 @@ def table(stage):
     return [line.split() for line in stage.lines() if "●" in line or "◌" in line]
 
 
-@pytest.mark.slow
 async def test_each_queue_is_shown_in_the_order_of_its_turns():
     state = claimed("b", "a", "a", "a")
     leader = ClaimPut("election", "e\x1b[2J", 2, False, 1, "*10.0.0.7*")

@@ -4,7 +4,6 @@ import threading
 from pathlib import Path
 
 import anyio
-import pytest
 from msgspec.structs import replace
 
 from tests.dashboard.pictures import screen_text
@@ -168,7 +167,6 @@ def test_the_shares_are_kept_until_they_can_have_changed():
 # --- the screen
 
 
-@pytest.mark.slow
 async def test_each_status_is_shown_with_its_time_in_the_smallest_window():
     feed = store("abcab", ["s/a0", "s/a3"])
     feed.hold("s/a3")
@@ -195,7 +193,6 @@ async def test_each_status_is_shown_with_its_time_in_the_smallest_window():
         assert "● up       ordinary" in stage.text() and "Down" not in stage.text()
 
 
-@pytest.mark.slow
 async def test_a_plan_is_followed_although_no_member_changes():
     feed = store("abcab")
     async with on_stage(MembersPane(), LATER, feed.metadata) as (stage, pilot):
@@ -211,7 +208,6 @@ async def test_a_plan_is_followed_although_no_member_changes():
         assert "\\[b\\]disk" in told and "\x1b" not in told and "\n# full" not in told
 
 
-@pytest.mark.slow
 async def test_a_reported_node_is_named_and_does_not_look_healthy():
     def report(name, why):
         row = feed.metadata.members[name]
@@ -242,7 +238,6 @@ async def test_a_reported_node_is_named_and_does_not_look_healthy():
         assert said in stage.text() and "s/new was" not in stage.text()
 
 
-@pytest.mark.slow
 async def test_findings_that_do_not_fit_are_in_the_explanation():
     feed = store("abcabcab")
     for name in ("s/a0", "s/b1", "s/c2", "s/a3", "s/b4"):
@@ -252,7 +247,6 @@ async def test_findings_that_do_not_fit_are_in_the_explanation():
         assert "zone fail" in stage.pane.explain(stage.pane.subject(), stage.view, stage.feed)
 
 
-@pytest.mark.slow
 async def test_the_table_does_not_wait_for_the_shares_and_old_ones_are_not_shown(monkeypatch):
     feed, may_end, zone_losses = store("abc"), threading.Event(), health.zone_losses
 
@@ -289,7 +283,6 @@ def test_a_step_of_a_node_that_keeps_its_status_is_no_event():
     assert _moved(stop, lapsed=False) == "went down. It keeps its ranges"
 
 
-@pytest.mark.slow
 async def test_a_recorded_return_is_shown_and_each_status_is_one_event(tmp_path):
     app = DashApp(lambda: open_replay(RECORDING, directory=tmp_path, speed=0, at_ms=19_000))
     async with app.run_test(size=(80, 24)) as pilot:

@@ -53,7 +53,6 @@ def recorded(google_trace):
 # --- the picture
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_an_empty_ring_is_said_to_be_empty(size):
     async with on_stage(MembersPane(), size=size) as (stage, _):
@@ -62,7 +61,6 @@ async def test_an_empty_ring_is_said_to_be_empty(size):
         assert stage.pane.subject() is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_one_member_owns_the_whole_circle(size):
     async with on_stage(MembersPane(), state=joined(1), size=size) as (stage, _):
@@ -72,7 +70,6 @@ async def test_one_member_owns_the_whole_circle(size):
         assert "100 %" in stage.text()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_three_members_are_told_apart_by_letters_and_zones_by_digits(size):
     async with on_stage(MembersPane(), state=joined(3), size=size) as (stage, _):
@@ -83,7 +80,6 @@ async def test_three_members_are_told_apart_by_letters_and_zones_by_digits(size)
         assert letters == {"A", "B", "C"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "by_ranges"), [((80, 24), False), ((160, 50), True)], ids=["narrow", "wide"]
 )
@@ -142,7 +138,6 @@ def test_no_size_breaks_the_picture(size, count):
     assert all(len(letter) == 1 for line in drawn for letter, _ in line)
 
 
-@pytest.mark.slow
 async def test_shares_without_zones_are_of_the_largest_owners():
     async with on_stage(MembersPane(), state=joined(60, zones=0)) as (stage, _):
         assert "no zones" in picture(stage) and "shares" in picture(stage)
@@ -152,7 +147,6 @@ async def test_shares_without_zones_are_of_the_largest_owners():
         assert "▸A ● up" in rows[0], "the letter of the table is that of the picture"
 
 
-@pytest.mark.slow
 async def test_p_hides_the_picture_and_shows_it_again():
     async with on_stage(MembersPane(), state=joined(3)) as (stage, pilot):
         assert "address" not in stage.text()
@@ -164,7 +158,6 @@ async def test_p_hides_the_picture_and_shows_it_again():
         assert "3 members" in picture(stage)
 
 
-@pytest.mark.slow
 async def test_a_click_on_the_band_selects_its_owner():
     state = joined(3)
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
@@ -181,7 +174,6 @@ async def test_a_click_on_the_band_selects_its_owner():
 # --- the table
 
 
-@pytest.mark.slow
 async def test_members_are_sorted_by_share_id_and_state():
     state = after(
         joined(5),
@@ -202,7 +194,6 @@ async def test_members_are_sorted_by_share_id_and_state():
         assert "6 members  ✗ 1  ◐ 1  ◌ 1  ● 3" in stage.text()
 
 
-@pytest.mark.slow
 async def test_every_state_has_a_sign_and_a_word():
     state = after(
         joined(2), MemberUpdate("node-000", state="down"), MemberJoin("new", state="joining")
@@ -212,7 +203,6 @@ async def test_every_state_has_a_sign_and_a_word():
         assert "✗ down" in text and "● up" in text and "◌ joining" in text
 
 
-@pytest.mark.slow
 async def test_a_click_on_a_heading_sorts():
     async with on_stage(MembersPane(), state=joined(4), size=(160, 50)) as (stage, pilot):
         heading = next(line for line in stage.lines() if "share▾" in line)
@@ -223,7 +213,6 @@ async def test_a_click_on_a_heading_sorts():
         assert ids(stage) == sorted(ids(stage), reverse=True)
 
 
-@pytest.mark.slow
 async def test_slash_filters_and_escape_shows_all():
     state = after(joined(12), MemberJoin("other"))
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
@@ -238,7 +227,6 @@ async def test_slash_filters_and_escape_shows_all():
         assert len(ids(stage)) == 13
 
 
-@pytest.mark.slow
 async def test_the_one_selected_is_told():
     state = after(
         joined(3),
@@ -256,7 +244,6 @@ async def test_the_one_selected_is_told():
         assert "last: joined in slot 4" in words(stage, "detail")
 
 
-@pytest.mark.slow
 async def test_k_says_who_owns_a_key():
     state = joined(6)
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
@@ -273,14 +260,12 @@ async def test_k_says_who_owns_a_key():
         assert stage.query_one(RowTable).has_focus
 
 
-@pytest.mark.slow
 async def test_k_on_an_empty_ring():
     async with on_stage(MembersPane()) as (stage, pilot):
         await pilot.press("k", "x")
         assert "nobody: the ring is empty" in words(stage, "detail")
 
 
-@pytest.mark.slow
 async def test_a_member_is_explained_from_the_state():
     state = after(joined(3), MemberUpdate("node-001", state="draining"))
     async with on_stage(MembersPane(), state=state) as (stage, _):
@@ -290,7 +275,6 @@ async def test_a_member_is_explained_from_the_state():
         assert stage.pane.explain(Subject("voter", "1"), stage.view, stage.feed) is None
 
 
-@pytest.mark.slow
 async def test_ids_from_outside_are_shown_as_they_are():
     state = after(EMPTY, MemberJoin("[b]x[/b]\x1b[31m", zone="a\nb"))
     async with on_stage(MembersPane(), state=state, size=(160, 50)) as (stage, _):
@@ -298,7 +282,6 @@ async def test_ids_from_outside_are_shown_as_they_are():
         assert "a\\nb" in words(stage, "legend")
 
 
-@pytest.mark.slow
 async def test_another_theme_is_drawn_at_once():
     async with on_stage(MembersPane(), state=joined(3)) as (stage, pilot):
         table = stage.query_one(RowTable)
@@ -315,7 +298,6 @@ async def test_another_theme_is_drawn_at_once():
 # --- what moves
 
 
-@pytest.mark.slow
 async def test_moves_in_progress_are_told():
     async with on_stage(MembersPane(), state=joined(5)) as (stage, pilot):
         assert words(stage, "moves") == "moves in progress: none"
@@ -331,7 +313,6 @@ async def test_moves_in_progress_are_told():
         assert "node-002 → " in told and "→ new" in told
 
 
-@pytest.mark.slow
 async def test_the_last_change_is_told_with_its_slot():
     async with on_stage(MembersPane(), state=joined(5), size=(160, 50)) as (stage, pilot):
         stage.listener.state = after(joined(5), MemberJoin("new", zone="zone-2"))
@@ -343,7 +324,6 @@ async def test_the_last_change_is_told_with_its_slot():
         assert "→ new" in told
 
 
-@pytest.mark.slow
 async def test_a_setting_changes_the_ring_too():
     async with on_stage(MembersPane(), state=joined(5), size=(160, 50)) as (stage, pilot):
         stage.listener.state = after(joined(5), ConfigPut("ring/replication_factor", "2"))
@@ -357,7 +337,6 @@ async def test_a_setting_changes_the_ring_too():
 # --- what it costs
 
 
-@pytest.mark.slow
 async def test_nothing_is_worked_out_while_neither_members_nor_ring_settings_change():
     async with on_stage(MembersPane(), state=joined(5)) as (stage, _):
         placement = stage.pane.placement
@@ -369,7 +348,6 @@ async def test_nothing_is_worked_out_while_neither_members_nor_ring_settings_cha
         assert stage.pane.placement is placement
 
 
-@pytest.mark.slow
 async def test_changes_in_quick_succession_are_worked_out_together():
     async with on_stage(MembersPane(), state=joined(50)) as (stage, pilot):
         state = stage.listener.state
@@ -388,7 +366,6 @@ async def test_changes_in_quick_succession_are_worked_out_together():
         assert stage.pane.placement.newest.members == 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_the_recorded_cluster_is_shown(recorded, size):
     async with on_stage(MembersPane(), state=recorded, size=size) as (stage, pilot):
@@ -403,7 +380,6 @@ async def test_the_recorded_cluster_is_shown(recorded, size):
         assert stage.query_one(RowTable).scroll_offset.y == 0
 
 
-@pytest.mark.slow
 async def test_the_recorded_cluster_never_holds_up_the_screen(recorded, monkeypatch):
     """The ring is worked out in a thread, in steps: a sort of all tokens would keep the GIL."""
     steps, with_changes = [], Ring.with_changes
@@ -449,7 +425,6 @@ def with_rings(*more):
     )
 
 
-@pytest.mark.slow
 async def test_a_key_in_the_footer_goes_from_ring_to_ring():
     async def press():
         await pilot.press("n")
@@ -474,7 +449,6 @@ async def test_a_key_in_the_footer_goes_from_ring_to_ring():
         assert ids(stage) == ["a"], "the chosen ring is gone"
 
 
-@pytest.mark.slow
 async def test_it_begins_with_the_first_ring_that_has_members():
     async with on_stage(MembersPane(), state=with_rings()) as (stage, _):
         assert stage.pane.placement.name == "cache"

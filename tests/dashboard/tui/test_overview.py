@@ -161,7 +161,6 @@ def test_a_span_is_told_in_words():
     assert "asked whether others hear a leader" in span_words(polls, NOW_MS)
 
 
-@pytest.mark.slow
 async def test_the_keys_of_the_timeline():
     async with on_stage(Overview(), samples.election(), focus="Timeline") as (stage, pilot):
         part = stage.query_one(Timeline)
@@ -201,7 +200,6 @@ async def test_the_keys_of_the_timeline():
         assert part._cursor is None, "nothing comes after now"
 
 
-@pytest.mark.slow
 async def test_what_is_looked_at_does_not_run_away():
     async with on_stage(Overview(), samples.election(), focus="Timeline") as (stage, pilot):
         part = stage.query_one(Timeline)
@@ -216,7 +214,6 @@ async def test_what_is_looked_at_does_not_run_away():
         assert part.text().splitlines()[:5] != lines
 
 
-@pytest.mark.slow
 async def test_a_click_chooses_lane_and_moment():
     async with on_stage(Overview(), samples.election(), focus="") as (stage, pilot):
         part = stage.query_one(Timeline)
@@ -226,7 +223,6 @@ async def test_a_click_chooses_lane_and_moment():
         assert part.span.voter == 3
 
 
-@pytest.mark.slow
 async def test_without_spans_it_says_so():
     view = View(now_ms=NOW_MS, since_ms=NOW_MS, voters=(VoterView(1), VoterView(2), VoterView(3)))
     async with on_stage(Overview(), view, focus="Timeline") as (stage, pilot):
@@ -278,7 +274,6 @@ def test_silence_is_told_at_the_slots():
     assert words(slot_lane(view, 120, None)[0][1]).endswith("; nothing new for 42 s")
 
 
-@pytest.mark.slow
 async def test_the_keys_of_the_slots():
     async with on_stage(Overview(), samples.healthy(), focus="SlotLane") as (stage, pilot):
         part = stage.query_one(SlotLane)
@@ -367,7 +362,6 @@ def test_the_newest_event_is_at_the_bottom():
     assert "nothing happened yet" in words(log_picture([], -1, 80, 3, chosen=False)[0])
 
 
-@pytest.mark.slow
 async def test_the_keys_of_the_log():
     log = tuple(line(at, f"event {at}", subject=f"voter {at % 5 + 1}") for at in range(50))
     view = msgspec.structs.replace(samples.healthy(), log=log)
@@ -425,7 +419,6 @@ def test_a_row_tells_what_a_voter_said():
     }
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_addresses_are_shown_whole_where_there_is_room():
     view = seen(voter(1), voter(2), VoterView(9))
@@ -470,7 +463,6 @@ def test_a_full_disk_is_said():
     assert cells(seen(voter(1, has_room=False)), 1)["free"][0].startswith("FULL")
 
 
-@pytest.mark.slow
 async def test_at_80_columns_the_least_telling_go_and_none_is_cut():
     async with on_stage(Overview(), samples.two_down()) as (stage, pilot):
         heading, *rows = stage.lines()[:6]
@@ -495,7 +487,6 @@ async def test_at_80_columns_the_least_telling_go_and_none_is_cut():
             assert column in stage.lines()[0]
 
 
-@pytest.mark.slow
 async def test_the_keys_of_the_voters_go_on_to_the_next_part():
     async with on_stage(Overview(), samples.healthy(), focus="VotersTable") as (stage, pilot):
         pane = stage.pane
@@ -516,7 +507,6 @@ async def test_the_keys_of_the_voters_go_on_to_the_next_part():
 # --- all of it ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 3, 5, 7])
 @pytest.mark.parametrize("size", [(80, 24), (100, 30), (160, 50), (300, 80)])
 async def test_every_part_is_on_the_screen_at_every_size(voters, size):
@@ -545,7 +535,6 @@ async def test_nothing_is_drawn_again_if_nothing_changed():
         assert refreshed == []
 
 
-@pytest.mark.slow
 async def test_what_a_view_costs():
     world = samples.healthy_world()
     async with on_stage(Overview(), world.view, size=(120, 40)) as (stage, pilot):

@@ -14,7 +14,7 @@ from trex_paxos.dashboard.tui import group_watch
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.tabs.partitions import NO_GROUPS
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 ODD = "[b]*x*\x1b[2J"
 TENANTS = {
     **group("tenants", names=("acme", "globex", "initech", ODD)),

@@ -27,7 +27,6 @@ def utc(monkeypatch):
     time.tzset()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "run", "at_ms", "size", "theme", "keys"),
     [

@@ -205,7 +205,6 @@ def test_a_member_without_everything_is_explained(missing):
     assert "There is no other copy" in explain_member(state, ring_of(state), "a")
 
 
-@pytest.mark.slow
 def test_the_recorded_cluster_is_placed(google_trace):
     """12,486 members: a whole look, and one change followed, say the same."""
     state = EMPTY

@@ -62,7 +62,6 @@ def test_the_number_of_methods_is_bounded():
     assert not with_page(None, OLD, page(1, first=METHODS_MAX), 0).methods
 
 
-@pytest.mark.slow
 async def test_old_figures_show_their_age_and_no_rates():
     view = reporting(page(0), page(200)).view
     async with on_stage(ServicePane(), view) as (stage, pilot):
@@ -74,7 +73,6 @@ async def test_old_figures_show_their_age_and_no_rates():
         assert "level 2  as of 8 s ago" in stage.text() and "100" not in stage.text()
 
 
-@pytest.mark.slow
 async def test_names_stay_text_and_no_line_overflows():
     buckets = pack_buckets(["frozen"] * 200 + ["none"] * 56, [255])
     pages = [page(9, first=at, name="[b]\x1b[2J\n" + "長" * 40, buckets=buckets) for at in (0, 299)]
@@ -91,13 +89,11 @@ async def test_names_stay_text_and_no_line_overflows():
         assert max(map(len, stage.pane._summary.text().splitlines())) <= 80
 
 
-@pytest.mark.slow
 async def test_a_service_of_older_voters_has_its_name():
     async with on_stage(ServicePane(), reporting(None).view) as (stage, _):
         assert "Hotel  no leader has reported its figures" in stage.text()
 
 
-@pytest.mark.slow
 async def test_an_empty_tab_steps_back_is_reachable_and_returns_for_good():
     stage, test = staged()
     async with test as pilot:
@@ -115,7 +111,6 @@ async def test_an_empty_tab_steps_back_is_reachable_and_returns_for_good():
             assert "4 SQL 6 Keys  empty: 3 5 7 " in tabs.text()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("run", "first", "tab"),
     [

@@ -203,7 +203,6 @@ CONFIGS = tuple(put("speed", str(n)) for n in range(1, 301))
 # --- asking ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_a_query_is_typed_and_answered(tmp_path, size):
     async with running(
@@ -222,7 +221,6 @@ async def test_a_query_is_typed_and_answered(tmp_path, size):
         assert len(at.screen.split("\n")) == height
 
 
-@pytest.mark.slow
 async def test_each_ready_made_question_is_answered(tmp_path):
     async with running(tmp_path, *workload(random.Random(3), 200)) as at:
         at.slider.focus()
@@ -238,7 +236,6 @@ async def test_each_ready_made_question_is_answered(tmp_path):
             assert at.rows.row_count, f"{question.title}: {at.status}"
 
 
-@pytest.mark.slow
 async def test_a_question_is_chosen_with_the_mouse_and_the_list_is_left_with_escape(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.press("f2", "escape")
@@ -250,7 +247,6 @@ async def test_a_question_is_chosen_with_the_mouse_and_the_list_is_left_with_esc
         assert at.prompt.text == QUESTIONS[6].sql
 
 
-@pytest.mark.slow
 async def test_a_query_of_several_lines(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.type("SELECT key")
@@ -262,7 +258,6 @@ async def test_a_query_of_several_lines(tmp_path):
         assert at.values() == ["a"]
 
 
-@pytest.mark.slow
 async def test_ten_thousand_rows_do_not_hold_the_screen_up(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         wide = ", ".join(
@@ -288,7 +283,6 @@ async def test_ten_thousand_rows_do_not_hold_the_screen_up(tmp_path):
         assert at.rows.cursor == (0, 1)
 
 
-@pytest.mark.slow
 async def test_nothing_is_drawn_beyond_the_rows_to_be_seen(tmp_path, monkeypatch):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT range AS n FROM range(10_000)")
@@ -303,7 +297,6 @@ async def test_nothing_is_drawn_beyond_the_rows_to_be_seen(tmp_path, monkeypatch
         assert 0 < len(drawn) < 100
 
 
-@pytest.mark.slow
 async def test_a_click_chooses_a_cell(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT range AS n, range * 2 AS twice FROM range(50)")
@@ -327,7 +320,6 @@ HOSTILE = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_no_value_steers_the_terminal(tmp_path, size):
     async with running(tmp_path, put("a", "b"), size=size) as at:
@@ -344,7 +336,6 @@ async def test_no_value_steers_the_terminal(tmp_path, size):
                 assert "v[bold]" in at.screen
 
 
-@pytest.mark.slow
 async def test_values_look_like_what_they_are(tmp_path):
     async with running(tmp_path, put("a", "b"), size=(160, 50)) as at:
         await at.ask(
@@ -359,7 +350,6 @@ async def test_values_look_like_what_they_are(tmp_path):
         ]  # fmt: skip
 
 
-@pytest.mark.slow
 async def test_a_long_value_is_whole_below_the_table_and_in_the_clipboard(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT 1 AS n, string_agg(range, ' ') AS text FROM range(100)")
@@ -372,7 +362,6 @@ async def test_a_long_value_is_whole_below_the_table_and_in_the_clipboard(tmp_pa
         assert at.app.clipboard == " ".join(map(str, range(100)))
 
 
-@pytest.mark.slow
 async def test_of_an_endless_value_the_beginning_is_shown_and_copied(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT repeat('x' || chr(27), 2_000_000) AS text")
@@ -395,7 +384,6 @@ SUBJECTS = (
 )
 
 
-@pytest.mark.slow
 async def test_the_selected_cell_is_what_explain_explains(tmp_path):
     async with running(tmp_path, engine(MemberJoin("m1", zone="z"))) as at:
         assert at.pane.subject() is None
@@ -420,7 +408,6 @@ MISTAKES = (
 )
 
 
-@pytest.mark.slow
 async def test_an_error_says_what_is_wrong_and_what_to_do(tmp_path):
     async with running(tmp_path, put("a", "b"), size=(160, 50)) as at:
         for sql, told, advised in MISTAKES:
@@ -436,7 +423,6 @@ async def test_an_error_says_what_is_wrong_and_what_to_do(tmp_path):
         assert at.words == ""
 
 
-@pytest.mark.slow
 async def test_the_place_of_a_mistake_is_marked(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT key, valeu FROM config")
@@ -457,7 +443,6 @@ ERRORS = (
 )
 
 
-@pytest.mark.slow
 async def test_each_error_has_advice():
     error: Exception = SqlError("x")
 
@@ -472,7 +457,6 @@ async def test_each_error_has_advice():
             assert advice_on(error) in " ".join(at.words.split())
 
 
-@pytest.mark.slow
 async def test_nothing_stored_yet_and_no_store_at_all_are_said():
     async def answer(_: str):
         return QueryResult((), (), (), 0, 0)
@@ -492,7 +476,6 @@ async def test_nothing_stored_yet_and_no_store_at_all_are_said():
 # --- a query that runs -------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_a_running_query_is_told_and_cancelled_at_once(tmp_path):
     async with stored(tmp_path, *CONFIGS) as (listener, _), on_screen(listener) as at:
         at.prompt.put(ENDLESS)
@@ -513,7 +496,6 @@ async def test_a_running_query_is_told_and_cancelled_at_once(tmp_path):
         assert at.values() == [1]
 
 
-@pytest.mark.slow
 async def test_a_query_ends_at_its_deadline(tmp_path, monkeypatch):
     monkeypatch.setattr(pane_module, "DEADLINE_S", 0.3)
     async with running(tmp_path, put("a", "b")) as at:
@@ -522,7 +504,6 @@ async def test_a_query_ends_at_its_deadline(tmp_path, monkeypatch):
         assert "Narrow it down" in " ".join(at.words.split())
 
 
-@pytest.mark.slow
 async def test_another_query_takes_the_place_of_the_one_that_runs(tmp_path):
     async with stored(tmp_path, *CONFIGS) as (listener, _), on_screen(listener) as at:
         at.prompt.put(ENDLESS)
@@ -534,7 +515,6 @@ async def test_another_query_takes_the_place_of_the_one_that_runs(tmp_path):
         await at.until(lambda: queries.running == 0, "interrupted in the engine")
 
 
-@pytest.mark.slow
 async def test_leaving_the_screen_interrupts_the_query(tmp_path):
     async with stored(tmp_path, put("a", "b")) as (listener, _):
         async with on_screen(listener) as at:
@@ -546,7 +526,6 @@ async def test_leaving_the_screen_interrupts_the_query(tmp_path):
                 await anyio.sleep(0.01)
 
 
-@pytest.mark.slow
 async def test_again_asks_again(tmp_path):
     async with stored(tmp_path, put("a", "1")) as (listener, backbone), on_screen(listener) as at:
         await at.ask("SELECT value FROM config")
@@ -565,7 +544,6 @@ async def test_again_asks_again(tmp_path):
 # --- the slider --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_the_slider_scrubs_through_time(tmp_path):
     async with running(tmp_path, *CONFIGS) as at:
         await at.ask("SELECT value FROM config_at($slot)")
@@ -594,7 +572,6 @@ async def test_the_slider_scrubs_through_time(tmp_path):
                 assert f"$slot {slot}" in at.slider.text()
 
 
-@pytest.mark.slow
 async def test_the_slider_moves_from_the_table_too(tmp_path):
     async with running(tmp_path, *CONFIGS) as at:
         await at.ask("SELECT $slot")
@@ -608,7 +585,6 @@ async def test_the_slider_moves_from_the_table_too(tmp_path):
         assert at.slider.slot is None
 
 
-@pytest.mark.slow
 async def test_beside_the_slider_stands_what_the_slot_is(tmp_path):
     async with running(tmp_path, *CONFIGS, size=(160, 50)) as at:
         at.slider.focus()
@@ -623,7 +599,6 @@ async def test_beside_the_slider_stands_what_the_slot_is(tmp_path):
         assert "before the first slot kept here" in at.slider.text()
 
 
-@pytest.mark.slow
 async def test_a_slot_is_typed(tmp_path):
     async with running(tmp_path, *CONFIGS) as at:
         await at.ask("SELECT $slot")
@@ -641,7 +616,6 @@ async def test_a_slot_is_typed(tmp_path):
         assert at.slider.slot is None
 
 
-@pytest.mark.slow
 async def test_the_slider_follows_the_mouse(tmp_path):
     async with running(tmp_path, *CONFIGS) as at:
         await at.ask("SELECT $slot")
@@ -659,7 +633,6 @@ async def test_the_slider_follows_the_mouse(tmp_path):
         assert at.slider.slot is None
 
 
-@pytest.mark.slow
 async def test_now_follows_and_a_slot_of_the_past_stays(tmp_path):
     async with stored(tmp_path, *CONFIGS) as (listener, backbone), on_screen(listener) as at:
         at.slider.focus()
@@ -681,7 +654,6 @@ async def test_now_follows_and_a_slot_of_the_past_stays(tmp_path):
         assert at.slider.slot == 301
 
 
-@pytest.mark.slow
 async def test_moves_are_gathered_and_the_last_one_wins(tmp_path):
     async with stored(tmp_path, *CONFIGS) as (listener, _), on_screen(listener) as at:
         await at.ask("SELECT value FROM config_at($slot)")
@@ -700,7 +672,6 @@ async def test_moves_are_gathered_and_the_last_one_wins(tmp_path):
         assert len([text for text in asked if "config_at" in text]) < 20
 
 
-@pytest.mark.slow
 async def test_only_a_query_that_used_the_slot_is_asked_again(tmp_path):
     async with running(tmp_path, *CONFIGS) as at:
         await at.ask("SELECT value, '$slot' FROM config -- $slot")
@@ -710,7 +681,6 @@ async def test_only_a_query_that_used_the_slot_is_asked_again(tmp_path):
         assert at.rows._result is shown
 
 
-@pytest.mark.slow
 async def test_history_that_begins_late_bounds_the_slider():
     async def answer(text: str):
         rows = ((100,),) if "history_from_slot" in text else ()
@@ -725,7 +695,6 @@ async def test_history_that_begins_late_bounds_the_slider():
 # --- the prompt: history, completion -------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_older_and_newer_queries(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT 1")
@@ -746,7 +715,6 @@ async def test_older_and_newer_queries(tmp_path):
         assert at.prompt.text == "draft"
 
 
-@pytest.mark.slow
 async def test_queries_are_remembered_on_disk(tmp_path):
     path = tmp_path / "state" / "trex" / "sql_history"
     async with running(tmp_path / "one", put("a", "b"), past=History(path)) as at:
@@ -761,7 +729,6 @@ async def test_queries_are_remembered_on_disk(tmp_path):
         assert at.prompt.text == "SELECT 'a\nb'"
 
 
-@pytest.mark.slow
 async def test_history_that_cannot_be_read_is_ignored_with_a_note(tmp_path):
     path = tmp_path / "sql_history"
     path.mkdir()
@@ -817,7 +784,6 @@ def test_where_history_is(monkeypatch, tmp_path):
     assert history_path() == tmp_path / ".local/state/trex/sql_history"
 
 
-@pytest.mark.slow
 async def test_tab_completes_after_the_real_schema(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.type("select k from con")
@@ -840,7 +806,6 @@ async def test_tab_completes_after_the_real_schema(tmp_path):
         assert at.prompt.text == "FROM members_at($slot"
 
 
-@pytest.mark.slow
 async def test_tab_leaves_the_prompt_where_nothing_is_to_complete(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.press("tab")
@@ -918,7 +883,6 @@ def test_the_slot_is_put_in_where_sql_takes_a_number(sql, expected):
     assert uses_slot(sql) == (expected is not None)
 
 
-@pytest.mark.slow
 def test_taking_a_query_apart_is_total():
     draw = random.Random(7)
     for _ in range(500):
@@ -934,7 +898,6 @@ def test_taking_a_query_apart_is_total():
         filled(text, 1, 2)
 
 
-@pytest.mark.slow
 async def test_what_is_pasted_steers_nothing(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         at.prompt.focus()
@@ -943,7 +906,6 @@ async def test_what_is_pasted_steers_nothing(tmp_path):
         assert at.prompt.text == "SELECT    1\n[31m, 2"
 
 
-@pytest.mark.slow
 async def test_keys_of_one_burst_take_effect_in_order(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         at.prompt.focus()
@@ -959,7 +921,6 @@ async def test_keys_of_one_burst_take_effect_in_order(tmp_path):
 # --- in a replay ---------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_in_a_replay_everything_is_asked_as_it_was_then(tmp_path):
     recording = Path(__file__).parents[1] / "recordings" / "failover.trexrec.gz"
     async with open_replay(recording, directory=tmp_path / "own", speed=0, at_ms=10**9) as feed:
@@ -987,7 +948,6 @@ async def test_in_a_replay_everything_is_asked_as_it_was_then(tmp_path):
 # --- in the dashboard ----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_in_the_dashboard_what_is_typed_is_no_key(tmp_path, monkeypatch):
     verdict = advice.Verdict("ok", "healthy", "healthy", 1, 2)
     monkeypatch.setattr(advice, "verdict", lambda _: verdict)

@@ -68,7 +68,6 @@ def test_at_most_15_lines_are_about_trex():
     assert f"have {count} lines about TRex" in (EXAMPLE / "README.md").read_text()
 
 
-@pytest.mark.slow
 def test_the_class_is_deterministic(rights):
     ann = ("sign_up", "ann", b"salt", b"hash")
     roles = [("grant", "ann", role) for role in ("admin", "editor", "owner")]
@@ -76,7 +75,6 @@ def test_the_class_is_deterministic(rights):
     check_deterministic(rights, [ann, ann, other, *roles, ("add_token", "ann", "t", 1.5)])
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_the_commands_of_the_readme_print_what_it_shows(tmp_path, ports):
     (tmp_path / "examples").symlink_to(EXAMPLE.parent)
@@ -302,7 +300,6 @@ def upgrade(site, visitors):
         assert site.ask("GET", "/check/admin", token=visitors.admin, at=[each])[0] == 401
 
 
-@pytest.mark.slow
 def test_no_request_is_lost_or_done_twice_in_a_crash_or_by_what_operators_do(site, rights):
     site.create("auth")
     assert site.ask("POST", "/users/ann", PASSWORD) == (201, {"number": 1})

@@ -6,8 +6,6 @@ import os
 import subprocess
 import sys
 
-import pytest
-
 from tests.e2e.harness import LocalCluster
 from tests.readme import README, blocks
 from trex_paxos import connect_blocking
@@ -15,7 +13,6 @@ from trex_paxos import connect_blocking
 PAGE = README.parent / "docs" / "deployment.md"
 
 
-@pytest.mark.slow
 def test_the_data_of_a_cluster_is_copied_into_another(tmp_path):
     (program,) = blocks("python", PAGE)
     with (

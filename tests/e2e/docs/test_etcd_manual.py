@@ -28,7 +28,6 @@ START, USE, START_TLS, USE_TLS, ACCESS, CHECK, COPY, ENDPOINT, LAST, SEED, PASSW
 OLD, NEW, PEER = "https://127.0.0.1:2479", "https://127.0.0.1:2399", "http://127.0.0.1:2480"
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(
         not all(map(shutil.which, ("etcd", "etcdctl", "curl"))),
         reason="etcd, etcdctl or curl is not installed",

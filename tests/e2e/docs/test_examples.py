@@ -52,7 +52,6 @@ def test_both_versions_of_the_user_service_do_the_same_until_the_level_is_raised
     assert new.restored()("emails") == ["Ann@x", "ann@x", "bob@x"]
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_the_booking_app_answers_as_its_readme_shows(monkeypatch):
     monkeypatch.syspath_prepend(EXAMPLES / "booking")
@@ -75,7 +74,6 @@ async def test_the_booking_app_answers_as_its_readme_shows(monkeypatch):
             assert (await web.get("/bookings/2")).status_code == 404
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("memcached") is None, reason="memcached is not installed")
 def test_requests_find_their_memcached_server_while_the_ring_changes(tmp_path):
     output = run_readme("memcached_ring", tmp_path)

@@ -72,7 +72,6 @@ def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
         assert linked.exists() and (not anchor or anchor in anchors(linked.read_text())), target
 
 
-@pytest.mark.slow
 def test_a_service_is_called_read_saved_and_restored(tmp_path):
     shutil.copy(ROOT / PROGRAMS[SERVICE], tmp_path)
     # test_library_upgrades.py runs the blocks about the service Placement.
@@ -82,7 +81,6 @@ def test_a_service_is_called_read_saved_and_restored(tmp_path):
     assert (tmp_path / "said").read_text() == "\n".join([*blocks("text", SERVICE), "15\n"])
 
 
-@pytest.mark.slow
 def test_shards_are_made_grown_restored_and_repaired(tmp_path):
     shutil.copy(ROOT / PROGRAMS[SHARDS], tmp_path)
     typed = "\n".join(["trap 'kill $(jobs -p) 2>/dev/null || :' EXIT", *blocks("sh", SHARDS)])
@@ -102,7 +100,6 @@ def test_shards_are_made_grown_restored_and_repaired(tmp_path):
     assert "== b/cluster.toml ==" in output and output.count("is now in") <= 5, output
 
 
-@pytest.mark.slow
 def test_three_equal_processes_go_on_when_their_scheduler_is_killed(start, tmp_path):
     create, run, greet = blocks("sh", COORDINATION)
     run_block(create, tmp_path, PATH=PATH)
@@ -127,7 +124,6 @@ def test_three_equal_processes_go_on_when_their_scheduler_is_killed(start, tmp_p
     assert len(set(tokens)) == len(tokens)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_path):
     setting, two, write, third, read, again = blocks("sh", RING)

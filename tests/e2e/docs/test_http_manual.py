@@ -65,7 +65,6 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
         assert bare("".join(lines)) == bare(output)
 
 
-@pytest.mark.slow
 def test_its_program_serves_the_same_in_a_service_of_ones_own(cluster, tmp_path):
     (program,) = blocks("python", MANUAL)
     (tmp_path / "service.py").write_text(program)

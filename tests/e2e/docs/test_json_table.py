@@ -20,7 +20,7 @@ from tests.writes.served import PATIENT_S, serving
 from trex_paxos.service import command, query
 from trex_paxos.testing import open_cluster
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 PAGE = README.parent / "docs" / "services.md"
 
 

@@ -75,7 +75,6 @@ def test_the_images_have_the_version_of_the_source():
     assert {each["image"] for each in containers} == {f"trex:{VERSION}"}
 
 
-@pytest.mark.slow
 def test_docker_compose_accepts_the_file_and_asks_for_the_user(tmp_path):
     needs("docker-compose")
     shutil.copy(COMPOSE, tmp_path)
@@ -92,13 +91,11 @@ def test_docker_compose_accepts_the_file_and_asks_for_the_user(tmp_path):
         assert (service["user"], service["command"]) == ("1:2", SERVICES[name]["command"].split())
 
 
-@pytest.mark.slow
 def test_the_cronjob_fits_the_schemas():
     for each in (CLAIM, CRONJOB):
         kubernetes_validate.validate(each, "1.31", strict=True)
 
 
-@pytest.mark.slow
 def test_the_timer_and_its_unit_are_sound_and_protected(tmp_path):
     needs("systemd-analyze")
     test_deploy.test_units_are_sound_and_protected(BACKUP / "trex-backup.service", tmp_path)
@@ -310,7 +307,6 @@ def compose(tmp_path):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_the_containers_serve_and_are_backed_up_while_a_majority_is_reached(compose):
     _, put, *curl = block("text", "docker compose up").splitlines()
     put = put.removeprefix("docker compose run --rm admin ")
@@ -347,7 +343,6 @@ def test_the_containers_serve_and_are_backed_up_while_a_majority_is_reached(comp
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_the_company_s_certificates_are_accepted_and_a_deleted_secret_stays(tmp_path):
     needs("curl")
     certificate(tmp_path, "company")

@@ -30,7 +30,6 @@ def test_no_block_is_left_out():
     assert len(blocks("python")) == 3
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_the_service_and_etcds_api(tmp_path):
     program, (session,) = blocks("python")[2], blocks("console")
@@ -70,7 +69,6 @@ def cluster(tmp_path_factory):
         yield here
 
 
-@pytest.mark.slow
 def test_a_lone_worker_gets_all_the_shared_work(cluster):
     command = [sys.executable, "-c", blocks("python")[1]]
     environment = {**os.environ, **cluster.environment}

@@ -15,7 +15,6 @@ from tests.readme import blocks, run_block
 from tests.releases import FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, check_out, environment_of
 from trex_paxos.dashboard.local import Child, LocalCluster
 
-pytestmark = pytest.mark.slow
 VENV = Path(sys.executable).parent.parent
 PLAIN = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
 PUBLIC = """

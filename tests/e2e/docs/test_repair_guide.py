@@ -9,7 +9,6 @@ from tests.e2e.docs.test_guides import PATH, ROOT, SHARDS, SOON_S, blocks, run_b
 GUIDE = SHARDS.with_name("repair.md")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("jq", path=PATH), reason="needs jq")
 def test_an_operator_finds_a_booking_and_its_writer_corrects_it_and_moves_to_two_groups(tmp_path):
     shutil.copytree(ROOT / "examples" / "booking", tmp_path, dirs_exist_ok=True)

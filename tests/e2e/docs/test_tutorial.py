@@ -54,7 +54,6 @@ def plain(text):
     return " ".join(re.sub(r"─+", "", re.sub(r"\d+", "N", text)).split())
 
 
-@pytest.mark.slow
 def test_from_five_voters_to_a_killed_leader(typed, tmp_path):
     commands, outputs = iter(blocks("sh", TUTORIAL)), iter(blocks("text", TUTORIAL))
 

@@ -78,7 +78,6 @@ def test_the_guide_shows_the_whole_example_and_its_links_lead_somewhere():
         assert linked.exists() and (not anchor or anchor in anchors(linked.read_text())), target
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 @pytest.mark.parametrize("typed", SERVERS.splitlines(), ids=lambda line: line.split()[0])
 def test_all_workers_follow_a_setting_also_one_that_replaces_another(start, port, tmp_path, typed):

@@ -49,7 +49,6 @@ def segment(cluster: LocalCluster, voter: int, holding: bytes = b"") -> Path:
     return next(path for path in sorted(journal.glob("*.journal")) if holding in path.read_bytes())
 
 
-@pytest.mark.slow
 def test_a_missing_journal(idle):
     shutil.rmtree(idle.directory / "voter-1" / "journal")
     code, words = run_voter(idle, 1)
@@ -58,7 +57,6 @@ def test_a_missing_journal(idle):
     assert "voter-1" in words
 
 
-@pytest.mark.slow
 def test_a_journal_of_another_voter(idle):
     shutil.rmtree(idle.directory / "voter-1")
     shutil.copytree(idle.directory / "voter-2", idle.directory / "voter-1")
@@ -67,7 +65,6 @@ def test_a_journal_of_another_voter(idle):
     assert "voter 2" in words
 
 
-@pytest.mark.slow
 def test_a_journal_of_another_cluster(idle):
     text = idle.config_path.read_text()
     ours = config_of(idle).cluster_id
@@ -84,7 +81,6 @@ def test_a_journal_of_another_cluster(idle):
     assert "cluster" in words
 
 
-@pytest.mark.slow
 def test_format_never_overwrites(idle):
     before = segment(idle, 1).read_bytes()
     code, words = told([sys.executable, "-m", "trex_paxos.voters", "format", "--id", 1], idle)
@@ -93,7 +89,6 @@ def test_format_never_overwrites(idle):
     assert segment(idle, 1).read_bytes() == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("port", ["peer_port", "client_port", "archive_port"])
 def test_a_port_in_use(idle, port):
     number = getattr(config_of(idle).voter(1), port)
@@ -108,7 +103,6 @@ def test_a_port_in_use(idle, port):
         assert str(number) in words
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["voter", "listener", "client"])
 def test_an_unknown_configuration_key(idle, program, tmp_path):
     text = idle.config_path.read_text()
@@ -134,28 +128,24 @@ def test_an_unknown_configuration_key(idle, program, tmp_path):
     assert "cluster.toml" in words
 
 
-@pytest.mark.slow
 def test_a_voter_that_is_not_in_the_file(idle):
     code, words = run_voter(idle, 9)
     assert code == REFUSED
     assert "1, 2, 3" in words
 
 
-@pytest.mark.slow
 def test_a_cluster_that_is_down(idle):
     code, words = told([TREX, "config", "put", "a", "b", "--deadline", "1"], idle)
     assert code == NO_QUORUM
     assert "voter" in words
 
 
-@pytest.mark.slow
 def test_a_verb_that_does_not_exist(idle):
     code, words = told([TREX, "confg", "put"], idle)
     assert code == USAGE
     assert "confg" in words
 
 
-@pytest.mark.slow
 async def test_a_damaged_journal_and_a_command_over_the_limit(tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         cluster.start_voters()
@@ -180,7 +170,6 @@ async def test_a_damaged_journal_and_a_command_over_the_limit(tmp_path):
             await put(driver, "the others", "go on")
 
 
-@pytest.mark.slow
 async def test_a_journal_formatted_again_counts_nowhere(tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         cluster.start_voters()
@@ -198,7 +187,6 @@ async def test_a_journal_formatted_again_counts_nowhere(tmp_path):
                 await put(driver, "e", "nobody else votes", deadline_s=2)
 
 
-@pytest.mark.slow
 async def test_a_journal_rolled_back_is_refused_by_its_peers(tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         cluster.start_voters()

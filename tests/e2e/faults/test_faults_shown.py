@@ -26,7 +26,6 @@ EXITS = {
 """What the doctor ends with, where it is asked too."""
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_each_fault_is_said_in_time_never_hidden_and_over_when_healed(tmp_path):
     faults = {each.name: each for each in FAULTS}

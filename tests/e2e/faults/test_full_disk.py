@@ -41,7 +41,6 @@ def fill(place, left_bytes):
     return filler
 
 
-@pytest.mark.slow
 async def test_full_disks_refuse_writes_in_words_and_go_on_when_there_is_room(small_disk):
     with LocalCluster(small_disk, 3, journal=JOURNAL) as cluster:
         cluster.start_voters()

@@ -53,7 +53,6 @@ def strace() -> str:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("call", "fault", "when"), FAULTS)
 async def test_a_failed_call_ends_the_voter_in_one_line_and_loses_nothing(
     tmp_path, strace, call, fault, when
@@ -188,7 +187,6 @@ def thin_disk(tmp_path):
         disk.remove()
 
 
-@pytest.mark.slow
 def test_what_a_failed_sync_left_in_memory_is_on_the_disk_before_a_vote_rests_on_it(thin_disk):
     directory = thin_disk.files / "journal"
     format_journal(directory, CLUSTER, VOTER)

@@ -45,7 +45,6 @@ async def test_killed_and_stopped_processes(tmp_path):
     _checked_enough(figures)
 
 
-@pytest.mark.slow
 async def test_voters_that_come_and_go_while_leaders_are_killed(tmp_path):
     with Machines(tmp_path, 3) as machines:
         figures = await run_trial(machines, changes.CHANGES, operations=500)
@@ -59,7 +58,6 @@ async def test_voters_that_come_and_go_while_leaders_are_killed(tmp_path):
     _checked_enough(figures)
 
 
-@pytest.mark.slow
 async def test_a_killed_voter_catches_up_though_all_voters_that_it_knew_are_gone(tmp_path):
     """The worst order of events in the trial above, which chance brings about only rarely."""
     with Machines(tmp_path, 3, listeners=()) as machines:
@@ -76,7 +74,6 @@ async def test_a_killed_voter_catches_up_though_all_voters_that_it_knew_are_gone
     assert [status.voter for status in statuses] == [3, 4, 5]
 
 
-@pytest.mark.slow
 async def test_a_network_that_falls_apart(tmp_path):
     if why := hosts.why_not():
         pytest.skip(why)
@@ -97,7 +94,6 @@ async def test_a_network_that_falls_apart(tmp_path):
     _checked_enough(figures)
 
 
-@pytest.mark.slow
 async def test_a_leader_that_asks_no_quorum_is_found(tmp_path):
     """The trial is tried: planted in real voters, a stale read is found in what clients noted."""
     if why := hosts.why_not():
@@ -110,7 +106,6 @@ async def test_a_leader_that_asks_no_quorum_is_found(tmp_path):
         await run_trial(machines, harms, operations=0)
 
 
-@pytest.mark.slow
 async def test_wall_clocks_that_jump_decide_nothing(tmp_path):
     if why := clock.why_not():
         pytest.skip(why)

@@ -203,7 +203,6 @@ async def _is_whole(cluster: LocalCluster) -> None:
         assert len(await driver.statuses()) == len(cluster.voter_ids)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("units", ["shipped", "first release"])
 def test_after_a_power_cut_all_come_back_without_a_hand(tmp_path, units):
     alone = ("unshare", "--map-root-user", "--mount", "--net")

@@ -13,7 +13,6 @@ from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown
 DEADLINE_S = 3.0
 
 
-@pytest.mark.slow
 async def test_writes_go_on_without_two_of_five_and_wait_for_a_third(tmp_path):
     with LocalCluster(tmp_path) as cluster:
         cluster.start_voters()

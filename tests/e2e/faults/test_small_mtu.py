@@ -22,7 +22,7 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.source.receiver import drop_share
 from trex_paxos.voters.driver.driver import open_driver
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 DEADLINE_S = 90
 SIZES = (900, 1100, 2000, 9000, 64 << 10, 300_000)
 """Values that fill a datagram, need several, go to voters by TCP, and to listeners by catch-up."""

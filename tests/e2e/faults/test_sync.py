@@ -159,7 +159,6 @@ def checked_votes(trace: Path, cluster_id: bytes, opener: PeerOpener) -> Counter
     return votes
 
 
-@pytest.mark.slow
 async def test_every_vote_of_a_real_voter_leaves_after_its_fdatasync_returned(tmp_path):
     strace = shutil.which("strace")
     if strace is None:

@@ -18,7 +18,6 @@ from tests.e2e.harness import MARK, Child, LocalCluster, marked_processes, wait_
 from tests.readme import blocks, run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
 
-pytestmark = pytest.mark.slow
 BIN = Path(sys.executable).parent
 SOON_S = 120.0
 NEEDS = "This part of TRex needs Linux or macOS. On Windows, use WSL 2"

@@ -7,7 +7,6 @@ import shutil
 
 import anyio
 import msgspec
-import pytest
 
 from tests.e2e.harness import Ledger, LocalCluster, all_config, missing, write_for_ever
 from trex_paxos.core.cluster import parse_cluster
@@ -60,7 +59,6 @@ class Changing(LocalCluster):
         return msgspec.msgpack.decode(answer.body, type=Eras)
 
 
-@pytest.mark.slow
 async def test_three_voters_become_five_and_three_others_while_clients_write(tmp_path):
     ledger = Ledger()
     with Changing(tmp_path) as cluster:
@@ -90,7 +88,6 @@ async def test_three_voters_become_five_and_three_others_while_clients_write(tmp
             assert missing(ledger, await all_config(driver)) == {}
 
 
-@pytest.mark.slow
 async def test_a_wiped_voter_is_replaced_though_the_leader_is_killed_in_the_middle(tmp_path):
     ledger = Ledger()
     with Changing(tmp_path) as cluster:

@@ -9,8 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start
 from tests.waiting import until
 from trex_paxos.core.access import Grant
@@ -18,7 +16,6 @@ from trex_paxos.core.access import Grant
 __all__ = ["cluster", "ports"]
 
 
-@pytest.mark.slow
 def test_idle_children_work_after_all_voters_were_exchanged_and_after_a_kill(cluster, ports):
     cluster.start_voters()
     cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))

@@ -50,7 +50,6 @@ def cluster(tmp_path):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_pods_find_each_other_at_new_addresses_and_a_lost_volume_is_replaced(cluster):
     refused = cluster.initialise("trex-1")
     assert refused.returncode == 1 and "has no journal" in refused.stderr
@@ -78,7 +77,6 @@ def test_pods_find_each_other_at_new_addresses_and_a_lost_volume_is_replaced(clu
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
     cluster.install()
     cluster.start(LISTENER)

@@ -21,7 +21,7 @@ from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.driver import Driver
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 DEADLINE_S = 90
 KEY = "k" * KEY_BYTES_MAX
 SIZES = (10, 1200, 4000, 64 << 10, 100_000) * 4
@@ -84,6 +84,7 @@ async def comes_by_stream(driver, source):
     await hear(source, lambda tip: isinstance(tip, StreamTip) and tip.digest.left_out >= slot)
 
 
+@pytest.mark.full
 async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
     tmp_path, older, monkeypatch
 ):
@@ -106,6 +107,7 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
                 monkeypatch.setattr(UpstreamChoice, "take", lambda _: Upstream(0, *relay))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("older_voters", [(), (1,), (1, 2, 3)], ids=("none", "one", "all"))
 @pytest.mark.parametrize(
     "older", [SECOND, pytest.param(THIRD, marks=pytest.mark.long)], indirect=True

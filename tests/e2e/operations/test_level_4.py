@@ -31,7 +31,7 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.store.file import FORMAT_MAX
 from trex_paxos.voters.client import Rejected, TooLarge, connect
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 LARGE = b"\xff" * (3 << 19)
 WRITES = (
     KvGrant(TTL_S_MAX, -7),

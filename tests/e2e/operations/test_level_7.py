@@ -27,9 +27,10 @@ from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import Rejected, connect
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
 
+@pytest.mark.full
 async def test_version_0_2_0_works_beside_this_one_until_the_raise(tmp_path, tmp_path_factory):
     older = environment_of(check_out(THIRD, tmp_path_factory.mktemp("release")))
     with LocalCluster(tmp_path, voters=3) as cluster:

@@ -24,10 +24,11 @@ from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import Rejected, connect
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 SETTING = f"SELECT value, ({FORMAT}) FROM config WHERE key LIKE 'ring/store/%after%' ORDER BY key"
 
 
+@pytest.mark.full
 async def test_version_0_3_0_works_beside_this_one_until_the_raise(tmp_path, tmp_path_factory):
     older = environment_of(check_out(FOURTH, tmp_path_factory.mktemp("release")))
     with LocalCluster(tmp_path, voters=2) as cluster:

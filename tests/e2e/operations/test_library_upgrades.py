@@ -19,7 +19,7 @@ from tests.readme import blocks, run_block
 from tests.releases import FOURTH, ROOT, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 INSTALL, FIRST, SECOND, BACK = (
     line
     for block in blocks("sh", libraries.GUIDE)

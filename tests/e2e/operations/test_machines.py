@@ -14,7 +14,7 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.__main__ import app
 from trex_paxos.voters.storage.machine_file import read_machine
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 OWN_PROGRAM = "your program, which calls `open_voter(voter_id={}, machine=...)`"
 SHOP = """
 from trex_paxos.service import command
@@ -62,6 +62,7 @@ def refuses_plain(cluster, voter, advice=OWN_PROGRAM):
     assert read_machine(cluster.directory / f"voter-{voter}") == ""
 
 
+@pytest.mark.full
 def test_a_cluster_of_the_last_release_learns_its_machine_in_a_rolling_upgrade(tmp_path):
     old = environment_of(check_out(SECOND, tmp_path / "release"))
     with LocalCluster(tmp_path, voters=3) as cluster:

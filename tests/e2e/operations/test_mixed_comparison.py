@@ -15,9 +15,10 @@ from trex_paxos.testing.group import VoterGroup
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.server.startup import open_voter
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
 
+@pytest.mark.full
 async def test_no_alarm_beside_an_older_voter_nor_after_it_starts_from_its_old_files(
     tmp_path, tmp_path_factory, caplog
 ):

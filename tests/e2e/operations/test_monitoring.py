@@ -104,7 +104,6 @@ async def test_the_status_is_where_the_rest_is_served(cluster):
     assert (await web.ask("/readyz")).status == (await web.ask("/v1/members")).status == 200
 
 
-@pytest.mark.slow
 async def test_a_listener_serves_where_the_cluster_file_says_unless_an_option_says_otherwise(
     cluster,
 ):

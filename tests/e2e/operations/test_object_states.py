@@ -21,7 +21,7 @@ from trex_paxos import connect_service, open_driver, open_replica
 from trex_paxos.dashboard.local import LOGS_FOLDER, LocalCluster
 from trex_paxos.testing import set_current
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 SERVICE = f"{Everything.__module__}:Everything"
 VOTERS = (1, 2, 3)
 ALARM = r'.*(?:"level": "ERROR"|"level": "WARNING".*(?:service|snapshot|diverg)|Traceback).*'
@@ -119,6 +119,7 @@ for seed in range(40):
 """
 
 
+@pytest.mark.full
 def test_snapshots_of_version_0_2_0_load_as_they_did(tmp_path):
     path = environment_of(check_out(THIRD, tmp_path))["PYTHONPATH"]
     environment = os.environ | {"PYTHONPATH": f"{path}:{ROOT}"}

@@ -16,15 +16,15 @@ from tests.e2e.harness import (
     start,
     write_for_ever,
 )
-from tests.releases import FIRST, FOURTH, SECOND, THIRD, check_out, environment_of
+from tests.releases import LAST, RELEASES, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.driver.driver import Driver
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
-LONG = [pytest.param(commit, marks=pytest.mark.long) for commit in (THIRD, FOURTH)]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+OLDER = [pytest.param(commit, marks=pytest.mark.full) for commit in RELEASES]
 
 
-@pytest.fixture(params=[FIRST, SECOND, *LONG])
+@pytest.fixture(params=[*OLDER, LAST])
 def earlier(request, tmp_path_factory):
     """The environment that runs the programs of an earlier release."""
     return environment_of(check_out(request.param, tmp_path_factory.mktemp("release")))

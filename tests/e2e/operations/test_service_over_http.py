@@ -21,7 +21,7 @@ from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.voters.driver.driver import open_driver
 
 __all__ = ["earlier", "shops"]
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 ROOMS = 60
 COUNTED = """
 from hotel import Booking, Hotel, Stay, command, query

@@ -272,7 +272,6 @@ def scale_down_and_up_again(cluster):
     cluster.check_keys(last)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)  # some thirty processes start, which takes minutes on a busy machine
 def test_the_store_starts_is_updated_and_scales_as_the_page_says(cluster):
     cluster.carry_out(lines_of("deploy/store"))

@@ -22,7 +22,6 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.health import probes
 
-pytestmark = pytest.mark.slow
 PAGE = ROOT / "docs" / "changing-ring.md"
 KEYS = [f"key-{number}" for number in range(30)]
 

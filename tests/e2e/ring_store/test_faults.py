@@ -186,7 +186,6 @@ def suffer(store, fault):
     print(f"{time.monotonic() - began_s:.1f} s; so far {counts}, and {failed} writes failed")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)  # some forty processes start, which takes minutes on a busy machine
 def test_each_fault_once(tmp_path, request):
     with running_store(tmp_path, request.config.getoption("--seed")) as store:

@@ -134,11 +134,12 @@ def two_rolling_steps(store, folder):
             settle(store)
 
 
+@pytest.mark.full
 @pytest.mark.timeout(600)  # twenty processes start, which takes minutes on a busy machine
 @pytest.mark.parametrize(
     "move",
     [
-        pytest.param(stop_all, marks=pytest.mark.slow),
+        stop_all,
         pytest.param(two_rolling_steps, marks=pytest.mark.long),
     ],
 )

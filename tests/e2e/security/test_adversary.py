@@ -172,7 +172,6 @@ async def line_of(child: Child, pattern: str) -> re.Match[str]:
     return await anyio.to_thread.run_sync(child.wait_for_line, pattern, 40)
 
 
-@pytest.mark.slow
 async def test_who_stole_the_stream_key_has_nothing_applied_and_nobody_unseated(tmp_path):
     names = ["one", "two", "lossy"]
     with LocalCluster(tmp_path, 3) as cluster:
@@ -452,7 +451,6 @@ def heartbeat(cluster: LocalCluster, voter: int, ballot: Ballot, slot: int, chai
     return data
 
 
-@pytest.mark.slow
 async def test_two_voters_tips_that_contradict_stop_a_listener_and_the_evidence_is_kept(tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         cluster.start_voters()

@@ -16,7 +16,7 @@ from tests.e2e.security.ways import method_named
 from tests.etcd.processes import SOON_S, cluster, ports  # noqa: F401
 from trex_paxos.runtime.http.users import read_users
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 PUT, LOGIN = {"key": "aw=="}, {"name": "carol", "password": "first"}
 WITH_SECRET = {
     *("HTTP with password", "HTTP with user's token", "HTTP with --http-token"),

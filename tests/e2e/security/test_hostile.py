@@ -8,8 +8,6 @@ import time
 from contextlib import ExitStack
 from statistics import median
 
-import pytest
-
 from tests.e2e.harness import LocalCluster, config_of, put
 from trex_paxos.core.wire.frames import HEADER_BYTES, Channel, Identity, frame
 from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
@@ -59,7 +57,6 @@ async def dropped(driver) -> dict[int, int]:
     return {voter: sum(status.counters.values()) for voter, status in statuses.items()}
 
 
-@pytest.mark.slow
 async def test_garbage_and_half_open_connections_at_every_port_are_harmless(tmp_path):
     chance = random.Random(7)
     with LocalCluster(tmp_path, 3) as cluster, ExitStack() as held:

@@ -24,7 +24,7 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.client import connect
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 LIMITED = Grant("billing", "writer", ("billing/",), ("shared/",))
 CATCH_UP = CatchupRequest("test", 1)
 FOLLOWS = Grant("node", "writer", ("cache/",), follows=True)
@@ -104,6 +104,7 @@ async def answer_to(port: int, papers: Credentials, request: bytes) -> bytes:
             writer.transport.abort()
 
 
+@pytest.mark.full
 async def test_a_voter_of_the_last_release_accepts_no_such_certificate(tmp_path):
     older = environment_of(check_out(SECOND, tmp_path / "older"))
     old_writer = Grant("old", "writer", ("billing/",))

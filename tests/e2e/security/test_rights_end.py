@@ -32,7 +32,7 @@ from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.users import read_users
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 TABLE = """
                           http  json  grpc
 nothing ends              yyyy  yyyy  yy

@@ -255,7 +255,6 @@ def _is_shut_out(caller: Caller) -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_every_way_against_every_role_and_limit(callers):
     columns, *rows = (line.split() for line in TABLE.splitlines() if line)
     table = {" ".join(row[: -len(columns)]): row[-len(columns) :] for row in rows}

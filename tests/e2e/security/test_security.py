@@ -105,7 +105,6 @@ async def test_each_role_may_do_what_it_is_for_and_is_told_what_it_lacks(three):
         await driver.submit(encode_command(ConfigPut("app/billing/x", "y")))
 
 
-@pytest.mark.slow
 def test_the_command_says_what_is_missing_and_exits_1(three):
     three.authority.issue(Grant("looker", "reader"), three.credentials("looker"), 1)
     done = trex(three, "config", "put", "a", "b", "--deadline", "20", name="looker")
@@ -116,7 +115,6 @@ def test_the_command_says_what_is_missing_and_exits_1(three):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "says"),
     [
@@ -145,7 +143,6 @@ def test_credentials_that_cannot_be_used_are_one_clear_line(three, harm, says):
     shutil.rmtree(place)
 
 
-@pytest.mark.slow
 def test_an_expired_certificate_is_a_clear_error(three, monkeypatch):
     import datetime as dt
 
@@ -162,7 +159,6 @@ def test_an_expired_certificate_is_a_clear_error(three, monkeypatch):
     assert "expired on" in done.stderr and "trex cert issue --role admin late" in done.stderr
 
 
-@pytest.mark.slow
 async def test_credentials_of_another_cluster_are_refused_on_both_sides(three, tmp_path):
     with LocalCluster(tmp_path, 3) as other:
         pass
@@ -377,7 +373,6 @@ class Marks:
         return found
 
 
-@pytest.mark.slow
 async def test_no_payload_is_in_any_log_status_or_error_of_another(tmp_path):
     journal = {"snapshot_slots": 20, "retain_bytes": 0, "segment_bytes": 1 << 16}
     with LocalCluster(tmp_path, 3, timing={"tick_ms": 10}, journal=journal) as cluster:

@@ -15,7 +15,7 @@ from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 
 
 def start_with_limits(cluster, ports, *options):  # noqa: F811

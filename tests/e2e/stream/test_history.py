@@ -22,7 +22,6 @@ pytestmark = pytest.mark.e2e
 DEADLINE_S = 60
 
 
-@pytest.mark.slow
 async def test_killed_while_it_fills_it_lacks_nothing_in_the_end(tmp_path: Path):
     """Its whole tables equal those of a listener that replayed every slot."""
     ledger, draw = Ledger(), random.Random(5)

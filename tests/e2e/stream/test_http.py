@@ -19,7 +19,7 @@ from tests.e2e.harness import kill_all
 from tests.listeners.backbone import free_ports
 from trex_paxos.dashboard.local import Child, LocalCluster
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = pytest.mark.e2e
 NODE = shutil.which("node") or ""
 NGINX = shutil.which("nginx") or ""
 ROOT = Path(__file__).parents[3]

@@ -55,7 +55,6 @@ def test_a_cluster_on_the_ipv6_loopback_address(tmp_path):
         assert addresses(cluster) == [f"[::1]:{port}" for port in ports]
 
 
-@pytest.mark.slow
 def test_a_cluster_of_names_and_addresses_of_both_kinds(tmp_path):
     alone = ("unshare", "--map-root-user", "--mount", "--net")
     tried = subprocess.run(

@@ -33,7 +33,6 @@ def deaf_network() -> Iterator[None]:
         yield
 
 
-@pytest.mark.slow
 def test_the_demo_runs_whole_without_multicast(tmp_path):
     place = tmp_path / "demo"
     command = [TREX, "demo", "--voters", "3", "--members", "2", "--keep", "--dir", place]

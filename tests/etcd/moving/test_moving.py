@@ -34,7 +34,6 @@ from trex_paxos.dashboard.importers.etcd import difference, reading, source, tar
 from trex_paxos.dashboard.local import Child
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed"),
 ]
 

@@ -19,7 +19,6 @@ from trex_paxos.dashboard.local import Child
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.slow,
     pytest.mark.skipif(not shutil.which("etcdctl"), reason="no etcdctl: apt install etcd-client"),
 ]
 SOON_S = 60.0

@@ -18,8 +18,6 @@ from trex_paxos import open_listener, open_voter
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, open_endpoint
 from trex_paxos.voters.driver.driver import open_driver
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 async def test_etcdctl_replays_follows_and_is_told_of_a_compaction():

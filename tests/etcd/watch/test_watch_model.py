@@ -192,7 +192,7 @@ async def history_of(seed, monkeypatch):
 
 @pytest.mark.parametrize(
     "seeds",
-    [pytest.param(20, marks=pytest.mark.slow), pytest.param(1500, marks=pytest.mark.long)],
+    [20, pytest.param(1500, marks=pytest.mark.long)],
 )
 async def test_no_watcher_misses_repeats_or_reorders_an_event(seeds, monkeypatch):
     counts = Counter()

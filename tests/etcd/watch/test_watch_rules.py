@@ -359,7 +359,6 @@ async def lines_of_a_put(at, key):
     return work.lines
 
 
-@pytest.mark.slow
 async def test_watchers_of_other_keys_and_ranges_cost_an_event_nothing(at):
     stream = await at.stream()
     await at.watch(stream, b"k/0000/", range_end=b"k/00000")
@@ -387,7 +386,6 @@ async def test_an_event_is_encoded_once_and_costs_each_watcher_little(at, monkey
     assert (len(sent), len(encoded)) == (1000, 1)
 
 
-@pytest.mark.slow
 async def test_catching_up_leaves_turns_to_others(at):
     for first in range(0, 4000, 1000):
         at.write(KvTxn(then=tuple(KvPut(b"%d" % key, b"") for key in range(first, first + 1000))))

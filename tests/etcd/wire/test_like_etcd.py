@@ -72,7 +72,6 @@ def passed_on(call):
     return handler
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("etcd"), reason="needs etcd")
 async def test_the_gateway_answers_as_that_of_etcd(real):
     await until(real.file.exists)

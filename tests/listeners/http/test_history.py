@@ -28,7 +28,7 @@ from trex_paxos.listeners.http import application, history, queries
 from trex_paxos.runtime.http import server
 
 __all__ = ["backbone"]
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 ODD = "it's {ä}\u2028%"
 
 

@@ -39,7 +39,6 @@ pytestmark = pytest.mark.anyio
 # --- what there is ------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_any_key_is_read_by_its_percent_encoded_name(here):
     keys = (
         "a",
@@ -65,7 +64,6 @@ async def test_any_key_is_read_by_its_percent_encoded_name(here):
         assert listed["entries"][0] == {"key": key, "value": f"of {key}", "slot": slot - 1}
 
 
-@pytest.mark.slow
 async def test_a_value_that_is_no_text_is_there_in_base64_as_the_command_line_shows_it(here):
     slot = await here.add(engine(BytesPut("raw", b"\x89\xff")))
     shown = {"key": "raw", "value": None, "slot": slot, "value_base64": "if8="}
@@ -73,7 +71,6 @@ async def test_a_value_that_is_no_text_is_there_in_base64_as_the_command_line_sh
     assert base64.b64decode("if8=") == b"\x89\xff"
 
 
-@pytest.mark.slow
 async def test_a_prefix_lists_its_keys_in_order_and_no_other(here):
     names = [f"b/{number:04}" for number in range(300)]
     await here.add(put("a", "1"), *(put(name, "v" * 500) for name in names), put("c", "1"))
@@ -208,7 +205,6 @@ async def test_the_tag_star_matches_whatever_exists(here):
     assert (await here.web.ask("/v1/config/b", if_none_match="*")).status == 404
 
 
-@pytest.mark.slow
 async def test_a_blocking_query_is_answered_as_soon_as_something_of_it_changes(here):
     await here.add(put("a", "1"), *(engine(MemberJoin(f"m{number}")) for number in range(5)))
     for path, value, status in (
@@ -236,7 +232,6 @@ async def test_a_blocking_query_is_answered_as_soon_as_something_of_it_changes(h
     assert (await waiting).json["as_of"] == slot
 
 
-@pytest.mark.slow
 async def test_a_blocking_query_ends_unchanged_at_its_deadline(here):
     slot = await here.add(put("a", "1"))
     answer = await here.web.ask(f"/v1/config/a?after={slot}&wait=50ms")
@@ -431,7 +426,6 @@ async def test_when_changes_are_no_longer_kept_a_client_gets_the_whole_state(bac
             assert await stream.changes() == [(slot + 1, "a", "next")]
 
 
-@pytest.mark.slow
 async def test_a_client_goes_on_without_a_gap_after_a_restart_from_a_snapshot(backbone, tmp_path):
     seen = backbone.append(put("a", "1"), put("b", "1"))
     async with (
@@ -476,7 +470,6 @@ async def test_a_change_of_many_keys_is_one_event(here):
 # --- SQL ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_sql_is_answered_by_the_listeners_socket(backbone, tmp_path):
     backbone.append(put("a", "1"))
     credentials = folder(backbone.cluster, "listener")

@@ -90,7 +90,6 @@ def check(port: int) -> None:
     assert sum(asked) > 100
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Do not use the `random` module")  # the listener does, meanwhile
 async def test_each_answer_is_what_the_document_promises(port):
     await anyio.to_thread.run_sync(check, port)

@@ -20,7 +20,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigDelete
 from trex_paxos.listeners import BlockingListener, NoPartitionError, NotReadyError, open_listener
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 NAMES = ("a", "a/b", "é\n'", "free", "odd")
 GROUPS = {
     **group("n", 12),

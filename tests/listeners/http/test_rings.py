@@ -151,7 +151,6 @@ async def test_a_ring_is_waited_for_from_its_creation_to_its_deletion(rings):
     assert (await after(engine(ConfigDelete("ring/new/prefix")))).error == (404, "not_found")
 
 
-@pytest.mark.slow
 async def test_a_limit_on_reading_shows_only_rings_within_it(backbone, tmp_path):  # noqa: F811
     async def status_after(*values):
         tag = f'"{seeing.listener.applied}"'

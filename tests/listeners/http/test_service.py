@@ -180,7 +180,6 @@ def test_a_token_file_that_protects_nothing_is_refused(tmp_path, tokens, mode, s
         Tokens(tmp_path / "none")
 
 
-@pytest.mark.slow
 async def test_elsewhere_a_certificate_of_the_cluster_is_needed(
     backbone, listener, serving, monkeypatch
 ):
@@ -217,7 +216,6 @@ async def test_a_certificate_that_expires_ends_its_streams(backbone, serving, mo
             await stream.reader.read()  # it ends
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_busy", [True, False])
 async def test_a_revocation_ends_streams_and_polls_before_they_show_more(
     backbone, listener, serving, monkeypatch, caplog, is_busy
@@ -261,7 +259,6 @@ async def test_a_removed_token_gets_no_further_change(
             await stream.reader.readuntil(b"secret")
 
 
-@pytest.mark.slow
 async def test_elsewhere_a_token_does_too_and_a_certificate_can_be_ones_own(
     backbone, serving, tmp_path
 ):
@@ -305,7 +302,6 @@ def self_signed(name, key, password=None):
     return (made.sign(key, SHA256()).public_bytes(Encoding.PEM) + private).decode()
 
 
-@pytest.mark.slow
 async def test_a_new_certificate_is_used_whatever_its_key_and_date(
     backbone, serving, tmp_path, monkeypatch
 ):
@@ -403,7 +399,6 @@ async def test_clients_that_go_or_talk_nonsense_are_no_errors(serving, caplog):
     assert [each for each in caplog.records if each.levelno >= logging.WARNING] == []
 
 
-@pytest.mark.slow
 async def test_who_is_too_slow_is_hung_up_on(backbone, listener, serving, monkeypatch):
     await fixed(backbone, listener, put("large", "x" * 900_000))
     monkeypatch.setattr(connection, "IDLE_S", 0.1)
@@ -447,7 +442,6 @@ async def test_for_one_connection_too_many_the_longest_idle_one_goes(serving, mo
 # --- its process --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, tmp_path):
     path = tmp_path / "http"
     web = Web(path)
@@ -482,7 +476,6 @@ async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, 
         assert not path.exists()
 
 
-@pytest.mark.slow
 def test_each_line_that_the_service_logs_is_json_and_names_its_process(tmp_path):
     program = """
 import logging
@@ -553,7 +546,6 @@ class Bound:
         return self.address, 8270
 
 
-@pytest.mark.slow
 async def test_a_port_that_is_taken_is_one_line(backbone, tmp_path):
     file = write_cluster_file(backbone, tmp_path)
     with listening() as taken:

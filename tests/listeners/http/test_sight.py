@@ -33,7 +33,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.listeners.http import app, resources, watch
 
 __all__ = ["backbone"]
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 SEEN = ["app/a", "app/b", "pub/a"]
 HIDDEN = ["a-hidden", "app0-hidden", "hidden", "z-hidden"]
 

@@ -211,7 +211,6 @@ def forked(work):
 
 
 @forks
-@pytest.mark.slow
 @pytest.mark.parametrize("cls", [Pair, SqlPair])
 def test_a_forked_child_follows_with_a_replica_of_its_own(stage_of, cls):
     stage, (fixed, tell) = stage_of(cls), os.pipe()
@@ -246,7 +245,6 @@ def test_a_forked_child_follows_with_a_replica_of_its_own(stage_of, cls):
 
 
 @forks
-@pytest.mark.slow
 def test_a_forked_child_gets_a_listener_but_not_the_iterators_of_its_parent(stage_of):
     stage, name = stage_of(Pair), "é" * (NAME_BYTES_MAX // 2)
     with BlockingListener(*stage.voters.access, name=name) as listener:

@@ -3,7 +3,6 @@
 import logging
 
 import anyio
-import pytest
 
 from tests.listeners.service.stage import SOON_S, Accounts, call, pretended, real_voters
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
@@ -36,7 +35,6 @@ async def heard(voters, listener):
     await listener.wait_applied(slot, SOON_S)  # it learns of it by a heartbeat
 
 
-@pytest.mark.slow
 async def test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot(caplog):
     caplog.set_level(logging.INFO, "trex.listener")
     async with (
@@ -111,7 +109,6 @@ async def test_a_replica_whose_state_cannot_be_compared_says_so(caplog):
         assert replica.ready
 
 
-@pytest.mark.slow
 async def test_a_replica_that_differs_from_real_voters_notices_and_an_equal_one_does_not():
     async with (
         real_voters(Accounts, 3) as cluster,

@@ -72,7 +72,6 @@ async def test_a_replica_starts_from_a_snapshot_and_reads_every_write_after_a_ba
                 replica.local.balance("bob")
 
 
-@pytest.mark.slow
 async def test_a_replica_follows_by_multicast(tmp_path):
     with some_cluster(1) as cluster:
         async with (
@@ -293,7 +292,6 @@ async def test_bad_arguments_are_refused_at_once():
                 pass
 
 
-@pytest.mark.slow
 async def test_a_replica_loads_neither_duckdb_nor_a_voter():
     program = (
         "import sys; from trex_paxos.listeners import open_replica_blocking\n"

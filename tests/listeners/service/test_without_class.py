@@ -21,7 +21,6 @@ from trex_paxos.testing import open_cluster
 CALLS = "SELECT key FROM commits WHERE kind = 'call'"
 
 
-@pytest.mark.slow
 async def test_a_listener_follows_the_metadata_and_names_each_call(tmp_path):
     """It starts from a snapshot, fills its history, and continues from its store."""
     async with real_voters(Accounts) as cluster:
@@ -43,7 +42,6 @@ async def test_a_listener_follows_the_metadata_and_names_each_call(tmp_path):
                     listener.capture()
 
 
-@pytest.mark.slow
 async def test_the_history_begins_at_a_services_snapshot_if_the_log_is_gone(tmp_path):
     async with pretended(Accounts) as voters:
         voters.fix(encode_command(ConfigPut("k", "v")), call(Accounts, "deposit", "ann", 5))
@@ -54,7 +52,6 @@ async def test_the_history_begins_at_a_services_snapshot_if_the_log_is_gone(tmp_
             assert (len(found.rows), listener.state.config["k"].value) == (1, "v")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("by_snapshot", [False, True])
 async def test_no_snapshot_is_captured_after_a_restart_without_voters(tmp_path, by_snapshot):
     async with pretended(Accounts) as voters:
@@ -88,7 +85,6 @@ async def test_it_passes_calls_on_to_a_read_replica_that_reaches_no_archive():
             assert replica.local.balance("ann") == 5
 
 
-@pytest.mark.slow
 async def test_the_dashboard_records_and_replays_it_across_a_jump(tmp_path):
     record = tmp_path / "recording"
     async with (
@@ -132,7 +128,6 @@ async def test_on_a_machine_of_the_users_it_follows_the_log_and_says_that_it_has
             listener.capture()
 
 
-@pytest.mark.slow
 async def test_trex_watch_shows_the_keys_beside_a_service_and_refuses_a_machine_of_the_users():
     def watch(cluster):
         options = ("--since", "0", "--count", "1", "--config", str(cluster.config_path))
@@ -152,7 +147,7 @@ async def test_trex_watch_shows_the_keys_beside_a_service_and_refuses_a_machine_
     assert refused.stderr.startswith(b"trex: There is nothing to watch")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("by_snapshot", [False, True])
 async def test_a_listener_of_the_last_release_stops_with_too_old(tmp_path, by_snapshot):
     program = (

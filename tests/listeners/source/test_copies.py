@@ -80,7 +80,6 @@ def warnings(caplog):
     return [each for each in caplog.records if each.message == "listener.copy.ignored"]
 
 
-@pytest.mark.slow
 async def test_nothing_of_a_copy_reaches_a_listener_and_it_is_named_in_the_log(
     cluster, copy, caplog
 ):
@@ -120,7 +119,6 @@ async def test_who_holds_the_stream_key_cannot_pass_a_copy_off_for_the_cluster(
         assert listener.state.config["key"].value == "real again"
 
 
-@pytest.mark.slow
 async def test_voters_that_have_moved_are_believed_once_one_says_so_at_its_old_address(cluster):
     moved = replace(cluster.cluster, voters=make_cluster().voters)
     cluster.mark = address_mark(moved)  # the listener's file has the addresses of before
@@ -195,7 +193,6 @@ async def test_a_voter_that_has_moved_is_no_copy_and_is_asked_once_the_log_says_
     assert not warnings(caplog)
 
 
-@pytest.mark.slow
 async def test_the_doctor_finds_a_copy_by_asking_the_voter_in_whose_name_it_sends(cluster, copy):
     def found():
         copy.heartbeat()

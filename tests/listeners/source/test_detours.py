@@ -136,7 +136,6 @@ async def test_a_removed_voter_without_news_does_not_hide_that_the_listener_is_l
 # --- lost listeners -------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_with_a_new_cluster_file_and_old_credentials_it_says_so_until_it_gets_new_ones(
     backbone, caplog
 ):
@@ -159,7 +158,6 @@ async def test_with_a_new_cluster_file_and_old_credentials_it_says_so_until_it_g
     assert KEYS_FILE in logged.trex_fields["why"]
 
 
-@pytest.mark.slow
 async def test_lost_listeners_do_not_take_each_other_for_voters(backbone):
     async with following(backbone) as one, following(backbone, name="other") as other:
         replica = one._replica

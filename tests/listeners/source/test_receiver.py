@@ -301,7 +301,6 @@ async def test_what_a_heartbeat_tells_beside_its_tip_is_signed_too(heard):
     assert source.counters["dropped_signature"] == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("genuine_at", [0, 10, 19])
 async def test_a_flood_of_forged_heartbeats_leaves_no_second_without_a_genuine_one(
     heard, genuine_at, monkeypatch

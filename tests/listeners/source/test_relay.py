@@ -222,7 +222,6 @@ async def test_a_few_forgeries_cost_nothing_genuine(backbone, monkeypatch):
     assert trust.may_verify()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("forged", [24, 240, 800])
 async def test_a_burst_before_each_heartbeat_leaves_it_its_chance(backbone, monkeypatch, forged):
     """When a heartbeat comes is no secret. To forge just before each, rather than evenly, hides not
@@ -373,7 +372,6 @@ async def test_a_relay_drops_a_follower_whose_certificate_is_revoked(backbone):
             await open_feed(*place, Follow("one", HELPER + 1))
 
 
-@pytest.mark.slow
 async def test_who_is_nobody_to_be_helped_takes_no_place(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.relay, "CONNECTIONS_MAX", 2)
     monkeypatch.setattr(trex_paxos.listeners.source.relay, "HANDSHAKES_PER_S", 1000)
@@ -416,7 +414,6 @@ class Watched(Counter[str]):
                 await self.changed.wait()
 
 
-@pytest.mark.slow
 async def test_strangers_and_garbage_cost_a_counter(backbone, monkeypatch):
     backbone.append(*workload(random.Random(1), 29))
     counters = Watched()
@@ -466,7 +463,6 @@ async def test_strangers_and_garbage_cost_a_counter(backbone, monkeypatch):
     assert counters["relay_too_slow"] == 1
 
 
-@pytest.mark.slow
 async def test_without_any_archive_one_that_was_away_catches_up_from_another(backbone):
     """All archives are gone and no voter repairs: what the helper holds is all there is."""
     async with backbone.serving(heartbeat_s=0.05), following(backbone, "helper") as helper:
@@ -480,7 +476,6 @@ async def test_without_any_archive_one_that_was_away_catches_up_from_another(bac
         assert late.counters["dropped_unsigned"] == 0
 
 
-@pytest.mark.slow
 async def test_a_gap_is_repaired_by_a_listener_when_voters_are_silent(backbone):
     async with (
         backbone.serving(heartbeat_s=0.05),
@@ -503,7 +498,6 @@ async def test_a_gap_is_repaired_by_a_listener_when_voters_are_silent(backbone):
         assert helper.counters["repair.taken"] > 0
 
 
-@pytest.mark.slow
 async def test_a_listener_that_lies_is_believed_nothing_and_harms_nobody(backbone, monkeypatch):
     """It answers with a forged history, then with nothing but silence: voters are asked next."""
     evil = Backbone(backbone.cluster)
@@ -566,7 +560,6 @@ async def test_a_voter_whose_certificate_was_revoked_is_not_asked(backbone):
             await archives.entries(2, 1)
 
 
-@pytest.mark.slow
 async def test_one_that_does_not_help_says_so_and_listens_nowhere(backbone):
     async with backbone.serving(heartbeat_s=0.05):
         options = replace(QUICK, helps=False)
@@ -581,7 +574,6 @@ async def test_one_that_does_not_help_says_so_and_listens_nowhere(backbone):
             assert report.helps.startswith("127.0.0.1:") and report.instance > VOTER_ID_MAX
 
 
-@pytest.mark.slow
 async def test_one_whose_store_is_of_another_past_stops_and_says_so(backbone, tmp_path):
     """A voter's disk was made anew, with the same cluster file: what is stored never was."""
     async with backbone.serving(heartbeat_s=0.05):

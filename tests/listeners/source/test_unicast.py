@@ -60,7 +60,6 @@ def write(backbone: Carrier, text: str = "") -> int:
 # --- guarantees -----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "test",
     [
@@ -80,7 +79,6 @@ async def test_what_a_listener_guarantees_holds_by_unicast(backbone, tmp_path, t
     await test(*(given[name] for name in inspect.signature(test).parameters))
 
 
-@pytest.mark.slow
 async def test_it_says_who_carries_the_stream_and_voters_hear_its_reports_to_the_last(backbone):
     async with following(backbone) as listener:
         assert listener.status.stream == "catch-up only: looking for somebody to follow"
@@ -92,7 +90,6 @@ async def test_it_says_who_carries_the_stream_and_voters_hear_its_reports_to_the
     await until(backbone, lambda: not backbone.followers)
 
 
-@pytest.mark.slow
 async def test_with_voters_that_carry_nothing_it_lives_by_catch_up(backbone, monkeypatch):
     """As those of an older version, which hang up at a message that they do not know."""
 
@@ -109,7 +106,6 @@ async def test_with_voters_that_carry_nothing_it_lives_by_catch_up(backbone, mon
         assert listener.counters["carried"] == 0
 
 
-@pytest.mark.slow
 async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "SLOW_S", 0.05)
     ask, asked = UnicastSubscriber._ask, []
@@ -127,7 +123,6 @@ async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypa
         await listener.wait_applied(write(backbone), DEADLINE_S)
 
 
-@pytest.mark.slow
 async def test_who_brings_nothing_that_voters_say_is_left_for_another(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "UNFED_S", 0.3)
     monkeypatch.setattr(trex_paxos.listeners.source.upstream, "PAUSE_S", 0.05)
@@ -161,7 +156,6 @@ async def test_the_leader_says_how_large_the_crowd_is(backbone, monkeypatch):
 # --- auto -----------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_multicast_that_stops_is_replaced_and_used_again_when_it_is_back(monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.mode, "STEADY_S", 0.3)
     async with carrying(mode="auto") as backbone, following(backbone) as listener:
@@ -187,7 +181,6 @@ async def test_multicast_that_stops_is_replaced_and_used_again_when_it_is_back(m
         assert listener.counters["dropped_replay"] <= 2, "but for the last it knew that both come"
 
 
-@pytest.mark.slow
 async def test_a_listener_whose_multicast_is_not_heard_reports_by_unicast(monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.echo, "REPORTS_MIN", 1)
     monkeypatch.setattr(trex_paxos.listeners.source.echo, "UNHEARD_S", 0)
@@ -249,7 +242,6 @@ async def tree(monkeypatch):
         yield made
 
 
-@pytest.mark.slow
 async def test_who_finds_no_room_at_a_voter_follows_a_listener_and_a_dead_relay_is_replaced(tree):
     changes = {name: each.changes(since=0, progress=True) for name, each in tree.listeners.items()}
     relays = {source_of(each).instance: name for name, each in tree.listeners.items()}
@@ -270,7 +262,6 @@ async def test_who_finds_no_room_at_a_voter_follows_a_listener_and_a_dead_relay_
         assert slots == list(range(2, last + 1)), name
 
 
-@pytest.mark.slow
 async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.receiver, "CARRIED_MAX", 10)
     relays = {source_of(each).instance: name for name, each in tree.listeners.items()}
@@ -305,7 +296,6 @@ async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
     await held.wait_applied(last, DEADLINE_S)
 
 
-@pytest.mark.slow
 async def test_in_a_crowd_a_listener_gets_what_it_missed_from_the_relay_that_it_follows(
     tree, monkeypatch
 ):

@@ -145,7 +145,6 @@ async def crossed(backbone: Changing, listener, *voters: int) -> None:
 # --- following ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_it_follows_through_the_replacement_of_every_voter(backbone):
     backbone.down = {2, 3}  # of the voters in its files one lives
     async with following(backbone) as listener:
@@ -165,7 +164,6 @@ async def test_it_follows_through_the_replacement_of_every_voter(backbone):
         assert listener._replica._learning.config.voters == (4, 5, 6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leader", [1, 4], ids=["an old voter is heard", "only a new one is"])
 async def test_a_gap_over_the_change_is_closed_by_the_old_voter_that_lives(backbone, leader):
     backbone.down = {2, 3}
@@ -205,7 +203,6 @@ async def test_what_an_unknown_voter_signed_waits_until_another_proves_it(tmp_pa
     backbone.close()
 
 
-@pytest.mark.slow
 async def test_another_listener_leads_it_over_the_change_when_no_old_voter_lives(
     backbone, monkeypatch
 ):
@@ -232,7 +229,6 @@ async def test_another_listener_leads_it_over_the_change_when_no_old_voter_lives
         assert listener._replica._learning.config.voters == (4, 5, 6)
 
 
-@pytest.mark.slow
 async def test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key(backbone):
     async with following(backbone) as listener:
         await listener.wait_ready(DEADLINE_S)
@@ -265,7 +261,6 @@ async def test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key(back
         assert (believed(old), believed(new)) == (False, False)
 
 
-@pytest.mark.slow
 async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_path):
     async with following(backbone, directory=tmp_path / "one") as listener:
         await listener.wait_ready(DEADLINE_S)
@@ -290,7 +285,6 @@ async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_pa
         assert answer.rows == ((1,), (2,), (3,))
 
 
-@pytest.mark.slow
 async def test_a_new_voter_with_another_cluster_file_is_no_copy(backbone):
     async with following(backbone) as listener:
         await listener.wait_ready(DEADLINE_S)
@@ -305,7 +299,6 @@ async def test_a_new_voter_with_another_cluster_file_is_no_copy(backbone):
         assert listener.counters["catchups"] == catchups
 
 
-@pytest.mark.slow
 async def test_who_begins_with_the_files_of_today_reads_of_times_when_others_voted(backbone):
     for voters in ((1, 2, 4), (1, 2, 3), (4, 5, 6)):
         backbone.fill(backbone.change(*voters) - 1)
@@ -321,7 +314,6 @@ async def test_who_begins_with_the_files_of_today_reads_of_times_when_others_vot
         assert listener._replica._learning.config.voters == (4, 5, 6)
 
 
-@pytest.mark.slow
 async def test_it_asks_at_the_address_in_its_file_when_the_one_in_the_log_is_wrong(backbone):
     async with following(backbone) as listener:
         await listener.wait_ready(DEADLINE_S)
@@ -373,7 +365,6 @@ async def test_a_capture_is_a_voters_snapshot_before_in_and_after_a_change(backb
         assert listener.capture() == voters[first + 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("behind", [-1, 0, WINDOW - 1, WINDOW, WINDOW + 1])
 async def test_a_jump_brings_the_voters_of_then(backbone, tmp_path, behind):
     """To a snapshot so many slots behind the change."""
@@ -410,7 +401,6 @@ anyio.run(main)
 """
 
 
-@pytest.mark.slow
 async def test_killed_between_change_and_border_it_finds_the_new_voters_alone(tmp_path):
     backbone = Changing(tmp_path)
     async with backbone.serving(heartbeat_s=0.03):
@@ -444,7 +434,6 @@ async def test_killed_between_change_and_border_it_finds_the_new_voters_alone(tm
     backbone.close()
 
 
-@pytest.mark.slow
 async def test_who_was_removed_stays_so_after_a_restart(backbone, tmp_path):
     """Also one that its files name, and that no election and no snapshot did."""
     wide = replace(backbone.old, voters=backbone.cluster.voters[:4])
@@ -485,7 +474,6 @@ FOUR = Seat(4, 44, b"4" * 32, "host4", 41, 42, 43)
 WHO = "SELECT id, host, first_slot, last_slot FROM voters ORDER BY first_slot, id"
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_soon")
 def test_the_table_of_voters_says_who_votes_and_who_did(tmp_path):
     path = tmp_path / "store.duckdb"
@@ -528,7 +516,6 @@ def test_the_table_of_voters_says_who_votes_and_who_did(tmp_path):
     store.close()
 
 
-@pytest.mark.slow
 def test_before_the_first_change_addresses_are_those_of_todays_file(tmp_path):
     path = tmp_path / "store.duckdb"
     log, store = Log(), Store.open(path, CLUSTER_ID, "one", voters=FILES)
@@ -566,7 +553,6 @@ def content(connection: duckdb.DuckDBPyConnection) -> dict[str, list]:
     }
 
 
-@pytest.mark.slow
 def test_a_store_of_format_1_is_taken_whole_and_gets_the_table(old):
     with duckdb.connect(old) as connection:
         before = content(connection)
@@ -583,7 +569,6 @@ def test_a_store_of_format_1_is_taken_whole_and_gets_the_table(old):
         assert connection.execute("SELECT format FROM internal.identity").fetchall() == [(1,)]
 
 
-@pytest.mark.slow
 def test_a_store_of_format_1_is_read_while_its_disk_is_full_and_upgraded_later(old):
     log = Log()
     with full_disk():

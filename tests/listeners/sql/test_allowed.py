@@ -156,7 +156,6 @@ PLACES = (
 UPDATE = "WITH x AS (UPDATE store.main.config SET value = ''wrong'' RETURNING key) FROM x"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [

@@ -71,7 +71,6 @@ def contents(store: Store) -> list:
 # --- one query ---------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_select_says_which_slot_it_is_at(store):
     result = run(store, "SELECT id, attributes FROM members ORDER BY id LIMIT 1;")
     assert result == QueryResult(
@@ -97,7 +96,6 @@ with Store.open(Path(sys.argv[1]), CLUSTER_ID, "one").connect() as connection:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York"])
 def test_now_and_today_are_utc_on_any_machine(tmp_path, zone):
     """As the times in the tables are: nothing of the last hour is missed, or too much."""
@@ -141,7 +139,6 @@ WRITES = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sql", WRITES)
 def test_nothing_is_written(store, sql):
     before = contents(store)
@@ -182,7 +179,6 @@ def outside(tmp_path) -> tuple[str, ...]:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(23))
 def test_nothing_outside_is_reached(store, tmp_path, number):
     sql = outside(tmp_path)[number]
@@ -221,7 +217,6 @@ def test_settings_stay(store, sql):
         connection.execute("SET enable_external_access = true")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql", ["", " ", ";", "-- nothing", "SELECT 1; SELECT 2", "EXPLAIN SELECT 1"]
 )
@@ -252,7 +247,6 @@ def test_a_query_text_over_the_limit(store):
         run(store, "SELECT '" + "x" * SQL_BYTES_MAX + "'")
 
 
-@pytest.mark.slow
 def test_a_huge_result_is_cut_off_while_it_is_made(store):
     with pytest.raises(SqlTooLargeError, match="more than 1000 rows; add a LIMIT"):
         run(store, "FROM range(1e9::BIGINT)", rows_max=1000)
@@ -263,7 +257,6 @@ def test_a_huge_result_is_cut_off_while_it_is_made(store):
     assert len(run(store, "FROM range(1000)", rows_max=1000).rows) == 1000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -328,14 +321,12 @@ def contained(tmp_path, margin_mb: int, bombs: tuple[str, ...]) -> list[str]:
     return done.stdout.splitlines()
 
 
-@pytest.mark.slow
 def test_one_vast_value_fails_alone_in_a_contained_process(tmp_path):
     bombs = ("SELECT repeat('x', 4_000_000_000)", "SELECT len(range(1_000_000_000))")
     *told, rows, _ = contained(tmp_path, 512, bombs)
     assert (told, rows) == (["SqlMemoryError"] * 2, "((3,),)")
 
 
-@pytest.mark.slow
 def test_queries_that_wanted_much_leave_address_space_to_others(tmp_path):
     """What DuckDB's allocator once mapped it keeps, unless told otherwise: after a few such queries
     none was left to start a thread with."""
@@ -351,7 +342,6 @@ def test_queries_that_wanted_much_leave_address_space_to_others(tmp_path):
     assert int(kept.split()[1]) < 512
 
 
-@pytest.mark.slow
 def test_a_query_sees_one_stored_slot_whole_while_the_store_goes_on(store):
     feed = Feed()
     feed.start()
@@ -386,7 +376,6 @@ def test_a_query_sees_one_stored_slot_whole_while_the_store_goes_on(store):
 # --- queries beside the store -------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_an_endless_query_ends_at_its_deadline_and_holds_up_nobody(store):
     queries = Queries(store.connect)
     feed = Feed()
@@ -425,7 +414,6 @@ async def drained(queries: Queries) -> None:
     assert queries.running == 0
 
 
-@pytest.mark.slow
 async def test_a_query_in_one_long_call_is_given_up_at_its_deadline(store):
     queries = Queries(store.connect)
     with anyio.fail_after(NAP_S):
@@ -461,7 +449,6 @@ async def test_places_are_limited_and_given_back(store):
     assert (await queries.run("SELECT 1")).rows == ((1,),)
 
 
-@pytest.mark.slow
 async def test_a_store_that_lacks_memory_interrupts_queries_and_goes_on(store, monkeypatch):
     queries = Queries(store.connect)
     store.relieve = queries.relieve
@@ -495,7 +482,6 @@ async def test_a_store_that_lacks_memory_interrupts_queries_and_goes_on(store, m
     assert store.slot == 7
 
 
-@pytest.mark.slow
 async def test_the_store_goes_on_beside_queries_that_take_all_memory(tmp_path):
     store = Store.open(tmp_path / "small.duckdb", CLUSTER_ID, "one", memory_bytes=48 << 20)
     queries = Queries(store.connect)
@@ -526,7 +512,6 @@ async def test_the_store_goes_on_beside_queries_that_take_all_memory(tmp_path):
     store.close()
 
 
-@pytest.mark.slow
 async def test_no_query_begins_where_one_more_could_take_what_the_loop_needs(store, monkeypatch):
     queries = Queries(store.connect, queries_max=2)
     bound = (
@@ -559,7 +544,6 @@ async def test_no_query_begins_where_one_more_could_take_what_the_loop_needs(sto
     await queries.close()
 
 
-@pytest.mark.slow
 async def test_a_query_that_cannot_even_say_why_is_told_of_memory(store, monkeypatch):
     def run(running):
         trex_paxos.listeners.sql.queries.tell(
@@ -587,7 +571,6 @@ async def test_a_lack_of_memory_is_an_answer_and_the_next_one_may_have_it(tmp_pa
         assert (await query_socket_async(service.path, "little")).rows == ((1,),)
 
 
-@pytest.mark.slow
 async def test_closing_interrupts_and_refuses(store):
     queries = Queries(store.connect)
 
@@ -605,13 +588,11 @@ async def test_closing_interrupts_and_refuses(store):
         await queries.run("SELECT 1")
 
 
-@pytest.mark.slow
 async def test_the_lag_is_told_from_the_newest_tip(store):
     assert (await Queries(store.connect).run("SELECT 1")).lag == 2
     assert (await Queries(store.connect, tip=lambda: 16).run("SELECT 1")).lag == 10
 
 
-@pytest.mark.slow
 def test_a_program_ends_while_a_query_runs(tmp_path):
     code = (
         "import sys, anyio\nfrom pathlib import Path\n"
@@ -671,7 +652,6 @@ async def service(store, tmp_path):
     await queries.close()
 
 
-@pytest.mark.slow
 async def test_a_client_gets_columns_rows_slot_and_lag(service):
     sql = (
         "SELECT id, updated_slot, attributes, [1, NULL], {'a': 1.5}, DATE '2024-02-29',"
@@ -694,7 +674,6 @@ async def test_a_client_gets_columns_rows_slot_and_lag(service):
     assert service.counters == Counter(sql_requests=2)
 
 
-@pytest.mark.slow
 async def test_errors_come_back_as_what_they_are(service):
     for sql, error in (
         ("DELETE FROM members", SqlRefusedError),
@@ -710,7 +689,6 @@ async def test_errors_come_back_as_what_they_are(service):
     assert service.counters == Counter(sql_requests=4, sql_failures=4)
 
 
-@pytest.mark.slow
 async def test_a_large_result_arrives_whole(service):
     result = await query_socket_async(
         service.path, "SELECT range, repeat('x', 90) FROM range(150_000)"
@@ -719,7 +697,6 @@ async def test_a_large_result_arrives_whole(service):
     assert result.rows[-1] == (149_999, "x" * 90)
 
 
-@pytest.mark.slow
 async def test_the_socket_is_its_owners_only(service):
     assert service.path.stat().st_mode & 0o777 == 0o600
     assert service.path.parent.stat().st_mode & 0o777 == 0o700
@@ -778,7 +755,6 @@ async def test_the_file_goes_with_the_service(tmp_path):
             await query_socket_async(again.path, "hello")
 
 
-@pytest.mark.slow
 async def test_a_socket_that_disappears_is_made_again(service, monkeypatch):
     monkeypatch.setattr("trex_paxos.listeners.sql.unix_socket.SOCKET_AGAIN_S", 0.01)
     service.path.unlink()
@@ -840,7 +816,6 @@ async def test_garbage_is_counted_and_harmless(service):
     assert (await query_socket_async(service.path, "SELECT 1")).rows == ((1,),)
 
 
-@pytest.mark.slow
 async def test_half_open_clients_time_out_and_are_counted(service, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.sql.unix_socket, "REQUEST_S", 0.05)
     monkeypatch.setattr(trex_paxos.listeners.sql.unix_socket, "IDLE_S", 0.05)
@@ -854,7 +829,6 @@ async def test_half_open_clients_time_out_and_are_counted(service, monkeypatch):
             assert service.counters == Counter(counted)
 
 
-@pytest.mark.slow
 async def test_connections_are_limited(service):
     streams = [await anyio.connect_unix(service.path) for _ in range(CONNECTIONS_MAX)]
     try:

@@ -241,7 +241,6 @@ async def prey(backbone, tmp_path):
         yield Prey(backbone, process, tmp_path)
 
 
-@pytest.mark.slow
 async def test_nothing_outside_is_reached(prey, tmp_path):
     file = tmp_path / "secret.csv"
     file.write_text("a,b\nMARKER-OUTSIDE,2\n")
@@ -254,7 +253,6 @@ async def test_nothing_outside_is_reached(prey, tmp_path):
     assert after == before
 
 
-@pytest.mark.slow
 async def test_nothing_is_written_and_no_setting_changes(prey):
     tables = "SELECT * FROM duckdb_tables() ORDER BY ALL"
     settings = "SELECT name, value FROM duckdb_settings() ORDER BY name"
@@ -270,7 +268,6 @@ async def test_nothing_is_written_and_no_setting_changes(prey):
     await prey.goes_on()
 
 
-@pytest.mark.slow
 async def test_every_bomb_ends_and_the_listener_goes_on(prey):
     for sql, named in BOMBS:
         await prey.attack(sql, named)
@@ -281,7 +278,6 @@ async def test_every_bomb_ends_and_the_listener_goes_on(prey):
     assert prey.peak_mb() < 3000
 
 
-@pytest.mark.slow
 async def test_bombs_at_once(prey):
     """All places are taken by bombs: others are told so or wait, and following needs no place."""
     bombs = [sql for sql, named in BOMBS if named is LARGE][:12]
@@ -303,7 +299,6 @@ async def test_bombs_at_once(prey):
     print(f"at most {prey.peak_mb()} MB of memory")
 
 
-@pytest.mark.slow
 async def test_clients_that_misbehave(prey):
     """More than there is room for, half requests, garbage, no reading, going in mid answer."""
     large = _framed(Request("SELECT repeat('x', 1000) FROM range(25_000)"))
@@ -349,7 +344,6 @@ async def test_clients_that_misbehave(prey):
                 assert prey.process.returncode is None
 
 
-@pytest.mark.slow
 async def test_a_deadline_beyond_all_bounds_is_cut(prey):
     """Of waiting for a slot too: a client may not hold a connection for a century."""
     for deadline_ms in (-(1 << 62), -1, 0, 1):
@@ -482,7 +476,6 @@ async def test_a_slow_reader_is_dropped_and_counted(tmp_path, monkeypatch):
         assert (await query_socket_async(service.path, "SELECT 1")).rows
 
 
-@pytest.mark.slow
 async def test_a_client_that_goes_in_mid_answer_harms_nobody(tmp_path):
     async def answer(_request: Request) -> QueryResult:
         return QueryResult(("x",), ("VARCHAR",), (("x" * RESULT_BYTES_MAX,),), 1, 0)

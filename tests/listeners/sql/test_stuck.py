@@ -201,7 +201,6 @@ module.exit_if_stuck(7)
 """
 
 
-@pytest.mark.slow
 def test_a_store_is_written_read_and_closed_beside_a_stuck_function(tmp_path):
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(tmp_path / "store.duckdb")],

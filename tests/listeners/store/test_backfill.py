@@ -170,7 +170,6 @@ async def filling(store: Store, log: Log, **options):
         storing.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", [1, 4])
 async def test_a_jump_leaves_nothing_out_in_the_end(tmp_path, level):
     log = Log()
@@ -191,7 +190,6 @@ async def test_a_jump_leaves_nothing_out_in_the_end(tmp_path, level):
     store.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
     """Ended again and again while it fills, jumps and new slots in between, its file lost at times:
@@ -229,7 +227,6 @@ async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
     store.close()
 
 
-@pytest.mark.slow
 async def test_where_no_log_reaches_back_history_begins_at_the_oldest_snapshot(tmp_path):
     """And what was there before the gap goes, so that there is no hole."""
     log = Log()
@@ -275,7 +272,6 @@ async def test_another_voters_log_may_reach_back_further(tmp_path):
     store.close()
 
 
-@pytest.mark.slow
 async def test_archives_that_cannot_help_are_asked_again(tmp_path, monkeypatch):
     monkeypatch.setattr(backfill, "PAUSE_S", 0.001)
     log = Log()
@@ -298,7 +294,6 @@ async def test_archives_that_cannot_help_are_asked_again(tmp_path, monkeypatch):
     store.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("snapshot", "asked"), [(100, [1, 101]), (400, [1, 1])])
 async def test_only_as_many_slots_as_wanted_are_kept(tmp_path, monkeypatch, snapshot, asked):
     """A snapshot before them saves the way there, a later one does not help."""
@@ -327,7 +322,6 @@ async def test_only_as_many_slots_as_wanted_are_kept(tmp_path, monkeypatch, snap
     store.close()
 
 
-@pytest.mark.slow
 def test_none_of_them_are_kept_if_none_are_wanted(tmp_path):
     log = Log()
     store = open_store(tmp_path)
@@ -345,7 +339,6 @@ def test_none_of_them_are_kept_if_none_are_wanted(tmp_path):
     store.close()
 
 
-@pytest.mark.slow
 def test_who_does_not_fill_begins_after_what_is_missing(tmp_path):
     """As versions of before did; those refuse the file meanwhile."""
     log = Log()
@@ -366,7 +359,6 @@ def test_who_does_not_fill_begins_after_what_is_missing(tmp_path):
     store.close()
 
 
-@pytest.mark.slow
 async def test_a_file_of_a_later_slot_is_of_no_use(tmp_path):
     """As after the store was put back from a copy: nothing may be left out between the two."""
     log = Log()
@@ -382,7 +374,6 @@ async def test_a_file_of_a_later_slot_is_of_no_use(tmp_path):
     store.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kept", "filled"), [(20, None), (5, 100)])
 def test_what_was_stored_meanwhile_is_added_if_it_is_still_at_hand(
     tmp_path, monkeypatch, kept, filled
@@ -403,7 +394,6 @@ def test_what_was_stored_meanwhile_is_added_if_it_is_still_at_hand(
     store.close()
 
 
-@pytest.mark.slow
 def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, monkeypatch):
     log = Log()
     store = open_store(tmp_path, fills=True)
@@ -421,7 +411,6 @@ def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, m
     store.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("waited", [True, False])
 async def test_only_for_a_query_that_waits_it_fetches_while_it_stores(
     tmp_path, monkeypatch, waited
@@ -442,7 +431,6 @@ async def test_only_for_a_query_that_waits_it_fetches_while_it_stores(
     store.close()
 
 
-@pytest.mark.slow
 async def test_nothing_is_fetched_beyond_the_part_that_completes_history(tmp_path, monkeypatch):
     """An answer might come after the next jump, and be a snapshot that discards what is there."""
     monkeypatch.setattr(backfill, "FILL_SLOTS", 10)

@@ -66,7 +66,6 @@ def following(voters: Voters, name: str = "one", history: int | str = "all", **a
     return open_listener(voters.cluster, credentials, name=name, options=options, **arguments)
 
 
-@pytest.mark.slow
 async def test_the_state_can_be_asked_at_once_and_history_once_it_is_filled(voters, tmp_path):
     async with following(voters, directory=tmp_path) as one:
         await one.wait_ready(DEADLINE_S)
@@ -94,7 +93,6 @@ async def test_the_state_can_be_asked_at_once_and_history_once_it_is_filled(vote
         assert one.status.filled is None
 
 
-@pytest.mark.slow
 async def test_without_a_store_or_history_nothing_is_filled(voters, tmp_path):
     voters.tells_history = True
     async with (
@@ -111,7 +109,6 @@ async def test_without_a_store_or_history_nothing_is_filled(voters, tmp_path):
         assert held.rows == ((0, voters.tip),)
 
 
-@pytest.mark.slow
 async def test_who_is_far_behind_skips_and_keeps_its_history(voters, tmp_path, monkeypatch):
     monkeypatch.setattr(replica, "SKIPPED_SLOTS", 200)
     voters.tells_history = True

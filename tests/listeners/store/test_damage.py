@@ -21,7 +21,6 @@ from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import FORMAT_MAX, StoreError
 from trex_paxos.listeners.store.load import Stored
 
-pytestmark = pytest.mark.slow
 open_store = partial(Store.open, cluster_id=CLUSTER_ID, name="one", replaces_damaged=True)
 FILE, LOG = "store.duckdb", "store.duckdb.wal"
 CHECKPOINT, LAST = 10, 40

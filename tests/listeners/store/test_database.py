@@ -98,7 +98,6 @@ def assert_holds(store: Store, feed: Feed) -> None:
     again.close()
 
 
-@pytest.mark.slow
 def test_a_new_store_is_at_slot_0_and_loads_nothing(path):
     store = open_store(path)
     assert (store.slot, store.history_from_slot, store.load()) == (0, 1, None)
@@ -107,7 +106,6 @@ def test_a_new_store_is_at_slot_0_and_loads_nothing(path):
     assert reopened(store).load() is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_any_batches_of_anything_are_stored_exactly(path, seed):
     feed = Feed(seed)
@@ -190,7 +188,6 @@ def test_commits_holds_every_slot_with_its_kind(path):
     assert rows(store, "SELECT count(*) FROM history") == [(1,)]  # the second join was rejected
 
 
-@pytest.mark.slow
 def test_only_changed_ranges_are_written(path):
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
@@ -225,7 +222,6 @@ def test_a_batch_without_slots_notes_the_tip(path):
     assert rows(store, "SELECT applied, stored, tip, lag FROM listener") == [(5, 2, 9, 7)]
 
 
-@pytest.mark.slow
 def test_an_expired_session_leaves_the_store(path, monkeypatch):
     monkeypatch.setattr("trex_paxos.core.sessions.SESSIONS_MAX", 3)
     feed, store = Feed(), open_store(path)
@@ -236,7 +232,6 @@ def test_an_expired_session_leaves_the_store(path, monkeypatch):
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 def test_reset_replaces_everything_and_history_claims_nothing_below(path):
     feed, store = Feed(1), open_store(path)
     store.write(feed.batch([*feed.start(), *(feed.some() for _ in range(50))]))
@@ -258,7 +253,6 @@ def test_reset_replaces_everything_and_history_claims_nothing_below(path):
         again.reset(252, feed.chain, GENESIS, feed.sessions, feed.metadata)
 
 
-@pytest.mark.slow
 def test_a_failed_transaction_leaves_all_as_it_was(path, monkeypatch):
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
@@ -332,7 +326,6 @@ def test_a_transaction_that_lacks_memory_is_tried_again_after_relief(path, monke
     assert store.slot == 3
 
 
-@pytest.mark.slow
 def test_a_commit_that_failed_but_is_in_the_file_is_not_written_twice(path, monkeypatch):
     feed, store = Feed(), open_store(path)
     inner = store._file.transact
@@ -352,7 +345,6 @@ def test_a_commit_that_failed_but_is_in_the_file_is_not_written_twice(path, monk
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 def test_what_a_failed_transaction_left_in_memory_is_not_believed(path, monkeypatch):
     """Seen with DuckDB 2.0: rows of a commit that lacked memory stayed, and the retry doubled
     them."""
@@ -381,7 +373,6 @@ def test_what_a_failed_transaction_left_in_memory_is_not_believed(path, monkeypa
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 def test_what_does_not_fit_the_memory_limit_fails_clearly_and_changes_nothing(path):
     feed = Feed()
     store = Store.open(path, CLUSTER_ID, "one", memory_bytes=24 << 20)
@@ -398,7 +389,6 @@ def test_what_does_not_fit_the_memory_limit_fails_clearly_and_changes_nothing(pa
     assert_holds(again, feed)
 
 
-@pytest.mark.slow
 def test_history_far_larger_than_the_memory_limit_is_no_trouble(path):
     feed = Feed(1)
     store = Store.open(path, CLUSTER_ID, "one", memory_bytes=96 << 20)
@@ -416,7 +406,6 @@ def test_history_far_larger_than_the_memory_limit_is_no_trouble(path):
 # --- a disk that refuses ------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_full_disk_refuses_a_batch_and_takes_it_later(path):
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
@@ -449,7 +438,6 @@ def without_a_checkpoint(store, monkeypatch):
     monkeypatch.setattr(store._file, "transact", transact)
 
 
-@pytest.mark.slow
 def test_a_commit_whose_checkpoint_found_no_room_is_stored_and_reported(path, monkeypatch):
     feed, store = Feed(), open_store(path)
     without_a_checkpoint(store, monkeypatch)
@@ -460,7 +448,6 @@ def test_a_commit_whose_checkpoint_found_no_room_is_stored_and_reported(path, mo
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 async def test_a_writer_whose_checkpoint_found_no_room_waits_for_room(path, monkeypatch, caplog):
     """It does not open the file again with each transaction: that would interrupt every query."""
     caplog.set_level("INFO", "trex.listener")
@@ -482,7 +469,6 @@ async def test_a_writer_whose_checkpoint_found_no_room_waits_for_room(path, monk
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 def test_a_store_can_be_opened_on_a_full_disk(path):
     feed = Feed()
     with full_disk():
@@ -523,7 +509,6 @@ async def stored_again(writer: StoreWriter, slot: int) -> None:
         await writer.wait_stored(slot)
 
 
-@pytest.mark.slow
 async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monkeypatch, caplog):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "RETRY_S", 0.01)
     caplog.set_level("INFO", "trex.listener")
@@ -551,7 +536,6 @@ async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monke
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 async def test_a_backlog_over_its_limit_becomes_one_snapshot(path, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "RETRY_S", 0.01)
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "PENDING_SLOTS_MAX", 50)
@@ -644,7 +628,6 @@ def test_a_store_of_a_newer_duckdb_is_not_called_damaged(path, monkeypatch):
         open_store(path)
 
 
-@pytest.mark.slow
 def test_a_store_of_another_cluster_or_listener_or_a_newer_format_is_refused(path):
     open_store(path).close()
     with pytest.raises(StoreError, match=f"belongs to cluster {CLUSTER_ID.hex()}, not to 78787"):
@@ -660,7 +643,6 @@ def test_a_store_of_another_cluster_or_listener_or_a_newer_format_is_refused(pat
         open_store(path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("jumps", [False, True])
 def test_the_first_release_reads_a_store_until_the_feature_level_is_raised(path, jumps):
     feed, store = Feed(), open_store(path)
@@ -679,7 +661,6 @@ def test_the_first_release_reads_a_store_until_the_feature_level_is_raised(path,
     assert_holds(again, feed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("jumps", [False, True])
 @pytest.mark.parametrize("before", [1, 2])
 def test_the_column_for_bytes_comes_with_level_3(path, before, jumps):
@@ -725,7 +706,6 @@ def test_the_column_for_bytes_comes_with_level_3(path, before, jumps):
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 def test_a_foreign_or_damaged_file_is_refused_with_what_to_do(path):
     with duckdb.connect(path) as connection:
         connection.execute("CREATE TABLE theirs (a INTEGER)")
@@ -760,7 +740,6 @@ def test_a_log_left_by_a_file_that_was_moved_away_is_not_replayed(path):
     assert open_store(path).slot == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("read", [False, True])
 def test_a_store_in_use_is_refused(path, read):
     store = open_store(path)
@@ -810,7 +789,6 @@ while True:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 def test_kill_9_at_any_moment_keeps_whole_transactions(path):
     stored = 0
@@ -849,7 +827,6 @@ def test_kill_9_at_any_moment_keeps_whole_transactions(path):
 # --- behind a listener -------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_batches_grow_with_the_backlog(path, monkeypatch):
     feed, store = Feed(), open_store(path)
     sizes = []
@@ -876,7 +853,6 @@ async def test_batches_grow_with_the_backlog(path, monkeypatch):
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 async def test_batches_are_bounded_in_slots_and_bytes(path, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "BATCH_SLOTS_MAX", 10)
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "BATCH_BYTES_MAX", 50_000)
@@ -898,7 +874,6 @@ async def test_batches_are_bounded_in_slots_and_bytes(path, monkeypatch):
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 async def test_a_listener_far_ahead_of_its_store_is_told_to_wait(path, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "PENDING_SLOTS_MAX", 5)
     feed, store = Feed(), open_store(path)
@@ -914,7 +889,6 @@ async def test_a_listener_far_ahead_of_its_store_is_told_to_wait(path, monkeypat
         tasks.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_small_transactions_rest_but_not_while_somebody_waits(path, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "REST_RATIO", 1e9)
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "REST_S_MAX", 3600.0)
@@ -941,7 +915,6 @@ async def test_small_transactions_rest_but_not_while_somebody_waits(path, monkey
         tasks.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_a_tip_alone_is_noted_once(path, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "NOTE_S", 0.0)
     feed, store = Feed(), open_store(path)
@@ -963,7 +936,6 @@ async def test_a_tip_alone_is_noted_once(path, monkeypatch):
     assert rows(store, "SELECT stored, tip, lag FROM listener") == [(3, 7, 4)]
 
 
-@pytest.mark.slow
 async def test_a_failed_store_fails_whoever_waits(path, monkeypatch):
     feed, store = Feed(), open_store(path)
 
@@ -1010,7 +982,6 @@ async def test_a_jump_drops_what_was_not_stored_yet(path):
     assert_holds(store, feed)
 
 
-@pytest.mark.slow
 def test_slots_are_contiguous_in_commits_over_many_batches(path):
     feed, store = Feed(9), open_store(path)
     store.write(feed.batch(feed.start()))
@@ -1021,7 +992,6 @@ def test_slots_are_contiguous_in_commits_over_many_batches(path):
     assert all(a + 1 == b for a, b in pairwise(slots))
 
 
-@pytest.mark.slow
 def test_awkward_texts_survive(path):
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
@@ -1045,7 +1015,6 @@ def test_an_empty_state_can_be_reset_to(path):
     assert (loaded.slot, loaded.chain, dict(loaded.metadata.members)) == (7, bytes(32), {})
 
 
-@pytest.mark.slow
 def test_the_benchmark_runs():
     done = subprocess.run(
         [sys.executable, "-m", "benchmarks.listeners.store", "--members", "40", "--batches", "1"],
@@ -1058,7 +1027,6 @@ def test_the_benchmark_runs():
     assert all(line["ratio"] > 0 for line in lines[1:-1])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_deleted_rows_do_not_pile_up(path, monkeypatch, restarts):
     """Each row group keeps one row that stays, so DuckDB drops none of them."""

@@ -39,7 +39,6 @@ def assert_newest_are_kept(store: Store, feed: Feed) -> None:
     assert rows(store, f"SELECT slot FROM config_at({first - 1})") == [(first - 1,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "value_bytes", "level"), [(500, 1000, 1), (4, 125_000, 6)])
 def test_the_file_stops_growing(tmp_path, count, value_bytes, level):
     path, feed = tmp_path / "store.duckdb", Feed()
@@ -60,7 +59,6 @@ def test_the_file_stops_growing(tmp_path, count, value_bytes, level):
     store.close()
 
 
-@pytest.mark.slow
 def test_a_store_without_a_limit_keeps_all_and_is_cut_once_it_gets_one(tmp_path):
     path, feed = tmp_path / "store.duckdb", Feed()
     store = open_store(path)
@@ -77,7 +75,6 @@ def test_a_store_without_a_limit_keeps_all_and_is_cut_once_it_gets_one(tmp_path)
     store.close()
 
 
-@pytest.mark.slow
 def test_the_limit_holds_while_history_is_being_filled(tmp_path):
     feed = Feed()
     past = Stored(0, chain_start(bytes(16)), NOT_FORMED, NO_SESSIONS, EMPTY)
@@ -115,7 +112,6 @@ def test_what_is_no_size_is_refused(option, text):
         store_limits(ListenerOptions(**{option: text}))
 
 
-@pytest.mark.slow
 def test_long_values_are_packed_by_zstandard_and_none_by_the_slow_fsst(tmp_path):
     feed, store = Feed(), open_store(tmp_path / "store.duckdb")
     store.write(feed.batch(feed.start()))

@@ -120,7 +120,6 @@ def played(tmp_path: Path, case: str, way: str, size_bytes: int, base_bytes: int
     print(done.stdout)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("case", "way"), [("deleted", "snapshot"), ("rewritten", "log")])
 def test_more_than_the_memory_of_a_small_store(tmp_path, case, way):
     played(tmp_path, case, way, 48 << 20, 32 << 20)

@@ -20,8 +20,6 @@ from trex_paxos.core.metadata.kv.commands import (
 )
 from trex_paxos.listeners.store import database
 
-pytestmark = pytest.mark.slow
-
 
 def shown(state):
     entries = state.config.values()

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import random
 
-import pytest
-
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
 from trex_paxos.core.metadata.commands import (
     ClaimEnd,
@@ -61,7 +59,6 @@ def assert_tells(store, metadata):
     assert select(store, "SELECT * FROM leased ORDER BY key") == tuple(leased)
 
 
-@pytest.mark.slow
 def test_every_slot_is_told_also_after_a_restart_and_a_reset(tmp_path):
     feed, store = Feed(1), opened(tmp_path / "store.duckdb")
     store.write(feed.batch([*feed.start(), feed.command(LeaseGrant(1000))]))

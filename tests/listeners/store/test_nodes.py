@@ -25,8 +25,6 @@ from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key, plan_te
 from trex_paxos.core.metadata.rings.ring import Move
 from trex_paxos.listeners.store import database
 
-pytestmark = pytest.mark.slow
-
 
 def eventful(feed):
     """Leave a node in each status, and one that has lost its data."""

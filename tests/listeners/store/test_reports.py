@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.listeners.nodes import NOW_MS, NodeFeed
 from tests.listeners.store.reading import opened, run
 from tests.readme import README, blocks
 from trex_paxos.core.metadata.nodes import faults
 
 
-@pytest.mark.slow
 def test_the_query_of_the_manual_names_who_has_reported_whom_and_why(tmp_path):
     feed = NodeFeed()
     feed.form("abc")

@@ -20,7 +20,6 @@ from trex_paxos.core.metadata.rings import members_of, ring_of, settings_in
 from trex_paxos.listeners.store import database
 from trex_paxos.listeners.store.rings import StoredRings
 
-pytestmark = pytest.mark.slow
 PREFIXES = ("cache/", "c%_'", "é")
 
 

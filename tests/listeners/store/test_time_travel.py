@@ -172,7 +172,6 @@ def assert_tells_the_past(store: Store, past: Past, first: int, *, pairs: int = 
         assert diff(store, a, b) == difference(past.states[a], past.states[b]), f"{a} to {b}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_every_slot_is_told_as_it_was_also_after_a_restart_and_a_reset(path, seed):
     past, store = Past(seed), open_store(path)
@@ -206,7 +205,6 @@ def test_every_slot_is_told_as_it_was_also_after_a_restart_and_a_reset(path, see
     store.close()
 
 
-@pytest.mark.slow
 def test_the_tables_and_the_macros_show_the_very_same_rows(path):
     past, store = Past(9), open_store(path)
     store.write(past.batch(past.start()))
@@ -227,7 +225,6 @@ def test_the_tables_and_the_macros_show_the_very_same_rows(path):
     store.close()
 
 
-@pytest.mark.slow
 def test_one_key_through_all_that_can_happen_to_it(path):
     past, store = Past(), open_store(path)
     store.write(
@@ -249,7 +246,6 @@ def test_one_key_through_all_that_can_happen_to_it(path):
     store.close()
 
 
-@pytest.mark.slow
 def test_what_was_changed_back_is_no_difference(path):
     past, store = Past(), open_store(path)
     store.write(
@@ -279,7 +275,6 @@ def test_what_was_changed_back_is_no_difference(path):
     store.close()
 
 
-@pytest.mark.slow
 def test_a_slot_that_is_not_there_is_an_error_also_where_all_is_empty(path):
     past, store = Past(), open_store(path)
     for filled in (False, True):
@@ -303,7 +298,6 @@ def test_a_slot_that_is_not_there_is_an_error_also_where_all_is_empty(path):
     store.close()
 
 
-@pytest.mark.slow
 def test_the_slot_may_be_computed_and_the_macros_are_in_nobodys_way(path):
     past, store = Past(2), open_store(path)
     store.write(past.batch(past.start()))
@@ -330,7 +324,6 @@ def test_the_slot_may_be_computed_and_the_macros_are_in_nobodys_way(path):
     store.close()
 
 
-@pytest.mark.slow
 def test_a_store_of_before_gets_them_when_it_is_opened(path):
     past, store = Past(4), open_store(path)
     store.write(past.batch(past.start()))
@@ -348,7 +341,6 @@ def test_a_store_of_before_gets_them_when_it_is_opened(path):
     store.close()
 
 
-@pytest.mark.slow
 def test_a_recorded_cluster_is_told_as_it_was(path, google_trace):
     """An eighth of the machines, with everything that happened to them."""
     past, store = Past(), open_store(path)
@@ -373,7 +365,6 @@ def test_a_recorded_cluster_is_told_as_it_was(path, google_trace):
 # --- leadership -----------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_ballots_show_who_led_when_as_the_log_has_it(path):
     feed, store = Feed(), open_store(path)
 

@@ -20,8 +20,6 @@ from trex_paxos.listeners.store import database
 from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.schema import AppliedSlot
 
-pytestmark = pytest.mark.slow
-
 
 def batch(replica, *values):
     slots, machine = [], replica.machine

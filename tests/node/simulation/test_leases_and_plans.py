@@ -23,8 +23,6 @@ from tests.node.simulation.scenes import (
 from trex_paxos.core.metadata.nodes import steps
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, Plan
 
-pytestmark = pytest.mark.slow
-
 each_shape = pytest.mark.parametrize(("replicas", "min_current"), SHAPES)
 each_program = pytest.mark.parametrize("programs", ["stamps", "old"])
 

@@ -22,8 +22,6 @@ from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.node.fitness import STUCK_MS_MIN
 
-pytestmark = pytest.mark.slow
-
 IN_TIME_MS = REPORT_AFTER_MS + BRIEFLY_MS
 
 

@@ -14,7 +14,6 @@ from trex_paxos.core.metadata.plans import Plan, failure_key, progress_key
 from trex_paxos.core.metadata.rings.places import places_unchanged
 from trex_paxos.core.metadata.rings.ring import RingSettings
 
-pytestmark = pytest.mark.slow
 ASKED = asked_settings.asked_key("@settings")
 APPLY = c.SettingsApply(ASKED)
 

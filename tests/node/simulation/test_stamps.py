@@ -22,8 +22,6 @@ from tests.node.simulation.voters import TTL_MS
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX
 
-pytestmark = pytest.mark.slow
-
 
 def fail_to_write(world, gateway, only_at, times=1):
     """Have ``gateway`` make writes of ``KEY`` that only the node ``only_at`` stores."""

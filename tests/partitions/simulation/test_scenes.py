@@ -112,7 +112,6 @@ def test_a_report_that_is_applied_late_is_corrected():
         assert not scenes.troubles_of(world, worker).overdue
 
 
-@pytest.mark.slow
 def test_seeds():
     seen = sum(map(scenes.simulate, range(SEEDS)), Counter())
     for case in (
@@ -127,7 +126,6 @@ def test_seeds():
         assert seen[case], f"it has not occurred that {case}"
 
 
-@pytest.mark.slow
 def test_a_seed_repeats_itself():
     first, second = [], []
     scenes.simulate(3, first.append)

@@ -192,7 +192,6 @@ def test_a_service_and_its_buckets_are_compared_by_what_their_snapshots_mean(is_
     assert verdict(after(0, 8), after(0, 16)) == "different"
 
 
-@pytest.mark.slow
 def test_the_hash_of_pickled_texts_does_not_depend_on_the_process():
     program = (
         f"from {__name__} import *\n"

@@ -180,7 +180,6 @@ def test_a_set_in_a_cycle_finds_its_members():
     assert back in second.links and second in second.links[back]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("link", [lambda it: [it], lambda it: (it,), Node, Block, Fraction])
 def test_a_graph_may_have_any_depth(link):
     chain, depth = 0, 2 * sys.getrecursionlimit()

@@ -23,7 +23,7 @@ def test_what_0_3_0_wrote_on_3_11_opens_and_is_written_as_a_new_state_is():
     assert b"_waiters" in STORED.read_bytes() and b"_cond" not in again
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_0_3_0_opens_what_is_written_at_level_7(tmp_path):
     (tmp_path / "state").write_bytes(usual.written())
     old = check_out(FOURTH, tmp_path / "old")

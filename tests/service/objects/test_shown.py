@@ -70,7 +70,6 @@ def test_an_attribute_of_any_kind_is_the_same_json_as_within_a_list(value):
     assert [shown(value)] == shown([value])
 
 
-@pytest.mark.slow
 def test_a_graph_of_any_depth_is_shown_whole():
     depth = 600  # Python's reader of JSON would give up, at three levels for each
     text = dumped(holding(chain(depth)))
@@ -85,7 +84,6 @@ def test_jq_reads_it():
     assert (ran.stdout, ran.stderr) == ("objects\n", "") and strictly(text)
 
 
-@pytest.mark.slow
 def test_the_buckets_of_one_dump_may_have_both_forms_and_load_refuses_it():
     live = group(Halls, "a")
     live("sell", KEY, 2)

@@ -16,7 +16,7 @@ from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Failed
 from trex_paxos.voters.config import StartError
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 PLACE = r"at test_in_clusters\.py:\d+ "
 

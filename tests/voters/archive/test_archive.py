@@ -127,7 +127,6 @@ def test_only_what_is_fixed_is_served(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_chunks_are_bounded_and_hold_at_least_one(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -151,7 +150,6 @@ def test_chunks_are_bounded_and_hold_at_least_one(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_seeks_anywhere_across_segments(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -169,7 +167,6 @@ def test_seeks_anywhere_across_segments(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_values_accepted_long_before_they_are_fixed(tmp_path: Path) -> None:
     """The accepts of a slot stand one or more segments before the record that it is fixed."""
 
@@ -204,7 +201,6 @@ def test_values_accepted_long_before_they_are_fixed(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_half_written_entry_is_not_there_yet(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -243,7 +239,6 @@ async def fetch(follower: Follower, offer: SnapshotOffer) -> bytes:
     return data
 
 
-@pytest.mark.slow
 def test_a_snapshot_where_the_log_does_not_reach_back(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -276,7 +271,6 @@ def test_a_snapshot_where_the_log_does_not_reach_back(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_a_snapshot_is_read_once_however_many_ask_for_it_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -315,7 +309,6 @@ def test_a_snapshot_is_read_once_however_many_ask_for_it_first(
     play(story())
 
 
-@pytest.mark.slow
 def test_followers_converge_while_segments_come_and_go(tmp_path: Path) -> None:
     """Four followers, one of them cold at each round, while the voter fixes, cuts and deletes."""
 
@@ -560,7 +553,6 @@ def test_damage_is_told_and_never_served(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_damage_is_logged_now_and_then_however_often_it_is_asked_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -614,7 +606,6 @@ def test_garbage_closes_its_connection_and_is_counted(
     play(story())
 
 
-@pytest.mark.slow
 def test_random_bytes_never_hurt(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -743,7 +734,6 @@ def test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good
     pair.close()
 
 
-@pytest.mark.slow
 def test_a_slow_reader_is_dropped_and_holds_one_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -828,7 +818,6 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
     play(story())
 
 
-@pytest.mark.slow
 def test_port_in_use(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -883,7 +872,6 @@ def start_process(config: Path) -> subprocess.Popen[bytes]:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_serves_and_ends_with_its_parent(tmp_path: Path) -> None:
     voter = Voter(tmp_path)
@@ -915,7 +903,6 @@ def test_the_process_serves_and_ends_with_its_parent(tmp_path: Path) -> None:
         voter.close()
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_takes_up_a_renewed_certificate(tmp_path: Path) -> None:
     voter = Voter(tmp_path)
@@ -952,7 +939,6 @@ def test_the_process_takes_up_a_renewed_certificate(tmp_path: Path) -> None:
         voter.close()
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_ends_quietly_when_its_voter_was_killed_before_it_was_ready(
     tmp_path: Path,
@@ -1004,7 +990,6 @@ def test_ctrl_c_at_the_voter_does_not_interrupt_the_process(
     voter.close()
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_says_why_it_cannot_start(tmp_path: Path) -> None:
     voter = Voter(tmp_path)

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
 from tests.voters.archive.scenes import scene
 from trex_paxos.voters.archive import answers, chunk_cache
 
 CHUNK = (b"before", (b"value",) * chunk_cache.KEPT_SLOTS_MIN, b"after")
 
 
-@pytest.mark.slow
 async def test_a_crowd_costs_one_reading_of_each_chunk(tmp_path, monkeypatch):
     read, take = [], answers._take
     monkeypatch.setattr(answers, "_take", lambda *given: read.append(given[1]) or take(*given))

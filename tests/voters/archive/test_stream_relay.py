@@ -124,7 +124,6 @@ async def following(here, *voters):
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-@pytest.mark.slow
 async def test_one_archive_carries_what_all_voters_say_and_all_hear_its_followers(tmp_path):
     async with scene(tmp_path, "unicast") as here:
         assert not any(voter._transport._stream._multicast for voter in here.running.values())
@@ -143,7 +142,6 @@ async def test_one_archive_carries_what_all_voters_say_and_all_hear_its_follower
             await follower.until(lambda: slot in follower.repairs)
 
 
-@pytest.mark.slow
 async def test_a_killed_archive_and_a_killed_voter_are_heard_again(tmp_path):
     async with scene(tmp_path, "unicast") as here:
         await here.leader()
@@ -158,7 +156,6 @@ async def test_a_killed_archive_and_a_killed_voter_are_heard_again(tmp_path):
             await one.until_heard(1, 2, 3)
 
 
-@pytest.mark.slow
 async def test_a_voter_says_each_datagram_once_more_however_many_follow(tmp_path):
     sent = Counter()
 

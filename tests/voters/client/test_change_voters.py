@@ -57,7 +57,6 @@ async def test_the_leader_of_a_new_cluster_is_found_once_it_knows_who_votes(monk
             assert (await client.driver.find_leader()).eras == fake.eras is not None
 
 
-@pytest.mark.slow
 async def test_one_old_voter_that_lives_leads_to_all_of_today():
     async with FakeCluster(6) as fake:
         fake.vote(4, 5, 6, number=3)
@@ -125,7 +124,6 @@ async def test_an_idle_client_finds_out_after_its_connection_ended(monkeypatch):
             await client.put("k", "w")
 
 
-@pytest.mark.slow
 async def test_an_idle_client_asks_now_and_then(monkeypatch):
     monkeypatch.setattr(driver, "LOOK_S", 0.05)
     monkeypatch.setattr(driver, "LOOK_IDLE_S", 0.2)
@@ -141,7 +139,6 @@ async def test_an_idle_client_asks_now_and_then(monkeypatch):
             assert fake.connections == made
 
 
-@pytest.mark.slow
 async def test_a_voter_is_also_sought_where_the_file_has_it():
     async with FakeCluster(3) as fake:
         fake.vote(1, 2, 3)
@@ -231,7 +228,6 @@ async def cluster(monkeypatch):
             yield Changed(fake, client)
 
 
-@pytest.mark.slow
 async def test_a_voter_that_came_since_the_client_last_looked_can_be_asked(cluster):
     await cluster.change(add=(4,), deadline_s=60)
     assert (await cluster.client.status(4, deadline_s=60)).voter == 4
@@ -239,7 +235,6 @@ async def test_a_voter_that_came_since_the_client_last_looked_can_be_asked(clust
     assert (await cluster.client.status(5, deadline_s=60)).voter == 5
 
 
-@pytest.mark.slow
 async def test_new_voters_say_themselves_who_they_are(cluster):
     assert await cluster.change(add=(4, 5)) == (1, 2, 3, 4, 5)
     (request,) = cluster.fake.changes
@@ -249,7 +244,6 @@ async def test_new_voters_say_themselves_who_they_are(cluster):
     assert len(cluster.fake.changes) == 1, "what is done is not done twice"
 
 
-@pytest.mark.slow
 async def test_a_change_waits_until_the_new_voter_has_copied_the_log(cluster):
     fake = cluster.fake
     fake.fixed[4] = 100
@@ -268,7 +262,6 @@ async def test_a_change_waits_until_the_new_voter_has_copied_the_log(cluster):
     assert fake.eras.now.voters == (1, 2, 4)
 
 
-@pytest.mark.slow
 async def test_a_new_voter_that_copies_nothing_is_not_waited_for_for_ever(cluster):
     cluster.fake.fixed[4] = 9_999  # near, but perhaps of another history
     with pytest.raises(Unavailable, match=r"copied no slot for 2 s\. It has 9999 of 10000 slots"):
@@ -276,7 +269,6 @@ async def test_a_new_voter_that_copies_nothing_is_not_waited_for_for_ever(cluste
     assert not cluster.fake.changes
 
 
-@pytest.mark.slow
 async def test_a_lost_disk_is_replaced_under_its_id(cluster):
     fake = cluster.fake
     fake.seats[3] = fake.seat(3, incarnation=7)
@@ -287,7 +279,6 @@ async def test_a_lost_disk_is_replaced_under_its_id(cluster):
     assert len(fake.changes) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prepare", "add", "remove", "why"),
     [
@@ -327,7 +318,6 @@ async def test_what_cannot_be_is_refused_before_anybody_is_asked(
     assert not cluster.fake.changes
 
 
-@pytest.mark.slow
 async def test_the_leader_says_what_to_do_first(cluster):
     why = "Voter 2 doesn't answer. Start voter 2 first."
     cluster.fake.change = lambda request: Refusal(request.id, RefusalReason.MALFORMED, 1, why)
@@ -336,7 +326,6 @@ async def test_the_leader_says_what_to_do_first(cluster):
     assert refused.value.detail == why
 
 
-@pytest.mark.slow
 async def test_addresses_written_meanwhile_are_no_other_change(cluster):
     """The leader writes them by itself, and only then is the change made."""
     fake, change = cluster.fake, cluster.fake.change
@@ -358,7 +347,6 @@ async def test_addresses_written_meanwhile_are_no_other_change(cluster):
         await cluster.change(remove=(2,))
 
 
-@pytest.mark.slow
 async def test_who_gets_no_answer_is_told_whether_it_was_asked(cluster):
     fake, asked = cluster.fake, cluster.client.driver
     fake.change = lambda _: None
@@ -374,7 +362,6 @@ async def test_who_gets_no_answer_is_told_whether_it_was_asked(cluster):
         await asked.change_seats((), (2,), 0, deadline_s=2)
 
 
-@pytest.mark.slow
 async def test_a_lost_answer_is_asked_for_again(cluster):
     fake, change = cluster.fake, cluster.fake.change
 

@@ -91,7 +91,6 @@ async def test_pipelines_in_order_and_closes_its_session():
         assert fake.log[-1].kind == Kind.CLOSE and len(fake.sessions.open) == 0
 
 
-@pytest.mark.slow
 async def test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent():
     async with (
         FakeCluster() as fake,
@@ -107,7 +106,6 @@ async def test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent(
         assert [submit.sequence for _, submit in fake.seen] == [0, 1, 2], "nothing was sent again"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("busy_s", [0.2, 0.4])
 async def test_a_client_that_is_always_late_leaves_a_mute_leader_for_the_next(busy_s):
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
@@ -124,7 +122,6 @@ async def test_a_client_that_is_always_late_leaves_a_mute_leader_for_the_next(bu
         assert (await driver.finish(ticket)).status == OutcomeStatus.APPLIED
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.2, 0.8])
 async def test_who_asks_with_short_deadlines_leaves_a_mute_leader(share):
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
@@ -220,7 +217,6 @@ async def test_the_dead_leader_is_left_for_the_next():
         assert driver.leader == 3
 
 
-@pytest.mark.slow
 async def test_a_silent_leader_is_left_for_the_next():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await driver.submit(put("a"))
@@ -231,7 +227,6 @@ async def test_a_silent_leader_is_left_for_the_next():
         assert driver.leader == 2
 
 
-@pytest.mark.slow
 async def test_a_slow_leader_is_asked_and_kept():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await driver.submit(put("a"))
@@ -244,7 +239,6 @@ async def test_a_slow_leader_is_asked_and_kept():
         assert (await driver.resolve(caught.value)).slot == 3
 
 
-@pytest.mark.slow
 async def test_nobody_there_is_unavailable():
     async with FakeCluster() as fake:
         config = fake.config
@@ -258,7 +252,6 @@ async def test_nobody_there_is_unavailable():
             await driver.status(2)
 
 
-@pytest.mark.slow
 async def test_voters_without_a_leader_are_no_quorum():
     async with FakeCluster() as fake:
         fake.leader = 0
@@ -275,7 +268,6 @@ async def test_voters_without_a_leader_are_no_quorum():
         assert [s.command for s in fake.commands()] == [put("b")]
 
 
-@pytest.mark.slow
 async def test_refusals_that_trickle_in_stop_nothing_else():
     """Each is a reason to pause, but not to prolong a pause: what it refuses was sent before."""
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
@@ -313,7 +305,6 @@ async def test_refusals_that_trickle_in_stop_nothing_else():
         assert late == 0
 
 
-@pytest.mark.slow
 async def test_what_nobody_waits_for_any_more_is_forgotten():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
 
@@ -543,7 +534,6 @@ async def test_failed_refused_and_forgotten_have_their_names(monkeypatch):
         await driver.submit(put("d"))
 
 
-@pytest.mark.slow
 async def test_reads_follow_the_leader_too_and_local_ones_ask_anybody():
     async with FakeCluster() as fake, connect(fake.config, folder(fake.config)) as client:
         await client.put("a", "1")
@@ -586,7 +576,6 @@ async def test_metadata_verbs():
             await client.leave("m2")
 
 
-@pytest.mark.slow
 async def test_administration():
     async with FakeCluster(5) as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await fake.stop(4)
@@ -610,7 +599,6 @@ async def test_a_refused_handover_says_why():
                 await driver.hand_over(to)
 
 
-@pytest.mark.slow
 async def test_a_real_leader_explains_why_a_handover_failed(tmp_path):
     with some_cluster() as cluster:
         async with Here(cluster, tmp_path) as here:
@@ -845,7 +833,6 @@ async def test_nothing_that_runs_on_the_loop_of_a_blocking_client_ends_it():
         assert await anyio.to_thread.run_sync(work) == 2
 
 
-@pytest.mark.slow
 async def test_calls_under_way_end_when_a_blocking_client_is_closed():
     async with FakeCluster() as fake:
         fake.script = lambda _, submit: Do.APPLY if submit.kind == Kind.OPEN else Do.MUTE

@@ -36,7 +36,6 @@ def claims_of(client):
     )
 
 
-@pytest.mark.slow
 async def test_a_block_that_outlasts_its_lease_without_a_pause_is_fenced(here, monkeypatch):
     clock = HeldClock(monkeypatch)
     monkeypatch.setattr("trex_paxos.voters.client.leases.SLEPT_S", 600)  # no timer finds it

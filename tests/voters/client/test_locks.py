@@ -59,7 +59,6 @@ def claims(here):
     return None if leader is None else tuple(leader.replica.machine.state.claims.rows.values())
 
 
-@pytest.mark.slow
 async def test_waiters_are_served_in_the_order_of_their_slots_though_the_leader_dies(here):
     served, count = [], 50
     async with client_of(here) as client, client_of(here) as other:
@@ -83,7 +82,6 @@ async def test_waiters_are_served_in_the_order_of_their_slots_though_the_leader_
         await reaches(here, lambda: claims(here) == ())
 
 
-@pytest.mark.slow
 async def test_who_gives_up_leaves_the_queue_at_once(here):
     async with client_of(here) as client, client_of(here) as other, client.lock("l") as lock:
         with pytest.raises(NotGranted):
@@ -101,7 +99,6 @@ async def test_who_gives_up_leaves_the_queue_at_once(here):
         assert isinstance(refused.value, TimeoutError) and refused.value.retry_safe
 
 
-@pytest.mark.slow
 async def test_who_stood_still_before_its_claim_left_asks_again(here, monkeypatch):
     async with client_of(here) as client, client_of(here) as other:
         execute, late = client.execute, []
@@ -117,7 +114,6 @@ async def test_who_stood_still_before_its_claim_left_asks_again(here, monkeypatc
             assert lock.held and late and len(await client.leases()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [ClaimPut, LeaseGrant])
 async def test_a_claim_without_an_answer_is_not_granted_at_the_deadline(here, monkeypatch, lost):
     async with client_of(here) as client:
@@ -136,7 +132,6 @@ async def test_a_claim_without_an_answer_is_not_granted_at_the_deadline(here, mo
                 pytest.fail("nobody said so")
 
 
-@pytest.mark.slow
 async def test_a_lost_lease_cancels_the_block_and_frees_the_lock(here):
     async with client_of(here) as client, client_of(here) as other:
         locks, states = [], []
@@ -159,7 +154,6 @@ async def test_a_lost_lease_cancels_the_block_and_frees_the_lock(here):
             assert newer.token > locks[0].token
 
 
-@pytest.mark.slow
 async def test_a_holder_that_stood_still_writes_nothing_past_the_token_check(here):
     guard, written = TokenGuard(), []
     standing, go_on = anyio.Event(), threading.Event()
@@ -197,7 +191,6 @@ async def test_a_holder_that_stood_still_writes_nothing_past_the_token_check(her
     assert written == ["first", "second"]
 
 
-@pytest.mark.slow
 async def test_readers_share_and_a_writer_waits_for_all_of_them(here):
     async with client_of(here) as client:
         async with client.read_lock("l"), client.read_lock("l"):
@@ -218,7 +211,6 @@ async def test_readers_share_and_a_writer_waits_for_all_of_them(here):
         assert claims(here) == () and len(await client.leases()) == 0
 
 
-@pytest.mark.slow
 async def test_a_writer_with_prefixes_releases_what_it_holds(here):
     papers = issue(here.cluster, Grant("bob", "writer", ("app/",)))
     async with client_of(here) as client, connect(here.cluster, papers) as bob:
@@ -232,7 +224,6 @@ async def test_a_writer_with_prefixes_releases_what_it_holds(here):
                 pytest.fail("it may not")
 
 
-@pytest.mark.slow
 async def test_an_election_has_one_leader_whom_all_can_see(here):
     won = anyio.Event()
     async with client_of(here) as client, client_of(here) as other:
@@ -251,7 +242,6 @@ async def test_an_election_has_one_leader_whom_all_can_see(here):
         assert won.is_set()
 
 
-@pytest.mark.slow
 async def test_a_barrier_opens_when_the_last_has_left_and_a_counter_counts_each(here):
     async with client_of(here) as client, client_of(here) as other:
         barrier, passed = other.barrier("b"), anyio.Event()
@@ -281,7 +271,6 @@ async def test_a_barrier_opens_when_the_last_has_left_and_a_counter_counts_each(
             await counter.add(1.5)
 
 
-@pytest.mark.slow
 async def test_a_key_lives_on_a_lease(here):
     async with client_of(here) as client:
         async with client.lease(60_000) as lease:
@@ -291,7 +280,6 @@ async def test_a_key_lives_on_a_lease(here):
         assert len(await client.list()) == 0
 
 
-@pytest.mark.slow
 async def test_threads_use_the_same_recipes(here):
     def work():
         order = []
@@ -335,7 +323,6 @@ async def test_threads_use_the_same_recipes(here):
     assert claims(here) == ()
 
 
-@pytest.mark.slow
 async def test_a_block_that_ends_just_as_its_lock_is_lost_is_fenced(here):
     """The block and the watch of the lock may notice it in any order, or both."""
     async with client_of(here) as client:

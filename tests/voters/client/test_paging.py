@@ -15,7 +15,6 @@ pytestmark = pytest.mark.anyio
 TTL_MS = 600_000
 
 
-@pytest.mark.slow
 async def test_each_list_has_all_its_rows_once_and_in_order(monkeypatch):
     for question in ("ConfigList", "MemberList", "LeaseList", "ClaimList"):
         monkeypatch.setattr(api, question, partial(getattr(api, question), limit=2))

@@ -38,13 +38,11 @@ ANYIO = pytest.mark.anyio
 WITH_LISTENERS = pytest.mark.parametrize("here", ["archives"], indirect=True)
 
 
-@pytest.mark.slow
 def test_each_range_is_held_by_all_its_owners_whatever_happens():
     counts = sum((chaos.play(seed) for seed in range(8)), Counter())
     assert min(counts[each] for each in ("join", "move", "run", "cancel", "deaths")) > 0
 
 
-@pytest.mark.slow
 def test_a_large_cluster_looks_at_the_members_near_by_only(monkeypatch):
     monkeypatch.setattr(plan_steps, "ALL_MAX", 0)
     for seed in (20060, 20115, 20116):
@@ -68,7 +66,6 @@ async def store(cluster, name, held, client):
             assert await client.plans.fetched(plan, name)
 
 
-@pytest.mark.slow
 @ANYIO
 @WITH_LISTENERS
 async def test_a_node_joins_once_it_has_its_data_and_one_leaves_once_others_have(here):
@@ -99,7 +96,6 @@ async def test_a_node_joins_once_it_has_its_data_and_one_leaves_once_others_have
         group.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @ANYIO
 @WITH_LISTENERS
 async def test_who_waits_hears_who_is_behind(here, monkeypatch):
@@ -125,7 +121,6 @@ async def test_who_waits_hears_who_is_behind(here, monkeypatch):
             await client.leave("a")  # it is not waited for any more
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_a_plan_goes_on_when_a_leader_dies(here, monkeypatch):
     async def applied(*_, **__):
@@ -157,7 +152,6 @@ def waits_at(voter):
     return len(voter._applied_waits)
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_each_step_says_what_has_to_come_first(here):
     async with client_of(here) as client:
@@ -213,7 +207,6 @@ async def test_each_step_says_what_has_to_come_first(here):
         await refused(plans.list(), "'ring-plans/n0' holds no plan")
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_a_plan_goes_with_the_lease_of_its_member(here):
     async with client_of(here) as client:
@@ -225,7 +218,6 @@ async def test_a_plan_goes_with_the_lease_of_its_member(here):
         assert not await client.list("ring-")
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_who_dies_while_it_leaves_has_not_left_by_its_plan(here, monkeypatch):
     monkeypatch.setattr(plans_module, "LOOK_S", 0.1)
@@ -249,7 +241,6 @@ async def test_who_dies_while_it_leaves_has_not_left_by_its_plan(here, monkeypat
         assert said == ["Waiting for n1, n2 and n3 to fetch ranges"]
 
 
-@pytest.mark.slow
 @ANYIO
 @pytest.mark.parametrize(
     "by_hand",
@@ -329,7 +320,6 @@ async def test_a_plan_without_a_source_is_finished_only_if_the_loss_is_accepted(
         assert (await client.member("new")).state == "up"
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, monkeypatch):
     async with client_of(here) as client, anyio.create_task_group() as group:
@@ -363,7 +353,6 @@ async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, m
             await client.plans.move("m1", weight=2, deadline_s=3)
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_a_voter_of_an_older_version_is_named(here, monkeypatch):
     def older(body):
@@ -378,7 +367,6 @@ async def test_a_voter_of_an_older_version_is_named(here, monkeypatch):
             await client.wait_applied(1)
 
 
-@pytest.mark.slow
 @ANYIO
 async def test_a_silent_voter_does_not_put_off_the_deadline(here, monkeypatch):
     given = []

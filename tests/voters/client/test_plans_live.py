@@ -118,7 +118,6 @@ class Store:
         raise AssertionError("it was closed")
 
 
-@pytest.mark.slow
 async def test_all_owners_have_their_data_while_nodes_come_and_go(tmp_path):
     chance = random.Random(1)
     with some_cluster() as cluster:

@@ -223,7 +223,6 @@ async def test_threads_share_a_blocking_proxy_until_its_block_ends(here):
     assert await asyncio.to_thread(work) == 20
 
 
-@pytest.mark.slow
 async def test_each_command_is_applied_once_and_read_whoever_leads(tmp_path):
     async with running(tmp_path, lambda: ServiceMachine(Accounts), 3) as here:
         async with proxy(here) as accounts, proxy(here) as other:
@@ -422,7 +421,6 @@ async def main() -> None:
 """
 
 
-@pytest.mark.slow
 def test_mypy_finds_the_wrong_calls_through_either_proxy_and_no_others(tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
     ran = subprocess.run(

@@ -119,7 +119,6 @@ async def test_what_is_no_part_is_refused_before_it_is_sent():
         assert fake.seen == []
 
 
-@pytest.mark.slow
 async def test_the_result_can_be_asked_for_later():
     async with Raised() as fake, connect(fake.config, folder(fake.config)) as client:
         await client.put("a", "1")

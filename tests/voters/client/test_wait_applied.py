@@ -45,7 +45,6 @@ async def heard(here, condition):
     await here.until(lambda: any(condition(each.report) for each in entries.values()))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("on_lease", [True, False])
 async def test_a_second_listener_does_not_answer_for_a_paused_one(here, monkeypatch, on_lease):
     async with AsyncExitStack() as stack:
@@ -70,7 +69,6 @@ async def test_a_second_listener_does_not_answer_for_a_paused_one(here, monkeypa
         await client.wait_applied(slot, deadline_s=SOON_S)
 
 
-@pytest.mark.slow
 async def test_the_holder_of_the_lease_need_not_wait_for_a_paused_listener(here, monkeypatch):
     async with client_of(here) as client, listener_a(here) as paused:
         await heard(here, lambda each: each.name == "a")
@@ -80,7 +78,6 @@ async def test_the_holder_of_the_lease_need_not_wait_for_a_paused_listener(here,
             await client.wait_applied(registration.slot, deadline_s=0)
 
 
-@pytest.mark.slow
 async def test_only_the_named_members_are_waited_for(here):
     async with client_of(here) as client:
         await client.join("a")
@@ -91,7 +88,6 @@ async def test_only_the_named_members_are_waited_for(here):
         await wait_applied.wait_applied(client, slot, deadline_s=0, only=[])
 
 
-@pytest.mark.slow
 async def test_a_member_that_goes_down_ends_a_long_request(here, monkeypatch):
     monkeypatch.setattr(wait_applied, "REREAD_S", 0.0)
     asked = []

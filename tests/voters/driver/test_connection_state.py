@@ -52,7 +52,6 @@ async def test_a_client_that_sends_nothing_connects_once_it_is_asked_for_its_sta
         assert fake.seen == [], "nothing is proposed to find out"
 
 
-@pytest.mark.slow
 async def test_each_end_of_a_connection_suspends_until_the_leader_answers(fake):
     async with opened(fake) as client:
         states = client.states()
@@ -66,7 +65,6 @@ async def test_each_end_of_a_connection_suspends_until_the_leader_answers(fake):
         assert client.driver.leader == 2
 
 
-@pytest.mark.slow
 async def test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more(fake):
     async with opened(fake) as client:
         states = client.states()
@@ -94,7 +92,6 @@ async def test_a_lease_that_the_cluster_dropped_is_a_loss(fake, monkeypatch):
             await reaches(states, CONNECTED)
 
 
-@pytest.mark.slow
 async def test_a_lease_that_nobody_could_renew_is_a_loss_by_the_clock_of_its_holder(
     fake, monkeypatch
 ):
@@ -123,7 +120,6 @@ async def test_a_lease_is_over_by_the_clock_before_any_task_notices(fake, monkey
         assert client.state == LOST and lease.lost.is_set()
 
 
-@pytest.mark.slow
 async def test_a_machine_that_slept_loses_its_lease_without_being_asked(fake, monkeypatch):
     async with opened(fake) as client, client.lease(600_000):
         states = client.states()
@@ -286,7 +282,6 @@ async def test_threads_read_the_states_of_a_blocking_client(fake):
 # --- real voters ----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_without_a_majority_a_client_is_suspended_until_it_is_back(tmp_path, monkeypatch):
     monkeypatch.setattr(driver_module, "LOOK_S", IDLE_S)
     with some_cluster() as cluster:

@@ -74,7 +74,6 @@ async def test_a_client_reads_at_one_voter_that_does_not_lead_on_one_connection(
     assert fake.reads[voter, sure] == 100
 
 
-@pytest.mark.slow
 async def test_clients_spread_over_the_voters(fake):
     for _ in range(60):
         async with client(fake) as each:
@@ -136,7 +135,6 @@ async def test_one_sees_ones_own_writes_at_a_voter_that_is_late(fake):
         assert fake.reads[1, True] == 1, "the leader has it for sure"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("left_s", [-0.1, 0.005])
 async def test_a_read_that_overslept_its_deadline_says_which_slot_is_missing(monkeypatch, left_s):
     async def oversleep(_pause_s):
@@ -153,7 +151,6 @@ async def test_a_read_that_overslept_its_deadline_says_which_slot_is_missing(mon
         monkeypatch.undo()  # or closing the session would wait 20 s for the real clock
 
 
-@pytest.mark.slow
 async def test_a_slot_that_never_comes_is_waited_for_until_the_deadline(fake):
     async with client(fake) as ours:
         slot = (await ours.put("a", "1")).slot
@@ -172,7 +169,6 @@ async def test_nobody_answers(fake):
             await ours.get("a", read="local", deadline_s=0.3)
 
 
-@pytest.mark.slow
 async def test_the_connection_ends_when_nothing_is_read(fake, monkeypatch):
     monkeypatch.setattr(trex_paxos.voters.driver.local_reads, "KEEP_S", 0.01)
     async with client(fake) as ours:

@@ -58,7 +58,6 @@ async def from_afar(config, voters):
         yield msgspec.structs.replace(config, voters=tuple(entries))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("far", [{1, 2, 3}, {1}], ids=["all", "the leader"])
 async def test_distant_voters_need_only_a_longer_deadline(far):
     async with (
@@ -72,7 +71,6 @@ async def test_distant_voters_need_only_a_longer_deadline(far):
         assert leader.voter == 1 and len(fake.applied) == 1
 
 
-@pytest.mark.slow
 async def test_the_wait_grows_for_a_command_that_takes_long_to_arrive():
     async with FakeCluster(1) as fake, connect(fake.config, folder(fake.config)) as client:
         fake.lag_s = 0.7
@@ -112,7 +110,6 @@ async def test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter(monkeypatc
         group.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_a_silent_minority_does_not_take_the_whole_deadline(monkeypatch):
     monkeypatch.setattr(admin, "POLL_S", 0.001)  # too short for any voter: it must grow
     async with FakeCluster() as fake, connect(fake.config, folder(fake.config)) as client:
@@ -122,9 +119,7 @@ async def test_a_silent_minority_does_not_take_the_whole_deadline(monkeypatch):
         assert (await client.driver.find_leader(30)).voter == 1
 
 
-@pytest.mark.parametrize(
-    "down", ["none", "stopped", pytest.param("silent", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("down", ["none", "stopped", "silent"])
 async def test_a_revoked_certificate_is_reported_at_once(down):
     async with (
         FakeCluster() as fake,

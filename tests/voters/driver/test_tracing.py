@@ -31,7 +31,6 @@ def spans():
     return kept
 
 
-@pytest.mark.slow
 async def test_a_write_has_one_name_everywhere(tmp_path, monkeypatch, caplog, spans):
     monkeypatch.setenv("TREX_LOG_LEVEL", "debug")
     with LocalCluster(tmp_path, voters=3) as cluster:

@@ -488,7 +488,6 @@ async def test_over_the_limit_the_oldest_stranger_makes_room(desk):
     assert len(held.connections) == 3, "all others are known: the new one is a guest"
 
 
-@pytest.mark.slow
 async def test_idle_connections_make_room_when_all_are_known(desk):
     held = desk.gateway
     held.connections_max = 2

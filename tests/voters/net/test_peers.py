@@ -220,7 +220,6 @@ async def test_frames_that_come_together_ask_for_one_turn_after_the_last(peers):
     assert turns == [3, 1]
 
 
-@pytest.mark.slow
 async def test_one_message_to_several_is_encoded_once(peers, monkeypatch):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
@@ -234,7 +233,6 @@ async def test_one_message_to_several_is_encoded_once(peers, monkeypatch):
     assert len(encoded) == 1
 
 
-@pytest.mark.slow
 async def test_interleaved_senders_are_put_together_each_for_itself(peers):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
@@ -287,7 +285,6 @@ async def test_the_link_is_made_again_when_the_peer_is_back(peers):
     assert again.heard[0].message == accept(30_000)
 
 
-@pytest.mark.slow
 async def test_a_peer_that_has_ended_is_told_of_once_and_a_lost_connection_is_no_end(peers):
     one, two = await peers(1), await peers(2)
     await met(one, two)
@@ -455,7 +452,6 @@ async def test_a_later_boot_closes_the_links_of_the_earlier_one_and_it_is_not_he
         writer.close()
 
 
-@pytest.mark.slow
 async def test_a_revoked_voter_is_neither_heard_nor_told_anything(peers):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
@@ -746,7 +742,6 @@ async def test_the_stream_goes_on_when_its_interface_got_another_address(peers, 
                     two.transport.publish(b"sent")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("interface", ["eth99", "10.9.0.0/24"])
 async def test_a_machine_without_multicast_begins_without_and_joins_later(
     peers, monkeypatch, caplog, interface
@@ -829,7 +824,6 @@ class OtherMachine:
         subprocess.run(["nsenter", "-n", "-t", self.name, "ip", *command.split()], check=True)
 
 
-@pytest.mark.slow
 async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_back(peers):
     """Voter 1 is on this machine, voter 2 on another, with a cable between them."""
     with own_network(), ExitStack() as there:

@@ -87,7 +87,6 @@ def colour_at(voter):
     return entry and (entry.value, entry.slot)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("colours", [("red",) * 3, ("", "red", "")], ids=["all", "one"])
 async def test_a_cluster_goes_on_with_the_data_that_its_voters_have(cluster, tmp_path, colours):
     """A voter that was formatted without the seed gets the data from the others."""
@@ -110,7 +109,6 @@ async def test_a_cluster_goes_on_with_the_data_that_its_voters_have(cluster, tmp
         assert split_seed(take_stored(cluster, place, "l"))[0] == state
 
 
-@pytest.mark.slow
 async def test_voters_that_begin_with_different_data_form_no_cluster(cluster, tmp_path, caplog):
     async with Begun(cluster, tmp_path, ("red", "red", "blue")) as here:
         await here.start()
@@ -124,7 +122,6 @@ async def test_voters_that_begin_with_different_data_form_no_cluster(cluster, tm
     )
 
 
-@pytest.mark.slow
 async def test_who_is_left_of_the_old_cluster_is_refused(cluster, tmp_path):
     """A client, a listener and a voter with the old files, at the addresses of the new cluster."""
     with some_cluster(3) as other:

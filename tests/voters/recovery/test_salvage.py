@@ -101,7 +101,6 @@ def test_a_seed_holds_what_is_fixed_and_what_was_accepted_and_the_files_stay(clu
     assert merge([seed]).voters == (1, 2, 3)
 
 
-@pytest.mark.slow
 def test_a_running_voter_is_refused(cluster, tmp_path):
     disk = Disk(cluster, tmp_path / "2", 2).holds((ONE, 1, LOG), fixed=5)
     journal, _ = disk.open()
@@ -111,7 +110,6 @@ def test_a_running_voter_is_refused(cluster, tmp_path):
     disk.salvaged()
 
 
-@pytest.mark.slow
 def test_an_old_copy_of_a_disk_counts_in_no_majority(cluster, tmp_path):
     disks = [Disk(cluster, tmp_path / str(n), n).holds((ONE, 1, LOG), fixed=5) for n in (1, 2)]
     assert merge([disk.salvaged()[1] for disk in disks]).is_whole
@@ -120,7 +118,6 @@ def test_an_old_copy_of_a_disk_counts_in_no_majority(cluster, tmp_path):
     assert (merged.is_whole, merged.salvaged) == (False, (2,))
 
 
-@pytest.mark.slow
 def test_two_survivors_the_longer_journal_knows_less_to_be_fixed(cluster, tmp_path):
     """Slot 6 was accepted at ballot 1 by one and at ballot 2 by the other; slot 7 by one alone."""
     other = put(4, "c", TWO)
@@ -145,7 +142,6 @@ def test_two_survivors_the_longer_journal_knows_less_to_be_fixed(cluster, tmp_pa
     assert (told.slot, told.status) == (7, OutcomeStatus.APPLIED)
 
 
-@pytest.mark.slow
 def test_where_the_journal_is_damaged_the_newest_snapshot_is_named(cluster, tmp_path):
     disk = Disk(cluster, tmp_path / "2", 2).holds((ONE, 1, LOG), fixed=5)
     first = next(disk.paths.journal.glob("*1.journal"))
@@ -176,7 +172,6 @@ def made(folder, replica, slot, cluster):
     return read_life(path, cluster)
 
 
-@pytest.mark.slow
 def test_the_chain_is_made_of_the_cluster_the_slot_and_the_data(life, tmp_path):
     with some_cluster(3) as new, some_cluster(3) as another:
         first = made(tmp_path, life, LIFE_SLOTS, new)
@@ -192,7 +187,6 @@ def test_the_chain_is_made_of_the_cluster_the_slot_and_the_data(life, tmp_path):
         assert len(chains) == 4
 
 
-@pytest.mark.slow
 def test_a_voter_begins_with_the_seed_of_its_own_cluster_only(life, tmp_path):
     with some_cluster(3) as new, some_cluster(3) as another:
         begun = made(tmp_path, life, LIFE_SLOTS, new)

@@ -21,7 +21,7 @@ from trex_paxos.voters.config import StartError, VoterFailedError
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.startup import open_voter
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 SOURCE = """
 import os

@@ -110,7 +110,6 @@ def test_a_merged_accept_fits_a_run(size):
     assert max(sum(map(len, each.values)) for each in busy.got[5]) <= RUN_BYTES_MAX
 
 
-@pytest.mark.slow
 def test_no_value_changes_its_slot_or_ballot_in_any_order_of_sends():
     def proposals(accepts):
         return [(a.ballot, *pair) for a in accepts for pair in enumerate(a.values, a.first)]

@@ -179,7 +179,6 @@ def hold_in_slices(voter, opened):
     voter._applying.applier._steps_of = steps
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("hold", [hold_in_the_thread, hold_in_slices])
 async def test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up(
     tmp_path, monkeypatch, hold
@@ -278,7 +277,6 @@ async def test_woken_watches_and_deferred_reads_are_answered_within_the_budget(h
     assert seen == set(range(11))
 
 
-@pytest.mark.slow
 async def test_large_values_are_cut_alike_after_a_restart_and_an_installed_snapshot(
     tmp_path, monkeypatch
 ):

@@ -30,7 +30,7 @@ from trex_paxos.voters.driver.errors import TrexError
 from trex_paxos.voters.server.sliced import state_hasher
 from trex_paxos.voters.server.startup import format_voter
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(autouse=True)

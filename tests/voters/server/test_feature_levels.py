@@ -92,7 +92,6 @@ def levels(here):
     return [each.replica.level for each in here.running.values()]
 
 
-@pytest.mark.slow
 async def test_a_new_cluster_raises_itself_before_the_first_write(here):
     await here.start()
     async with client_of(here) as client:
@@ -104,7 +103,6 @@ async def test_a_new_cluster_raises_itself_before_the_first_write(here):
     await here.until(lambda: levels(here) == [LEVEL] * 3)
 
 
-@pytest.mark.slow
 async def test_whoever_leads_raises_a_new_cluster_if_the_first_leader_died_before(
     here, monkeypatch
 ):
@@ -129,7 +127,6 @@ def running(here):
     return list(here.running.values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
 async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(here):
     await here.start()
@@ -176,7 +173,6 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
         assert (await client.execute(Txn())).held
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
 async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
     monkeypatch.setattr("trex_paxos.voters.server.admin.feature_levels.SILENT_MS", 1000 * SOON_S)
@@ -208,7 +204,6 @@ def hear(here, count, level=LEVEL, name="new"):
     return all(listed)
 
 
-@pytest.mark.slow
 async def test_a_raise_is_refused_while_listeners_are_left_out(here, monkeypatch):
     await unraised(here, monkeypatch)
     monkeypatch.setattr(roster, "LISTENERS_MAX", 2)
@@ -230,7 +225,6 @@ def scans(monkeypatch):
     return seen
 
 
-@pytest.mark.slow
 async def test_a_waiting_raise_scans_no_roster_and_notices_an_old_listener(
     here, monkeypatch, scans
 ):
@@ -248,7 +242,6 @@ async def test_a_waiting_raise_scans_no_roster_and_notices_an_old_listener(
             await raising
 
 
-@pytest.mark.slow
 async def test_the_view_of_many_listeners_is_made_once_a_second(here, monkeypatch, scans):
     raiser = (await unraised(here, monkeypatch))._admin.levels
     now_ms = raiser._now_ms()
@@ -262,7 +255,6 @@ async def test_the_view_of_many_listeners_is_made_once_a_second(here, monkeypatc
     assert raiser.view().listeners_known == 1002
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("machines", "level"), [([Counter], 1), ([Leveled], 3)])
 async def test_a_machine_of_a_user_is_raised_only_if_it_has_levels(here, level):
     await here.start()
@@ -276,7 +268,6 @@ async def test_a_machine_of_a_user_is_raised_only_if_it_has_levels(here, level):
             assert await driver.raise_level() == level
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("machines", [[Leveled]])
 async def test_no_client_can_stop_the_voters_by_a_level_that_nobody_knows(here):
     """It sends what the leader would send, to raise a machine of the user's."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -180,7 +179,6 @@ def test_a_new_leader_gives_every_lease_its_full_time():
     assert new.remaining_ms(7) == 100
 
 
-@pytest.mark.slow
 @given(
     st.integers(1, 30).map(lambda tens: 10 * tens),
     st.lists(

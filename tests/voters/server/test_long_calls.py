@@ -16,8 +16,6 @@ from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Rejected
 
-pytestmark = pytest.mark.slow
-
 
 class Gate:
     """Stands for work that takes long: it ends when the test says so."""

@@ -27,7 +27,6 @@ async def alone(tmp_path, monkeypatch):
                 yield await here.leader(), client
 
 
-@pytest.mark.slow
 async def test_a_renewal_passes_the_reads_of_its_own_client(alone, monkeypatch):
     leader, client = alone
     async with client.lease(600_000) as lease:
@@ -46,7 +45,6 @@ async def test_a_renewal_passes_the_reads_of_its_own_client(alone, monkeypatch):
     assert leader.status().overload is None
 
 
-@pytest.mark.slow
 async def test_a_leader_that_sheds_reads_renews_and_names_their_source(alone, monkeypatch, caplog):
     leader, client = alone
     async with client.lease(600_000) as lease:

@@ -23,7 +23,7 @@ from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 BILLING = Grant("billing", "writer", ("billing/",), ("shared/",))
 NAMES = ("a", "billing/a", "billing/b", "secrets/db", "shared/a", "z")
 OURS = ["billing/a", "billing/b", "shared/a"]

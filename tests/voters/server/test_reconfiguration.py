@@ -103,7 +103,6 @@ class Writer:
         return all(key in held and held[key].value == value for key, value in self.done.items())
 
 
-@pytest.mark.slow
 async def test_three_voters_become_five_and_three_again_while_clients_write(five, caplog):
     async with Writer(five) as writer:
         await five.start(4, 5)
@@ -134,7 +133,6 @@ async def test_three_voters_become_five_and_three_again_while_clients_write(five
         await writer.more(10)
 
 
-@pytest.mark.slow
 async def test_a_wiped_voter_copies_the_log_and_votes_once_it_is_replaced(three, caplog):
     async with Writer(three) as writer:
         before = three.running[3].config.incarnation
@@ -178,7 +176,6 @@ async def test_a_wiped_voter_copies_the_log_and_votes_once_it_is_replaced(three,
         caplog.clear()
 
 
-@pytest.mark.slow
 async def test_the_same_request_again_is_answered_as_done(three):
     first = await changed(three, remove=(3,))
     assert first.now.voters == (1, 2) and first.now.first == first.now.slot + ERA_SLOTS
@@ -220,7 +217,6 @@ async def hand_over(voters, to):
             await leader.hand_over()
 
 
-@pytest.mark.slow
 async def test_a_voter_at_another_address_is_found_and_written_down(five, monkeypatch):
     monkeypatch.setattr(reconfiguration, "MOVED_S", 0.1)
     leader = await five.leader()
@@ -234,7 +230,6 @@ async def test_a_voter_at_another_address_is_found_and_written_down(five, monkey
     assert all(len(seat.key) == 32 for seat in eras.now.seats)
 
 
-@pytest.mark.slow
 async def test_voters_move_while_another_is_away_and_all_find_each_other(five, monkeypatch):
     """One moves and leads while another is stopped, which then starts at another address, too."""
     monkeypatch.setattr(reconfiguration, "MOVED_S", 0.1)
@@ -269,7 +264,6 @@ class Older(MetadataMachine):
     level_known = 1
 
 
-@pytest.mark.slow
 async def test_a_leader_that_moved_is_found_although_no_log_says_where_it_is(tmp_path):
     """Neither clients nor another voter that moves know its address. The one that stays does."""
     with some_cluster(5) as cluster:

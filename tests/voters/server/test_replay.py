@@ -23,7 +23,7 @@ from trex_paxos.voters.server.startup import directories, format_voter, open_vot
 from trex_paxos.voters.storage.results import RESULTS_FOLDER
 from trex_paxos.voters.storage.snapshots import Snapshots
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 def bank(limit=1000, text="too much"):

@@ -31,7 +31,7 @@ from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.startup import directories, format_voter, open_voter
 from trex_paxos.voters.storage.machine_file import MACHINE_FILE, read_machine
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 class Tickets:

@@ -1,7 +1,6 @@
 """What a voter counts of its service, and how that gets into its tips and its vitals."""
 
 import anyio
-import pytest
 from msgspec.structs import replace
 
 from tests.service.groups import BUCKET, KEY, LocalGroup, cut
@@ -135,7 +134,6 @@ def test_the_figures_give_way_in_a_tip_that_is_full_of_alarms():
     assert tip.digest.service is None and tip.digest.transitions
 
 
-@pytest.mark.slow
 async def test_a_running_voter_reports_calls_size_and_read_replicas():
     async with open_cluster(service=Till, deadline_s=SOON_S) as cluster:
         till, voter = await cluster.service(), await cluster._leader()

@@ -125,7 +125,6 @@ def propose(leader, size_bytes: int) -> int:
     return role.next_slot
 
 
-@pytest.mark.slow
 async def test_a_path_that_loses_large_packets_and_a_stuck_disk_are_named(tmp_path):
     patient = {"election_ticks_min": 500, "election_ticks_max": 510}  # the leader must stay
     with some_cluster(timing=patient) as cluster:

@@ -140,7 +140,6 @@ async def whole(tmp_path):
             yield voters
 
 
-@pytest.mark.slow
 async def test_a_driver_whose_idle_connection_made_room_comes_back(here):
     await here.start()
     leader = await here.leader()
@@ -158,7 +157,6 @@ async def test_a_driver_whose_idle_connection_made_room_comes_back(here):
             assert (await client.get("a")).value == "2"
 
 
-@pytest.mark.slow
 async def test_a_revoked_voter_votes_no_more_until_its_certificate_is_renewed(here):
     await here.start()
     leader = (await here.leader()).config.voter
@@ -179,7 +177,6 @@ async def test_a_revoked_voter_votes_no_more_until_its_certificate_is_renewed(he
         await client.put("a", "3")
 
 
-@pytest.mark.slow
 async def test_a_leader_is_elected_and_all_fix_and_apply_the_same(here):
     await here.start()
     leader = await here.leader()
@@ -197,7 +194,6 @@ async def test_a_leader_is_elected_and_all_fix_and_apply_the_same(here):
     assert len({held_by(v) for v in voters}) == 1
 
 
-@pytest.mark.slow
 async def test_a_leadership_begins_in_the_turn_that_only_brought_a_vote(here, monkeypatch):
     """The vote that decides may be the voter's own, synced last: no write waits for a tick."""
     await here.start()
@@ -214,7 +210,6 @@ async def test_a_leadership_begins_in_the_turn_that_only_brought_a_vote(here, mo
     assert leader._leadership is not None
 
 
-@pytest.mark.slow
 async def test_each_retry_gets_the_first_result_and_gaps_are_told(here):
     await here.start()
     leader = await here.leader()
@@ -230,7 +225,6 @@ async def test_each_retry_gets_the_first_result_and_gaps_are_told(here):
         assert (await client.put(999_999, 1)).status == OutcomeStatus.SESSION_EXPIRED
 
 
-@pytest.mark.slow
 async def test_who_does_not_lead_says_who_does_and_where(here):
     await here.start()
     leader = (await here.leader()).config.voter
@@ -252,7 +246,6 @@ async def test_who_does_not_lead_says_who_does_and_where(here):
         assert isinstance(anywhere, Answer)
 
 
-@pytest.mark.slow
 async def test_pipelined_commands_and_reads_are_answered_in_their_order(here):
     await here.start()
     leader = await here.leader()
@@ -267,7 +260,6 @@ async def test_pipelined_commands_and_reads_are_answered_in_their_order(here):
         assert entry == ConfigEntry("k", "300", slots[-1])
 
 
-@pytest.mark.slow
 async def test_a_read_sees_every_write_acknowledged_before_it(here):
     await here.start()
     leader = await here.leader()
@@ -280,7 +272,6 @@ async def test_a_read_sees_every_write_acknowledged_before_it(here):
             assert entry == ConfigEntry("k", str(sequence), outcome.slot)
 
 
-@pytest.mark.slow
 async def test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write(here):
     await here.start()
     leader = await here.leader()
@@ -310,7 +301,6 @@ async def test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write(here):
         assert refused.leader == 0
 
 
-@pytest.mark.slow
 async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(here, monkeypatch):
     """The leader before may have told its client that this was written. Here the new leader's
     heartbeats are answered, but not yet its Accepts of what it recovered."""
@@ -358,7 +348,6 @@ async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(her
         assert decode_reply(reply.body).value == "recovered"
 
 
-@pytest.mark.slow
 async def test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election(
     tmp_path, monkeypatch
 ):
@@ -393,7 +382,6 @@ async def test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election(
                     assert isinstance(await write, Outcome) and isinstance(await read, Answer)
 
 
-@pytest.mark.slow
 async def test_who_waits_for_a_slot_is_answered_for_its_own_value_only(here):
     """Another leader may have fixed another command where one's own was proposed."""
     await here.start()
@@ -416,7 +404,6 @@ async def test_who_waits_for_a_slot_is_answered_for_its_own_value_only(here):
     assert told[0].reason == RefusalReason.LEADERSHIP_LOST
 
 
-@pytest.mark.slow
 async def test_who_waits_for_a_slot_is_told_when_leadership_is_lost(tmp_path):
     # Where nobody takes over in an election timeout the leader goes on: it is long here.
     patient = {"election_ticks_min": 150, "election_ticks_max": 160}
@@ -431,7 +418,6 @@ async def test_who_waits_for_a_slot_is_told_when_leadership_is_lost(tmp_path):
     assert [(reply.id, reply.reason) for reply in told] == [(7, RefusalReason.LEADERSHIP_LOST)]
 
 
-@pytest.mark.slow
 async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
     """Several batches are on their way: the sync of one lets its votes go, and no later ones."""
     await here.start()
@@ -449,7 +435,6 @@ async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
         assert sent == votes[:gone]
 
 
-@pytest.mark.slow
 async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(here, monkeypatch):
     """Nothing else is: a voter that catches up writes what it learned at its next tick."""
     await here.start()
@@ -491,7 +476,6 @@ async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(her
     assert write(9 * held) == ()
 
 
-@pytest.mark.slow
 async def test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up(whole):
     here = whole
     await here.start()
@@ -508,7 +492,6 @@ async def test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up
     assert held_by(here.running[other]) == held_by(leader)
 
 
-@pytest.mark.slow
 async def test_a_follower_votes_before_it_applies_and_applies_soon_after(here, monkeypatch):
     """Its votes are waited for. What it applies is not, but no late tick leaves any of it."""
     await here.start()
@@ -544,7 +527,6 @@ async def test_a_follower_votes_before_it_applies_and_applies_soon_after(here, m
     assert held_by(follower) == held_by(leader)
 
 
-@pytest.mark.slow
 async def test_a_follower_under_load_puts_off_little_and_not_for_long(here):
     await here.start()
     leader = await here.leader()
@@ -565,7 +547,6 @@ async def test_a_follower_under_load_puts_off_little_and_not_for_long(here):
     assert not puts_off(1, 0, held=()), "nothing is under way"
 
 
-@pytest.mark.slow
 async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, monkeypatch):
     monkeypatch.setattr(accept_batching, "BUSY_S", SOON_S)
     await here.start()
@@ -580,7 +561,6 @@ async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, m
     await here.until(lambda: all(held_by(each) == held_by(leader) for each in voters))
 
 
-@pytest.mark.slow
 async def test_a_follower_answers_with_all_that_it_knows_to_be_fixed(here):
     await here.start()
     leader = await here.leader()
@@ -596,7 +576,6 @@ async def test_a_follower_answers_with_all_that_it_knows_to_be_fixed(here):
         await writing
 
 
-@pytest.mark.slow
 async def test_votes_wait_for_the_disk_and_nothing_else_does(here, monkeypatch):
     """With its own disk standing still a leader commits through the others' disks; with theirs
     standing still it commits nothing, however long it waits for it."""
@@ -648,7 +627,6 @@ async def test_votes_wait_for_the_disk_and_nothing_else_does(here, monkeypatch):
             gate.set()
 
 
-@pytest.mark.slow
 async def test_everything_is_there_after_all_stopped_and_started(here):
     await here.start()
     leader = await here.leader()
@@ -668,7 +646,6 @@ async def test_everything_is_there_after_all_stopped_and_started(here):
     assert leader.replica.machine.state.config == before.config
 
 
-@pytest.mark.slow
 async def test_snapshots_are_cut_alike_and_a_voter_returns_through_one(
     tmp_path, caplog, monkeypatch
 ):
@@ -714,7 +691,6 @@ async def test_snapshots_are_cut_alike_and_a_voter_returns_through_one(
             assert here.running[other].replica.applied >= applied
 
 
-@pytest.mark.slow
 async def test_a_snapshot_now_is_durable_when_answered(here):
     await here.start()
     leader = await here.leader()
@@ -728,7 +704,6 @@ async def test_a_snapshot_now_is_durable_when_answered(here):
         assert int(slot) == leader.status().snapshot_slot
 
 
-@pytest.mark.slow
 async def test_a_snapshot_now_holds_what_a_follower_put_off(here, monkeypatch):
     """Asked for in the turn that fixes slot 1, it would be of slot 0: a file that never is."""
     await here.start()
@@ -757,7 +732,6 @@ async def test_a_snapshot_now_holds_what_a_follower_put_off(here, monkeypatch):
     assert (here.path(me) / "snapshots" / f"{int(slot):016d}.snapshot").exists()
 
 
-@pytest.mark.slow
 async def test_a_handover_moves_the_leader_and_fails_no_write(here):
     await here.start()
     old = await here.leader()
@@ -781,7 +755,6 @@ async def test_a_handover_moves_the_leader_and_fails_no_write(here):
     assert (await here.leader()).config.voter == to
 
 
-@pytest.mark.slow
 async def test_a_stopping_leader_hands_over_first(here):
     await here.start()
     old = await here.leader()
@@ -798,7 +771,6 @@ def end_certificate(voter):
     voter._credentials.holder = msgspec.structs.replace(holder, not_after_s=int(time.time()) - 1)
 
 
-@pytest.mark.slow
 async def test_a_leader_whose_certificate_ended_says_so_and_hands_over(here, caplog):
     await here.start()
     leader = await here.leader()
@@ -816,7 +788,6 @@ async def test_a_leader_whose_certificate_ended_says_so_and_hands_over(here, cap
         await client.put("a", "1")
 
 
-@pytest.mark.slow
 async def test_when_no_voter_can_serve_leadership_goes_round_once_and_stays(here):
     await here.start()
     first = await here.leader()
@@ -834,7 +805,6 @@ async def test_when_no_voter_can_serve_leadership_goes_round_once_and_stays(here
     assert here.leading() is last and last.state.leader == ballot
 
 
-@pytest.mark.slow
 async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkeypatch):
     await here.start()
     leader = await here.leader()
@@ -855,7 +825,6 @@ async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkey
     assert here.leading() is leader
 
 
-@pytest.mark.slow
 async def test_a_leader_that_heard_nobody_for_a_moment_still_resigns(here, monkeypatch):
     await here.start()
     leader = await here.leader()
@@ -866,7 +835,6 @@ async def test_a_leader_that_heard_nobody_for_a_moment_still_resigns(here, monke
     await here.until(lambda: (led := here.leading()) is not None and led is not leader)
 
 
-@pytest.mark.slow
 async def test_a_handover_to_a_dead_voter_is_refused_and_the_old_leader_goes_on(here):
     await here.start()
     old = await here.leader()
@@ -903,7 +871,6 @@ class Fragile:
         self.total = int(data)
 
 
-@pytest.mark.slow
 async def test_any_machine_is_replicated_and_its_exceptions_are_results(tmp_path):
     with some_cluster(voters=1) as cluster:
         async with Here(cluster, tmp_path, Fragile) as here:
@@ -934,7 +901,6 @@ async def test_any_machine_is_replicated_and_its_exceptions_are_results(tmp_path
             assert voter.replica.machine.total == 10
 
 
-@pytest.mark.slow
 async def test_a_lease_lives_while_it_is_renewed_and_ends_when_it_is_not(here):
     await here.start()
     leader = await here.leader()
@@ -958,7 +924,6 @@ async def test_a_lease_lives_while_it_is_renewed_and_ends_when_it_is_not(here):
         await leader.until(lambda: kept not in machine.state.leases, SOON_S)
 
 
-@pytest.mark.slow
 async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(here, monkeypatch):
     """Small requests for pages of a megabyte, one behind the other, from one who does not read."""
     held, flush = [], ClientConnection.flush
@@ -988,7 +953,6 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
     assert max(held) < most, "replies of one turn, in bytes"
 
 
-@pytest.mark.slow
 async def test_an_asker_that_does_not_read_leaves_no_socket_open(here):
     """The garbage collector would report it, and so fail whichever test is running then."""
     await here.start()
@@ -1003,7 +967,6 @@ async def test_an_asker_that_does_not_read_leaves_no_socket_open(here):
     await until_async(lambda: sock.fileno() < 0, within_s=5)
 
 
-@pytest.mark.slow
 async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatch):
     monkeypatch.setattr(read_queue, "READS_BYTES_MAX", 1000)
     await here.start()
@@ -1018,7 +981,6 @@ async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatc
         assert not isinstance(reply, Refusal)
 
 
-@pytest.mark.slow
 async def test_a_turn_that_took_its_time_leaves_the_rest_to_the_next(here, monkeypatch):
     monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 0.0)
     await here.start()
@@ -1030,7 +992,6 @@ async def test_a_turn_that_took_its_time_leaves_the_rest_to_the_next(here, monke
             assert len(await asyncio.wait_for(asyncio.gather(*asked), SOON_S)) == 20
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ends", [True, False])
 async def test_a_renewal_tells_what_is_alive_when_it_is_answered(here, monkeypatch, ends):
     """A new leader applies what it recovered after the renewal came: the grant of a lease that is
@@ -1068,7 +1029,6 @@ async def test_a_renewal_tells_what_is_alive_when_it_is_answered(here, monkeypat
         assert msgspec.msgpack.decode(reply.body) == ([] if ends else [lease])
 
 
-@pytest.mark.slow
 async def test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported(
     tmp_path, monkeypatch, caplog
 ):
@@ -1103,7 +1063,6 @@ async def test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported(
             )
 
 
-@pytest.mark.slow
 async def test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease(here, monkeypatch):
     """Nobody but the first leader has what it proposed last, the expiry of a lease. The second
     renews the lease; the third recovers the expiry, and must not follow it."""
@@ -1155,7 +1114,6 @@ async def test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease(here,
     assert lease in led_by(*rest).replica.machine.state.leases
 
 
-@pytest.mark.slow
 async def test_a_renewal_waits_until_the_expiries_of_earlier_leaders_are_void(here, monkeypatch):
     """The leader's session does not get fixed: renewals wait for it, other reads do not."""
     await here.start()
@@ -1186,7 +1144,6 @@ async def test_a_renewal_waits_until_the_expiries_of_earlier_leaders_are_void(he
         assert msgspec.msgpack.decode(reply.body) == [lease]
 
 
-@pytest.mark.slow
 async def test_a_leader_whose_session_was_not_fixed_after_all_opens_another(here, monkeypatch):
     """What it learns there is another leader's: what earlier ones proposed is not void yet."""
     await here.start()
@@ -1223,7 +1180,6 @@ async def test_a_leader_whose_session_was_not_fixed_after_all_opens_another(here
         assert ours == [leader._leadership.lease_session]
 
 
-@pytest.mark.slow
 async def test_the_largest_command_commits_and_a_larger_one_is_refused_in_words(here):
     await here.start()
     leader = await here.leader()
@@ -1240,7 +1196,6 @@ async def test_the_largest_command_commits_and_a_larger_one_is_refused_in_words(
     await here.until(lambda: all(v.replica.applied >= applied for v in here.running.values()))
 
 
-@pytest.mark.slow
 async def test_a_command_of_a_newer_level_is_refused_and_never_proposed(here):
     await here.start()
     leader = await here.leader()
@@ -1258,7 +1213,6 @@ async def test_a_command_of_a_newer_level_is_refused_and_never_proposed(here):
         assert (await client.put(session, 1)).status == OutcomeStatus.APPLIED
 
 
-@pytest.mark.slow
 async def test_a_kind_that_no_client_may_submit_is_refused(here):
     await here.start()
     leader = await here.leader()
@@ -1268,7 +1222,6 @@ async def test_a_kind_that_no_client_may_submit_is_refused(here):
             assert (reply.reason, str(kind) in reply.detail) == (RefusalReason.MALFORMED, True)
 
 
-@pytest.mark.slow
 async def test_status_tells_what_the_voter_thinks(here):
     await here.start()
     leader = await here.leader()
@@ -1341,7 +1294,6 @@ def report(name, instance=1, *, leaving=False):
     )
 
 
-@pytest.mark.slow
 async def test_tips_tell_how_each_voter_is(here):
     with Overheard(here.cluster) as stream:
         await here.start()
@@ -1391,7 +1343,6 @@ async def test_who_follows_nobody_knows_no_quorum(here):
     ]
 
 
-@pytest.mark.slow
 async def test_a_voter_that_comes_to_lead_tells_how(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     with some_cluster(1) as cluster, Overheard(cluster) as stream:
@@ -1416,7 +1367,6 @@ async def test_a_voter_that_comes_to_lead_tells_how(tmp_path, caplog):
     assert logged == [(t.role, t.why) for t in told[1:]], "the log says the same"
 
 
-@pytest.mark.slow
 async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_are_told(here):
     with Overheard(here.cluster) as stream:
         await here.start(1)
@@ -1441,7 +1391,6 @@ async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_
     assert len({t.age_ms for t in followed}) == 1
 
 
-@pytest.mark.slow
 async def test_a_changed_role_is_told_at_once_and_seldom(here, monkeypatch):
     """All other tips are put off for ever: what is heard is told because of the change."""
     monkeypatch.setattr(publisher, "VOTER_TIP_MS", 10**9)
@@ -1468,7 +1417,6 @@ async def test_a_changed_role_is_told_at_once_and_seldom(here, monkeypatch):
         )
 
 
-@pytest.mark.slow
 async def test_each_voter_tells_of_the_listeners_it_hears(here):
     with Overheard(here.cluster) as stream:
         await here.start()
@@ -1489,7 +1437,6 @@ async def test_each_voter_tells_of_the_listeners_it_hears(here):
         await stream.until(lambda tips: all(t.digest.listeners.known == 1 for t in tips.values()))
 
 
-@pytest.mark.slow
 async def test_a_flood_of_reports_is_heard_in_part_and_stops_no_write(here):
     await here.start()
     leader = await here.leader()
@@ -1516,7 +1463,6 @@ def test_percentiles_weigh_each_sample():
     assert percentiles_us([(1, 1), (9, 3)]) == (9, 9)
 
 
-@pytest.mark.slow
 async def test_full_disks_refuse_proposals_and_room_lets_them_pass(here, monkeypatch):
     """A leader whose disk is full hands over to one that has room, so it may move meanwhile."""
     free = {"bytes": 0}
@@ -1560,7 +1506,6 @@ async def test_full_disks_refuse_proposals_and_room_lets_them_pass(here, monkeyp
         assert (await put_somewhere(None)).status == 0
 
 
-@pytest.mark.slow
 async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, monkeypatch):
     await here.start()
     leader = await here.leader()
@@ -1582,7 +1527,6 @@ async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, mo
         await here.stop(leader.config.voter)
 
 
-@pytest.mark.slow
 async def test_a_rolled_back_disk_stops_with_the_reason(here):
     """The journal is put back to what it was two boots ago: peers know a higher boot number."""
     await here.start()
@@ -1606,7 +1550,6 @@ async def test_a_rolled_back_disk_stops_with_the_reason(here):
             await here.start(other)
 
 
-@pytest.mark.slow
 async def test_a_voter_formatted_again_goes_on_and_asks_for_what_it_lacks(here):
     await here.start()
     leader = await here.leader()
@@ -1637,7 +1580,6 @@ async def test_a_missing_journal_and_one_in_use_are_refused(here):
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", ["peer_port", "client_port", "archive_port"])
 async def test_a_port_in_use_is_named_with_its_key(here, key):
     port = getattr(here.cluster.voter(1), key)

@@ -44,7 +44,6 @@ def waiting(here):
     return -1 if leader is None else len(leader._leadership.awaits)
 
 
-@pytest.mark.slow
 async def test_a_change_answers_whoever_waits_for_that_row_and_nobody_else(here):
     versions = {}
     async with client_of(here) as client, anyio.create_task_group() as group:
@@ -68,7 +67,6 @@ async def test_a_change_answers_whoever_waits_for_that_row_and_nobody_else(here)
         assert versions == {"a": second, "b": created}
 
 
-@pytest.mark.slow
 async def test_a_large_deletion_answers_only_those_whose_rows_it_changed(here, monkeypatch):
     monkeypatch.setattr("trex_paxos.voters.server.replica.TXN_ROWS_MAX", 1)
     versions = {}
@@ -87,7 +85,6 @@ async def test_a_large_deletion_answers_only_those_whose_rows_it_changed(here, m
     assert versions == {"k1": 0, "a": later}
 
 
-@pytest.mark.slow
 async def test_who_waits_asks_the_next_leader(here, monkeypatch):
     monkeypatch.setattr(driver_module, "LOOK_S", 1000)  # it is told, and need not ask
     async with client_of(here) as client, anyio.create_task_group() as group:
@@ -109,7 +106,6 @@ async def test_who_waits_asks_the_next_leader(here, monkeypatch):
         assert found == [created]
 
 
-@pytest.mark.slow
 async def test_nothing_is_left_of_who_gives_up_or_goes_away(here):
     async with client_of(here) as client:
         async with client_of(here) as other, anyio.create_task_group() as group:
@@ -134,7 +130,6 @@ async def test_nothing_is_left_of_who_gives_up_or_goes_away(here):
             await reaches(here, lambda: waiting(here) == 0)
 
 
-@pytest.mark.slow
 async def test_many_that_wait_leave_room_for_other_requests(here):
     async with client_of(here, in_flight_max=2) as client, anyio.create_task_group() as group:
         await client.put("a", "1")

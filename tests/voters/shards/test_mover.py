@@ -17,7 +17,6 @@ from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.service.shards.mover import Mover
 from trex_paxos.voters.driver.errors import NoQuorum, Rejected, TrexError, Unauthorized, Unavailable
 
-pytestmark = pytest.mark.slow
 ANN = name_in(0)
 """An account of the first group."""
 

@@ -32,7 +32,6 @@ from trex_paxos.voters.driver import driver
 from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, Unauthorized, Unavailable
 from trex_paxos.voters.net.clients import ClientConnection
 
-pytestmark = pytest.mark.slow
 ANN, BOB = name_in(0), name_in(255)
 """Accounts of the first and the second group."""
 FOR_EVER_S = 3600.0

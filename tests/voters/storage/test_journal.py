@@ -598,7 +598,6 @@ def test_rotation_carries_what_holds(directory: Path) -> None:
     again.journal.close()
 
 
-@pytest.mark.slow
 def test_a_batch_larger_than_a_segment(directory: Path) -> None:
     writer = Writer(opened(directory))
     writer.fix(1)

@@ -49,7 +49,6 @@ def journals(tmp_path_factory: pytest.TempPathFactory) -> tuple[list[Image], lis
     return images(scratch), foreigners(scratch)
 
 
-@pytest.mark.slow
 def test_every_byte_of_a_journal_hurt_is_the_durable_prefix_or_refused(
     journals: tuple[list[Image], list[Image]], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -90,7 +89,6 @@ def test_the_oracle_is_not_content_with_anything(journals: tuple[list[Image], li
     assert owed(killed, killed.last, data) is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "without"),
     [
@@ -116,7 +114,6 @@ def test_a_rule_taken_away_is_noticed(
         assert [judge(stopped, case) for case in cases]
 
 
-@pytest.mark.slow
 def test_a_restart_from_files_has_the_state_of_the_prefix(
     journals: tuple[list[Image], list[Image]], tmp_path: Path
 ) -> None:
@@ -161,7 +158,6 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         yield local
 
 
-@pytest.mark.slow
 def test_verify_and_inspect_say_what_recovery_does(cluster: LocalCluster) -> None:
     """The commands that people use before they decide: code 3 and one line with file and offset
     where the voter would be refused, and otherwise each cut is told."""

@@ -331,7 +331,6 @@ def recovered(
     return state
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_each_call_fails_once_and_what_was_acknowledged_is_there(
     lived: tuple[Path, State], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
@@ -419,7 +418,6 @@ def test_a_restart_after_a_failed_sync_votes_on_nothing_that_is_on_no_disk(
 # --- snapshots ------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_each_call_of_a_snapshot_fails_once_and_the_one_before_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

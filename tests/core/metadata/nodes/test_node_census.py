@@ -137,7 +137,6 @@ class Bystander:
         self.apply(c.Txn((), (c.NodeUpdate(name, "current"),)))
 
 
-@pytest.mark.slow
 def test_a_return_costs_another_node_the_same_in_any_ring():
     lines = {}
     for count in (30, 1000):

@@ -53,7 +53,6 @@ def ask_everything(view):
             copying.copies_of(view, task, TokenRanges())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", ["join", "leave", "move", "replace"])
 def test_no_rule_raises_whomever_a_plan_names(change):
     log = NodeLog()

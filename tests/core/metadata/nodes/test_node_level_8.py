@@ -59,7 +59,6 @@ def test_impossible_settings_are_no_plan(settings):
         plan_of(c.ConfigEntry("ring-plans/@settings", text, 7))
 
 
-@pytest.mark.slow
 def test_the_most_nodes_that_join_by_one_plan_fit_into_its_last_step():
     log = NodeLog("")
     log.start([f"node-{number}" for number in range(steps.JOINS_MAX + 1)])

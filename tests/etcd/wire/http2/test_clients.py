@@ -94,7 +94,6 @@ async def test_nghttp_is_told_of_headers_above_the_limit(tmp_path):
 
 
 @needs("h2load")
-@pytest.mark.slow
 @pytest.mark.parametrize("is_at_once", [False, True])
 async def test_h2load_gets_all_answers_on_many_streams(tmp_path, is_at_once):
     async with staged() as stage:

@@ -198,7 +198,6 @@ async def test_bytes_that_come_one_at_a_time_are_paid_for(flooded):
         await flood.stopped()
 
 
-@pytest.mark.slow
 async def test_a_read_costs_more_if_many_calls_wait_for_the_window(flooded):
     """Each read is followed by a look at all of them."""
     first = settings((4, 1 << 30)) + watch(1, b"flood")
@@ -212,7 +211,6 @@ async def test_a_read_costs_more_if_many_calls_wait_for_the_window(flooded):
         assert await dripped(flood, [window(0, 1)] * BURST) <= BURST // 4
 
 
-@pytest.mark.slow
 async def test_gets_that_are_answered_at_once_stop_if_their_client_never_reads(
     flooded, monkeypatch
 ):

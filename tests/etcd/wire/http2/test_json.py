@@ -86,7 +86,6 @@ async def test_a_stream_ends_with_its_error_or_is_broken_off_within_a_line(monke
         assert (await narrow.next_of(frames.RstStreamFrame)).error_code
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 async def test_curl_sends_and_gets_more_than_a_window_by_tls():
     cluster, size = make_cluster(), 1 << 20

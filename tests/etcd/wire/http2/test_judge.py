@@ -32,7 +32,7 @@ def seeds(quick, many):
     return pytest.mark.parametrize(
         "seeds",
         [
-            pytest.param(range(quick), id="quick", marks=pytest.mark.slow),
+            pytest.param(range(quick), id="quick"),
             pytest.param(range(quick, many), id="many", marks=pytest.mark.long),
         ],
     )

@@ -33,7 +33,6 @@ def run(command, **environment):
     )  # fmt: skip
 
 
-@pytest.mark.slow
 def test_a_writer_follows_its_prefix_across_a_restart_of_the_listener(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster, closing(PortBlock()) as block:
         own, shown = cluster.credentials("billing"), cluster.credentials("etcd")
@@ -69,7 +68,6 @@ def test_a_writer_follows_its_prefix_across_a_restart_of_the_listener(tmp_path):
         assert "shows only keys" in lines.output and "shows only keys" not in words.output
 
 
-@pytest.mark.slow
 def test_exit_codes(tmp_path):
     done = run(f"trex watch --via unix:{tmp_path}/none --deadline 0.01")
     assert done.returncode == 4 and "no listener has served" in done.stderr
@@ -77,7 +75,6 @@ def test_exit_codes(tmp_path):
     assert done.returncode == 2 and "Write https://HOST:PORT" in done.stderr
 
 
-@pytest.mark.slow
 def test_commands_that_need_the_stream_name_the_role_and_both_ways_out(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         own = cluster.credentials("billing")
@@ -104,7 +101,6 @@ async def test_open_listener_names_them_too(ports, role, rights):
     assert re.search(f"role {role}.*`trex cert issue --role listener .*--via", str(raised.value))
 
 
-@pytest.mark.slow
 async def test_the_program_of_the_manual(ports):
     (program,) = (each for each in blocks("py", API) if "client.watch(" in each)
     own = ports.issue("writer", prefixes=("billing/",), read_prefixes=("billing/",))

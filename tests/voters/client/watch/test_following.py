@@ -125,7 +125,6 @@ async def test_since(ports, kind, monkeypatch):
         assert (await following(watch)).slot == min(each for each in slots if each > ahead)
 
 
-@pytest.mark.slow
 @both
 async def test_a_slot_that_is_no_longer_kept(ports, kind):
     first = (await ports.admin.put(ports.prefix, "1")).slot
@@ -135,7 +134,6 @@ async def test_a_slot_that_is_no_longer_kept(ports, kind):
         await following(client.watch(ports.prefix, via=via, since=first))
 
 
-@pytest.mark.slow
 @both
 async def test_a_listener_without_the_history_gives_the_exact_difference(ports, kind):
     admin, p, client = ports.admin, ports.prefix, await ports.client()
@@ -161,7 +159,6 @@ async def test_a_listener_without_the_history_gives_the_exact_difference(ports, 
         assert keys(await following(copied)) == keys(await following(resumed)) == ["later"]
 
 
-@pytest.mark.slow
 @both
 async def test_connections_that_break_anywhere_lose_and_repeat_nothing(ports, kind, monkeypatch):
     monkeypatch.setattr(watches, "AHEAD_MAX", 2)

@@ -64,7 +64,6 @@ async def test_an_operators_certificate_is_good_for_its_host(ports, tmp_path, mo
         await whole(ports, by_address)
 
 
-@pytest.mark.slow
 async def test_a_listener_of_another_cluster_is_refused(ports):
     client = await ports.client()
     for _ in range(10):

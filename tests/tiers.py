@@ -1,0 +1,141 @@
+"""The tiers of the tests, which follow from their measured times in ``times.txt``.
+
+======  ====================  ======================================================
+tier    marker                runs in
+======  ====================  ======================================================
+quick   none                  ``just test``, the gate and the full run
+slow    ``slow``              the gate (``.ci/run``) and the full run
+full    ``slow`` and ``full``  the full run (``just full``)
+======  ====================  ======================================================
+
+A test without a recorded time is quick, so a new or renamed test is never left out unnoticed.
+``--record-times`` measures the tests that it runs. All cases of a test function count together.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Generator, Iterable
+from functools import cache
+from pathlib import Path
+from time import monotonic
+
+import pytest
+
+from tests.features import FEATURES
+
+TIMES_FILE = Path(__file__).parent / "times.txt"
+HEADING = "# Seconds of each test that is not quick. `just times` writes this file: see tiers.py."
+QUICK_S_MAX = 0.05
+"""The longest quick test, in seconds. This keeps ``just test`` near 4 minutes on two cores."""
+SLOW_S_MAX = 15.0
+"""The longest slow test, in seconds. This keeps the gate near 25 minutes on two cores."""
+ALWAYS_IN_GATE = (
+    "tests/simulation/",
+    "tests/node/simulation/",
+    "tests/node/test_simulation.py::",
+    "tests/partitions/simulation/",
+    "tests/e2e/operations/test_rolling_upgrade.py::",
+    "tests/e2e/test_backbone_alone.py::",
+    "tests/test_released.py::",
+    "tests/test_tiers.py::",
+    "tests/test_mutants.py::test_every_edit_fits",
+)
+"""The beginnings of the names of tests that the gate runs however long they take. The gate also
+runs the test of each mutant."""
+
+
+def function_of(node_id: str) -> str:
+    """The name of a test without its case."""
+    return node_id.partition("[")[0]
+
+
+def read_times(path: Path = TIMES_FILE) -> dict[str, float]:
+    rows = (line.split() for line in path.read_text().splitlines() if not line.startswith("#"))
+    return {name: float(seconds) for seconds, name in rows}
+
+
+def write_times(times: dict[str, float], path: Path = TIMES_FILE) -> None:
+    rounded = {name: round(seconds, 1) for name, seconds in sorted(times.items())}
+    rows = [f"{seconds:6.1f} {name}" for name, seconds in rounded.items() if seconds > QUICK_S_MAX]
+    path.write_text("\n".join([HEADING, *rows, ""]))
+
+
+@cache
+def functions_of_mutants() -> frozenset[str]:
+    from tests.mutants.catalogue import MUTANTS  # only a run with a very long test needs them
+
+    return frozenset(function_of(mutant.test) for mutant in MUTANTS)
+
+
+def tier_of(function: str, seconds: float) -> str:
+    if seconds <= QUICK_S_MAX or function.removeprefix("tests/") in FEATURES.values():
+        return "quick"
+    if seconds <= SLOW_S_MAX or function.startswith(ALWAYS_IN_GATE):
+        return "slow"
+    return "slow" if function in functions_of_mutants() else "full"
+
+
+def mark_tiers(items: Iterable[pytest.Item]) -> None:
+    """Give each test the markers of its tier. A test that has the marker ``full`` keeps it."""
+    times = read_times()
+    for item in items:
+        function = function_of(item.nodeid)
+        tier = tier_of(function, times.get(function, 0.0))
+        if tier == "full":
+            item.add_marker("full")
+        if tier == "slow" or item.get_closest_marker("full"):
+            item.add_marker("slow")
+
+
+class FixtureClock:
+    """A plugin that adds to each test's report which shared fixtures the test uses, and the time
+    for which it waited for their set-up."""
+
+    def __init__(self) -> None:
+        self._waited_s: Counter[str] = Counter()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef) -> Generator:
+        began_s = monotonic()
+        try:
+            return (yield)
+        finally:
+            if fixturedef.scope != "function":
+                self._waited_s[fixturedef.argname] += monotonic() - began_s
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item: pytest.Function) -> Generator:
+        report = yield
+        report.fixtures_s = {name: self._waited_s[name] for name in item.fixturenames}
+        report.is_timed = not item.get_closest_marker("long")
+        self._waited_s.clear()
+        return report
+
+
+class TimeRecorder:
+    """A plugin that replaces the times of the tests that have run. The tests of a file share the
+    time of a fixture that they share."""
+
+    def __init__(self, path: Path = TIMES_FILE) -> None:
+        self._path = path
+        self._own_s: Counter[str] = Counter()
+        self._shared_s: Counter[tuple[str, str]] = Counter()
+        """The time of each fixture's set-up, by file and fixture."""
+        self._users: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if not getattr(report, "is_timed", False):  # the report of a crash lacks it
+            return
+        function = function_of(report.nodeid)
+        self._own_s[function] += report.duration - sum(report.fixtures_s.values())
+        for fixture, seconds in report.fixtures_s.items():
+            self._shared_s[report.fspath, fixture] += seconds
+            self._users[report.fspath, fixture].add(function)
+
+    def pytest_sessionfinish(self) -> None:
+        measured = Counter(self._own_s)
+        for shared, users in self._users.items():
+            for function in users:
+                measured[function] += self._shared_s[shared] / len(users)
+        write_times(read_times(self._path) | measured, self._path)
