@@ -1,5 +1,6 @@
 """``trex ring``: rings themselves (``rings``), the owners of a key (``owner``), the steps of
-plans (``steps``), waiting for their end (``run``), and holding a node out (``holds``)."""
+plans (``steps``), waiting for their end (``run``), and holding a node out (``holds``).
+``progress`` has what ``steps`` and ``run`` share."""
 
 from __future__ import annotations
 

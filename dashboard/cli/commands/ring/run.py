@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
@@ -15,9 +14,8 @@ from trex_paxos.dashboard.cli.commands.members import (
     check_ring,
     no_members,
 )
-from trex_paxos.dashboard.cli.commands.ring.steps import AcceptLoss, after_step
+from trex_paxos.dashboard.cli.commands.ring.progress import AcceptLoss, run_plans
 from trex_paxos.dashboard.cli.common import (
-    NO_QUORUM,
     REFUSED,
     USAGE,
     Call,
@@ -140,52 +138,3 @@ def ring_replace(
         return await run_plans(client, call, [plan], None, deadline, again)
 
     call.run(work, lambda uncertain: outcome_text(uncertain) if plan is None else again)
-
-
-async def run_plans(
-    client: Client,
-    call: Call,
-    plans: Sequence[Plan | str],
-    where: dict[str, str] | None,
-    deadline_s: float | None,
-    again: str,
-) -> Rows:
-    """Run ``plans``, or those of these members, to their ends. ``again`` is the advice for the
-    deadline."""
-    import anyio
-
-    from trex_paxos.voters.driver.errors import Behind, Rejected
-
-    ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
-    rows: Rows = []
-    for plan in plans:
-        member = plan if isinstance(plan, str) else plan.member
-        left_s = max(0.0, ends_s - anyio.current_time())
-        try:
-            done = await client.plans.run(member, where=where, waits=say, deadline_s=left_s)
-        except Behind as error:
-            end(NO_QUORUM, f"{error}. {again}")
-        except Rejected as error:
-            if error.reason != "not_found" or isinstance(plan, str):
-                raise
-            if not await _has_finished(client, plan):
-                raise
-            done = plan  # the nodes were quicker than this command
-        rows += after_step(call, done, "finished")
-    return rows
-
-
-async def _has_finished(client: Client, plan: Plan) -> bool:
-    """Whether ``plan``, which is gone, has had its effect."""
-    from trex_paxos.core.metadata.plans import member_after
-    from trex_paxos.core.metadata.rings.places import place_of
-    from trex_paxos.voters.client.plans.hand_run import look
-
-    if plan.settings is not None:
-        return (await look(client, plan.member)).ring.settings == plan.settings
-    row = await client.member(plan.member)
-    if row is None:
-        return bool(plan.leavers)
-    if plan.change == "join":
-        return row.state == "up"
-    return place_of(member_after(row, plan.last)) == place_of(row)

@@ -13,6 +13,12 @@ from trex_paxos.dashboard.cli.commands.members import (
     check_ring,
     flag,
 )
+from trex_paxos.dashboard.cli.commands.ring.progress import (
+    AcceptLoss,
+    after_step,
+    plan_row,
+    run_plans,
+)
 from trex_paxos.dashboard.cli.common import (
     Call,
     Rows,
@@ -50,37 +56,6 @@ UntilDone = Annotated[
         help="Then wait for the end of the plan, as `trex ring run` does, without a deadline.",
     ),
 ]
-# It has no environment variable: one that was left set would lose data unasked.
-AcceptLoss = Annotated[
-    bool,
-    typer.Option(
-        "--accept-loss",
-        help="Go on although ranges have no source. What only the missing members had is lost.",
-    ),
-]
-
-
-def _row(call: Call, plan: Plan, fetching: tuple[str, ...]) -> dict[str, object]:
-    from trex_paxos.core.metadata.nodes.view import named
-
-    names: object = list(fetching)
-    if fetching and plan.of_nodes and not call.as_json:  # there may be hundreds
-        names = named(fetching)
-    return {
-        "member": plan.member,
-        "change": plan.change,
-        "step": plan.step,
-        "ranges": len(plan.moves),
-        "fetching": names,
-        "slot": plan.slot,
-    }
-
-
-def after_step(call: Call, plan: Plan, ended: str = "") -> Rows:
-    """The row of a plan after one step. If the step ended the plan, ``ended`` says how."""
-    if ended:
-        return [{**_row(call, plan, ()), "step": ended}]
-    return [_row(call, plan, plan.gainers)]
 
 
 @app.command("plans")
@@ -139,8 +114,8 @@ def _waiting_row(call: Call, view: RingView, wait: RingWait) -> dict[str, object
     plan = wait.plan
     assert plan is not None, "returns are not listed"
     if not plan.of_nodes:
-        return _row(call, plan, view.waits_for(plan))
-    row = _row(call, view.with_moves(plan), fetching(view.nodes, plan))
+        return plan_row(call, plan, view.waits_for(plan))
+    row = plan_row(call, view.with_moves(plan), fetching(view.nodes, plan))
     if call.as_json:  # people get these in a sentence
         row |= {
             "members": list(wait.members),
@@ -210,8 +185,6 @@ async def ring_leave(
 async def _asked(client: Client, call: Call, plan: Plan, *, until_done: bool) -> Rows:
     """The row of a plan that was just asked for. A later `trex ring run` may come too late for it,
     and could not tell then whether it has finished."""
-    from trex_paxos.dashboard.cli.commands.ring.run import run_plans
-
     if until_done:
         return await run_plans(client, call, [plan], None, None, "")
     return after_step(call, plan)
@@ -310,7 +283,7 @@ async def ring_fetched(
     await client.plans.fetched(member, *(by or ()))
     view = await look(client, member)
     plan = view.plan(member)
-    return [_row(call, plan, view.waits_for(plan))]
+    return [plan_row(call, plan, view.waits_for(plan))]
 
 
 @app.command("finish", rich_help_panel=HAND_RUN)
