@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.rings.ring import Range
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.voters.client import Client
-from trex_paxos.voters.client.plans.hand_run import read_ring
+from trex_paxos.voters.client.plans.view import read_ring
 
 RING: Final = "store"
 """The name of the nodes' ring. They cannot share one with members that leave."""

@@ -24,7 +24,7 @@ from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
 from trex_paxos.dashboard.health.rules import Health
 from trex_paxos.voters.client import Client, connect
-from trex_paxos.voters.client.plans.hand_run import look_at_ring, read_ring, specs_of
+from trex_paxos.voters.client.plans.view import look_at_ring, read_ring, specs_of
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 

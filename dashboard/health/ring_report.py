@@ -20,7 +20,7 @@ from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, failure_key
 from trex_paxos.dashboard.fmt import age, one_line
 from trex_paxos.dashboard.health.ring_sentences import plan_title
-from trex_paxos.voters.client.plans.hand_run import RingView
+from trex_paxos.voters.client.plans.view import RingView
 
 RETRIES: Final = "See its log, and remove the cause. It retries by itself."
 """What to do about a member that fails to get its ranges."""

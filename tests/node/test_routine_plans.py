@@ -19,7 +19,7 @@ from trex_paxos.core.metadata.nodes import restoring, steps
 from trex_paxos.core.metadata.plans import progress_key
 from trex_paxos.node import open_node, work
 from trex_paxos.voters import Rejected
-from trex_paxos.voters.client.plans.hand_run import look_at_ring
+from trex_paxos.voters.client.plans.view import look_at_ring
 
 one_form = pytest.mark.parametrize("form", ["blocking"])
 

@@ -12,7 +12,7 @@ from tests.writes.answers import has_copies, is_current
 from tests.writes.stamped_nodes import open_stamped
 from trex_paxos.core.metadata.nodes import faults, notes
 from trex_paxos.voters.client.plans import may_stop
-from trex_paxos.voters.client.plans.hand_run import look
+from trex_paxos.voters.client.plans.view import look
 
 pytestmark = pytest.mark.anyio
 _numbers = itertools.count(1)

@@ -20,7 +20,7 @@ from trex_paxos.core.metadata.commands import NodeUpdate
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.core.node.stamps import answer_in
-from trex_paxos.listeners.http_nodes import hold as node_hold
+from trex_paxos.listeners.http_nodes import hold
 from trex_paxos.listeners.http_nodes.work import WorkRequest
 from trex_paxos.listeners.listener import DeadlineError, replica_of
 
@@ -321,7 +321,7 @@ async def test_a_hold_judges_the_label(store, monkeypatch):
     await a.turns_until(is_current)
     for fields in ({"has_data": False}, {"disk": "d"}, {"label": None}):
         assert (await store.node("c").hold(**fields)).error == INVALID
-    monkeypatch.setattr(node_hold, "STAMPS_LEVEL", STAMPS_LEVEL + 100)
+    monkeypatch.setattr(hold, "STAMPS_LEVEL", STAMPS_LEVEL + 100)
     assert (await store.node("c").hold()).error == (409, "level")
 
 

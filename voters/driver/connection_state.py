@@ -22,6 +22,11 @@ def clock_s() -> float:
     return time.clock_gettime(_CLOCK)
 
 
+def now_ms() -> int:
+    """The time by this machine's clock, in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
 class ConnectionState(StrEnum):
     """The state of a client's connection to the cluster."""
 

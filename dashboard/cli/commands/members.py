@@ -76,7 +76,7 @@ def _check_attributes(pairs: list[str] | None) -> list[str] | None:
 def _rows(members: Sequence[Member], *, as_json: bool) -> Rows:
     """A table has little space, so there a node's status stands in place of its state."""
     from trex_paxos.dashboard.health.ring_words import status_cells
-    from trex_paxos.voters.client.plans.hand_run import now_ms
+    from trex_paxos.voters.driver.connection_state import now_ms
     from trex_paxos.voters.txnfile import member_fields
 
     has_nodes = any(member.node for member in members)
@@ -117,7 +117,7 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
     if name is None:
         return
     from trex_paxos.core.metadata.rings.specs import ring_name_of
-    from trex_paxos.voters.client.plans.hand_run import ring_among, specs_of
+    from trex_paxos.voters.client.plans.view import ring_among, specs_of
 
     infos = await client.rings.list()
     specs = specs_of(infos)
@@ -136,7 +136,7 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
     """Warn if ``member``, which has just joined, has taken ranges from others. It takes none while
     the ring has no more owners than a key has copies."""
     from trex_paxos.core.metadata.rings.specs import ring_name_of
-    from trex_paxos.voters.client.plans.hand_run import specs_of
+    from trex_paxos.voters.client.plans.view import specs_of
     from trex_paxos.voters.driver.errors import TrexError
 
     if state not in OWNING_STATES:

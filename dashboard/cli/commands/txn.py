@@ -110,7 +110,7 @@ def _fields(member: Member) -> dict[str, object]:
     from msgspec.structs import asdict
 
     from trex_paxos.dashboard.health.ring_words import status_cells
-    from trex_paxos.voters.client.plans.hand_run import now_ms
+    from trex_paxos.voters.driver.connection_state import now_ms
 
     fields = asdict(member)
     if fields.pop("node", None):

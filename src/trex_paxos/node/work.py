@@ -31,7 +31,8 @@ from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.plans import node_plans
-from trex_paxos.voters.client.plans.hand_run import look_at_ring, now_ms
+from trex_paxos.voters.client.plans.view import look_at_ring
+from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 STREAM_S: Final = 1.0

@@ -25,7 +25,7 @@ from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.voters.client.plans.hand_run import look_at_ring
+from trex_paxos.voters.client.plans.view import look_at_ring
 
 PROGRAM = ROOT / "examples" / "ring_store.py"
 RING = "store"

@@ -29,7 +29,7 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import wait_applied
 from trex_paxos.voters.client.plans import api as plans_module
-from trex_paxos.voters.client.plans import hand_run as plan_steps
+from trex_paxos.voters.client.plans import hand_run, view
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, Unavailable
 from trex_paxos.voters.net import clients
 from trex_paxos.voters.server import listener_waits
@@ -44,7 +44,7 @@ def test_each_range_is_held_by_all_its_owners_whatever_happens():
 
 
 def test_a_large_cluster_looks_at_the_members_near_by_only(monkeypatch):
-    monkeypatch.setattr(plan_steps, "ALL_MAX", 0)
+    monkeypatch.setattr(hand_run, "ALL_MAX", 0)
     for seed in (20060, 20115, 20116):
         chaos.play(seed, level=2)
 
@@ -257,7 +257,7 @@ async def test_what_changes_the_ring_at_the_last_moment_is_noticed(
     here, monkeypatch, by_hand, level
 ):
     if level == "old":
-        monkeypatch.setattr(plan_steps, "NODES_LEVEL", LEVEL + 1)
+        monkeypatch.setattr(hand_run, "NODES_LEVEL", LEVEL + 1)
     async with client_of(here) as client:
         for number in range(4):
             await client.join(f"n{number}", tokens=(number * 100,), zone="ab"[number // 2])
@@ -345,7 +345,7 @@ async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, m
 
         async def look(client, member, deadline_s, before):
             assert before is None or deadline_s >= plans_module.WRITE_S_MIN
-            return await plan_steps.look(client, member, deadline_s, before)
+            return await view.look(client, member, deadline_s, before)
 
         monkeypatch.setattr(plans_module, "look", look)
         monkeypatch.setattr(client, "txn", too_late)

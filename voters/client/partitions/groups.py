@@ -29,7 +29,7 @@ from trex_paxos.voters.client.locks import TTL_MS
 from trex_paxos.voters.client.partitions.runs import Partition, Runs
 from trex_paxos.voters.client.partitions.waiting import pause
 from trex_paxos.voters.client.partitions.worker import Settings, Worker, refusals, worker
-from trex_paxos.voters.client.plans.hand_run import now_ms
+from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauthorized
 

@@ -18,7 +18,7 @@ from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.partitions.runs import Runs
 from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
-from trex_paxos.voters.client.plans.hand_run import now_ms
+from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from trex_paxos.core.metadata.partitions.layout import (
 from trex_paxos.core.metadata.partitions.planning import Seen, planned
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.partitions.waiting import LOG, KeyWatches, Signal, changed, pause
-from trex_paxos.voters.client.plans.hand_run import now_ms
+from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import TrexError
 
 if TYPE_CHECKING:

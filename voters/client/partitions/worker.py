@@ -20,9 +20,8 @@ from trex_paxos.voters.client.partitions.owning import Owning
 from trex_paxos.voters.client.partitions.planner import Planner
 from trex_paxos.voters.client.partitions.runs import Runs
 from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
-from trex_paxos.voters.client.plans.hand_run import now_ms
 from trex_paxos.voters.client.registration import EXPIRY_S
-from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.connection_state import clock_s, now_ms
 from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected, TrexError
 
 if TYPE_CHECKING:

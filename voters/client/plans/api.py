@@ -30,18 +30,14 @@ from trex_paxos.voters.client.plans.hand_run import (
     Edit,
     InTheWayError,
     NotYetError,
-    RingView,
     accepting_loss,
     cancelled,
     finished,
-    look,
-    look_at_ring,
     no_source_text,
     prepared,
-    read_plans,
-    refused,
     started,
 )
+from trex_paxos.voters.client.plans.view import RingView, look, look_at_ring, read_plans, refused
 from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 

@@ -18,8 +18,9 @@ from trex_paxos.core.metadata.commands import ConfigDelete, ConfigPut, MemberCom
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.voters.client.plans.hand_run import look, now_ms, refused
 from trex_paxos.voters.client.plans.node_plans import LOOK_S, has_held, node_in
+from trex_paxos.voters.client.plans.view import look, refused
+from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected
 

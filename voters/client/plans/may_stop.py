@@ -17,7 +17,7 @@ from trex_paxos.core.metadata.nodes import health, notes
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
 from trex_paxos.voters import do
-from trex_paxos.voters.client.plans.hand_run import look
+from trex_paxos.voters.client.plans.view import look
 from trex_paxos.voters.client.wait_applied import PAUSE_S, ask_applied
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 

@@ -25,8 +25,9 @@ from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
-from trex_paxos.voters.client.plans.hand_run import RingView, look, now_ms, refused
+from trex_paxos.voters.client.plans.view import RingView, look, refused
 from trex_paxos.voters.client.wait_applied import ask_applied
+from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 if TYPE_CHECKING:

@@ -67,7 +67,7 @@ async def partitions_show(client: Client, call: Call, group: Group) -> None:
     import msgspec
 
     from trex_paxos.dashboard.cli.commands.partitions import views
-    from trex_paxos.voters.client.plans.hand_run import now_ms
+    from trex_paxos.voters.driver.connection_state import now_ms
 
     with _checking_names():
         info = await client.partitions.info(group)

@@ -85,7 +85,7 @@ async def _has_finished(client: Client, plan: Plan) -> bool:
     """Whether ``plan``, which is gone, has had its effect."""
     from trex_paxos.core.metadata.plans import member_after
     from trex_paxos.core.metadata.rings.places import place_of
-    from trex_paxos.voters.client.plans.hand_run import look
+    from trex_paxos.voters.client.plans.view import look
 
     if plan.settings is not None:
         return (await look(client, plan.member)).ring.settings == plan.settings

@@ -50,7 +50,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
     """
     from trex_paxos.dashboard.health import ring_words
     from trex_paxos.dashboard.health.ring_probe import read_report
-    from trex_paxos.voters.client.plans.hand_run import now_ms
+    from trex_paxos.voters.driver.connection_state import now_ms
 
     report = await read_report(client, name or "")
     view = report.view

@@ -93,7 +93,7 @@ async def _accept_loss(client: Client, member: str | None, name: str) -> list[Pl
     """Accept the loss for ``member``, or for all of the ring ``name``. Returns their plans."""
     from trex_paxos.core.metadata.nodes.view import named
     from trex_paxos.core.metadata.plans import Plan
-    from trex_paxos.voters.client.plans.hand_run import look, look_at_ring
+    from trex_paxos.voters.client.plans.view import look, look_at_ring
 
     if member is None:
         view = await look_at_ring(client, name)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.metadata.plans import Plan
     from trex_paxos.dashboard.health.ring_report import RingWait
     from trex_paxos.voters.client import Client
-    from trex_paxos.voters.client.plans.hand_run import RingView
+    from trex_paxos.voters.client.plans.view import RingView
 
 app = typer.Typer()
 
@@ -69,7 +69,7 @@ async def ring_plans(
     """List the ring changes in progress, and whom each waits for and why. With MEMBER, list the
     ranges that its plan moves."""
     from trex_paxos.dashboard.health.ring_report import RingReport
-    from trex_paxos.voters.client.plans.hand_run import look
+    from trex_paxos.voters.client.plans.view import look
 
     if member is None:
         await _list_plans(client, call, name)
@@ -93,7 +93,8 @@ async def ring_plans(
 async def _list_plans(client: Client, call: Call, name: str | None) -> None:
     from trex_paxos.dashboard.health.ring_probe import active_rings
     from trex_paxos.dashboard.health.ring_report import RingReport
-    from trex_paxos.voters.client.plans.hand_run import look_at_ring, now_ms
+    from trex_paxos.voters.client.plans.view import look_at_ring
+    from trex_paxos.voters.driver.connection_state import now_ms
 
     rings = await active_rings(client) if name is None else [name]
     found: list[tuple[RingView, RingWait]] = []
@@ -277,7 +278,7 @@ async def ring_fetched(
 ) -> Rows:
     """Record that the members BY (default: all) have fetched the ranges that they gain in the plan
     for MEMBER."""
-    from trex_paxos.voters.client.plans.hand_run import look
+    from trex_paxos.voters.client.plans.view import look
 
     await check_ring(client, member, name)
     await client.plans.fetched(member, *(by or ()))
