@@ -130,7 +130,10 @@ def members(entry: Entry) -> list[Entry]:
     if not isinstance(entry.node, ast.ClassDef):
         return []
     found: dict[str, Entry] = {}
-    for base in getattr(import_module(entry.module), entry.name).__mro__:
+    bases = getattr(import_module(entry.module), entry.name).__mro__
+    if entry.name == "Client":  # its base has put and get, which a reader looks for first
+        bases = bases[::-1]
+    for base in bases:
         if base.__module__.startswith("trex_paxos."):
             owner = definition(base.__module__, base.__name__)
             if owner != entry and owner in titles():

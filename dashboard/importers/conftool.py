@@ -48,7 +48,7 @@ from trex_paxos.dashboard.importers.common import (
 )
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client, connect
-from trex_paxos.voters.client.api import done
+from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 from trex_paxos.voters.driver.pipeline import Ticket
 

@@ -56,7 +56,7 @@ from trex_paxos.dashboard.importers.common import (
     readable,
 )
 from trex_paxos.voters.client import Client, connect
-from trex_paxos.voters.client.api import done
+from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.driver.errors import Compacted, OutcomeUnknown, Rejected, TrexError
 from trex_paxos.voters.driver.pipeline import Ticket

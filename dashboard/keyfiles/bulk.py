@@ -61,7 +61,7 @@ from trex_paxos.voters.client import (
     TrexError,
     Unavailable,
 )
-from trex_paxos.voters.client.api import done
+from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Unauthorized
 

@@ -15,7 +15,7 @@ from tests.waiting import until_async
 from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected, do
-from trex_paxos.voters.client.api import keeper_of
+from trex_paxos.voters.client.base import keeper_of
 from trex_paxos.voters.client.partitions import owning, runs, worker
 
 pytestmark = pytest.mark.anyio

@@ -19,7 +19,7 @@ from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, TimingConfig, VoterEntry
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import ClientReply
-from trex_paxos.voters.client import api, leases, locks
+from trex_paxos.voters.client import base, leases, locks
 from trex_paxos.voters.driver import connection as link
 from trex_paxos.voters.driver import connection_state, dialer, driver
 from trex_paxos.voters.server import leadership
@@ -58,7 +58,7 @@ def machines_of(world: World) -> Iterator[None]:
 
     with ExitStack() as stack:
         for module, name, ours in (
-            (api, "clock_s", clock_s),
+            (base, "clock_s", clock_s),
             (dialer, "_random", Random(f"dialers {world.seed}")),
             (driver, "_random", Random(f"clients {world.seed}")),
             (driver, "Credentials", lambda *_: NoTls),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trex_paxos.voters.client import api, leases, locks
+from trex_paxos.voters.client import base, leases, locks
 from trex_paxos.voters.driver import connection_state
 
 
@@ -12,6 +12,6 @@ class HeldClock:
 
     def __init__(self, monkeypatch):
         self.now_s = connection_state.clock_s()
-        for module in (api, leases, locks, connection_state):
+        for module in (base, leases, locks, connection_state):
             monkeypatch.setattr(module, "clock_s", lambda: self.now_s)
         monkeypatch.setattr(leases, "SLEPT_S", 0.01)

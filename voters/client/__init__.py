@@ -1,9 +1,14 @@
-"""The client of the metadata service: keys, members, leases, locks and plans."""
+"""The client of the metadata service: keys, members, leases, locks and plans.
+
+Start with ``api``, which has :class:`Client`. Its plain requests are in ``base``, and the other
+modules build on those. ``blocking`` has the same client for threaded programs.
+"""
 
 from typing import TYPE_CHECKING
 
 from trex_paxos.lazy import lazily
-from trex_paxos.voters.client.api import Client, Rows, connect
+from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.base import Rows
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.driver.connection_state import ConnectionState
 from trex_paxos.voters.driver.driver import Driver, open_driver

@@ -9,79 +9,27 @@ faster kind.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
-from operator import attrgetter
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar, get_type_hints
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from trex_paxos.core.machine import METADATA
-from trex_paxos.core.metadata import commands as rows
 from trex_paxos.core.metadata.commands import (
-    Claim,
-    ClaimList,
-    ClaimPage,
-    Command,
-    CommandError,
-    Compare,
-    ConfigDelete,
-    ConfigEntry,
-    ConfigGet,
-    ConfigList,
-    ConfigPage,
-    Done,
-    Lease,
-    LeaseExpire,
-    LeaseGet,
-    LeaseGrant,
-    LeaseList,
-    LeasePage,
-    LeaseRevoke,
-    Member,
-    MemberGet,
     MemberJoin,
-    MemberLeave,
-    MemberList,
-    MemberPage,
-    MemberUpdate,
-    NamedOwner,
-    Operation,
-    Placement,
-    Question,
-    RingMembers,
-    RingOwner,
-    Txn,
-    TxnDone,
-    Unreadable,
-    cas_of,
     decode_command,
-    decode_question,
-    decode_reply,
-    decode_result,
     encode_command,
-    encode_question,
 )
-from trex_paxos.core.metadata.kv.commands import KvRevoke
-from trex_paxos.core.wire.messages import Eras, Outcome, Status
+from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
-from trex_paxos.voters import do
+from trex_paxos.voters.client.base import BaseClient, encoded
 from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_voters
-from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, hold
 from trex_paxos.voters.client.recipes import Barrier, Counter
-from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
-from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, grant_held_by
-from trex_paxos.voters.driver.errors import (
-    Fenced,
-    OutcomeUnknown,
-    Rejected,
-    TooLarge,
-    TrexError,
-    Unauthorized,
-)
+from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.partitions.groups import Partitions
@@ -91,50 +39,8 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import PrefixWatch
 
-T = TypeVar("T")
 
-
-ReadLevel: TypeAlias = Literal["local", "linearizable"]
-"""The consistency of a read. "local": as of the slot that some voter has applied. "linearizable":
-includes every write that was acknowledged before the call."""
-
-_Page: TypeAlias = ConfigPage | MemberPage | LeasePage | ClaimPage
-_PAGING: Final[dict[type, tuple[type[_Page], attrgetter[Any], attrgetter[Any]]]] = {
-    ConfigList: (ConfigPage, attrgetter("entries"), attrgetter("key")),
-    MemberList: (MemberPage, attrgetter("members"), attrgetter("id")),
-    RingMembers: (MemberPage, attrgetter("members"), attrgetter("id")),
-    LeaseList: (LeasePage, attrgetter("leases"), attrgetter("id")),
-    ClaimList: (ClaimPage, attrgetter("claims"), attrgetter("name", "id")),
-}
-"""For each list: the type of its pages, a page's rows, and the ``after`` that follows a row."""
-
-
-class Rows(msgspec.Struct, Generic[T], frozen=True):
-    """The rows of a list, as of ``slot``. A long list is read page by page; then ``slot`` is that
-    of the last page."""
-
-    slot: int
-    rows: tuple[T, ...]
-
-    def __iter__(self) -> Iterator[T]:
-        return iter(self.rows)
-
-    def __len__(self) -> int:
-        return len(self.rows)
-
-
-def done(outcome: Outcome) -> Done:
-    """Decode the result of a metadata command. Raises :class:`Rejected`."""
-    match _read(decode_result, outcome.body, "The command was carried out, but its result"):
-        case Done() as result:
-            return result
-        case rows.RejectedResult(reason=reason, detail=detail, slot=slot):
-            raise Rejected(reason, detail, slot)
-        case other:  # of a command of etcd's
-            return Done(other.slot)
-
-
-class Client:
+class Client(BaseClient):
     """A client of the metadata service. Created by :func:`connect`.
 
     Every method raises Unavailable or NoQuorum (both: surely not done) and Rejected (with a
@@ -149,371 +55,7 @@ class Client:
     text. A distant or busy cluster needs only a longer ``deadline_s``: a first write takes up to
     eight round trips."""
 
-    def __init__(self, driver: Driver, keeper: LeaseKeeper) -> None:
-        self.driver = driver
-        self._keeper = keeper
-
-    @property
-    def slot(self) -> int:
-        """The highest slot that a write or a read of this client has returned."""
-        return self.driver.slot
-
-    # --- the connection ---------------------------------------------------------------------
-
-    @property
-    def state(self) -> ConnectionState:
-        """Whether the leader answers, and whether this client still has its session and leases.
-        Once this has been read, the client also watches the leader while it is idle.
-
-        It then asks every 10 seconds. With the default ``[timing]`` it notices a silent leader
-        within 12 seconds, and a broken connection at once. A new client is SUSPENDED. Time alone
-        never makes a client LOST that keeps no lease."""
-        self._keeper.drop_overdue()
-        return self.driver.state
-
-    def states(self) -> States:
-        """The current state, and then each new one, until the client is closed. A slow reader gets
-        the newest, but never misses a LOST."""
-        self._keeper.drop_overdue()
-        return self.driver.states()
-
-    # --- configuration ----------------------------------------------------------------------
-
-    async def put(
-        self, key: str, value: str | bytes, *, lease: int = 0, deadline_s: float | None = None
-    ) -> Done:
-        """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends.
-        Rejected: lease_not_found."""
-        if type(key) is str and type(value) is str and not lease:  # nothing is left to check
-            return done(
-                await self.driver.submit(encode_command(rows.ConfigPut(key, value)), deadline_s)
-            )
-        return await self.execute(do.put(key, value, lease=lease), deadline_s=deadline_s)
-
-    async def get(
-        self,
-        key: str,
-        *,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-        deadline_s: float | None = None,
-    ) -> ConfigEntry | None:
-        """The entry of ``key`` (its ``slot`` is its version), or None. If the value is not UTF-8
-        text, ``value`` is None. ``raw`` always has the bytes."""
-        reply, _ = await self._ask(ConfigGet(key), deadline_s, read, at_least, linearizable)
-        assert reply is None or isinstance(reply, ConfigEntry), _odd(reply)
-        return reply
-
-    async def delete(self, key: str, *, deadline_s: float | None = None) -> Done:
-        """Remove ``key``. Rejected: not_found."""
-        return await self.execute(ConfigDelete(key), deadline_s=deadline_s)
-
-    async def cas(
-        self,
-        key: str,
-        expected_slot: int,
-        value: str | bytes | None,
-        *,
-        deadline_s: float | None = None,
-    ) -> Done:
-        """Compare and set: write ``value`` (None: remove the key) if the version of ``key`` is
-        ``expected_slot`` (0: if it is absent). Rejected: cas_failed, whose ``slot`` is the version
-        found; not_found if the key is to be removed and is absent as expected."""
-        return await self.execute(cas_of(key, expected_slot, value), deadline_s=deadline_s)
-
-    async def list(
-        self,
-        prefix: str = "",
-        *,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-        deadline_s: float | None = None,
-    ) -> Rows[ConfigEntry]:
-        """All entries whose key begins with ``prefix``, sorted by key."""
-        return await self._ask_pages(ConfigList(prefix), deadline_s, read, at_least, linearizable)
-
-    def watch(
-        self,
-        prefix: str = "",
-        *,
-        via: Via = None,
-        since: int | None = None,
-        kind: str | None = None,
-        progress: bool = False,
-        deadline_s: float | None = None,
-    ) -> PrefixWatch:
-        """Follow ``prefix`` through the HTTP or etcd port of a listener, with any certificate.
-        ``via`` is one address or several to fail over between (default: TREX_VIA). ``since``,
-        ``kind``, ``progress`` and the deliveries are those of ``Listener.changes``.
-
-        ``async with`` waits until it follows. Reading raises Unavailable if no port has served it
-        for ``deadline_s`` seconds (default: the client's deadline at first, later a minute),
-        Unauthorized, ``CompactedError``, and ConfigError if no address is of any use.
-        """
-        from trex_paxos.voters.client.watch.watches import watch_of
-
-        return watch_of(self.driver, prefix, via, since, kind, progress, deadline_s)
-
-    async def wait_changed(
-        self,
-        key: str,
-        slot: int,
-        *,
-        table: Literal["config", "member"] = "config",
-        deadline_s: float | None = None,
-    ) -> int:
-        """Wait until the version of ``key`` differs from ``slot``, and return the new version (0:
-        the key is absent). At the deadline, return ``slot``. With ``table="member"``, ``key`` is
-        the id of a member."""
-        return await self.driver.changed(table, key, slot, deadline_s)
-
-    # --- members and ring -------------------------------------------------------------------
-
-    async def join(
-        self,
-        member: str,
-        *,
-        address: str | None = None,
-        zone: str | None = None,
-        weight: int = 1,
-        state: str = "up",
-        attributes: Mapping[str, str] | None = None,
-        tokens: tuple[int, ...] | None = None,
-        lease: int = 0,
-        deadline_s: float | None = None,
-    ) -> Done:
-        """Add a member. With ``lease``, it leaves when that lease ends. Rejected: exists,
-        lease_not_found."""
-        command = MemberJoin(
-            member, address, zone, weight, state, dict(attributes or {}), tokens, lease
-        )
-        return await self.execute(command, deadline_s=deadline_s)
-
-    def registered(
-        self,
-        member: str,
-        *,
-        ttl_ms: int = TTL_MS,
-        address: str | None = None,
-        zone: str | None = None,
-        weight: int = 1,
-        state: str = "up",
-        attributes: Mapping[str, str] | None = None,
-        tokens: tuple[int, ...] | None = None,
-        on_joined: Callback | None = None,
-        on_lost: Callback | None = None,
-        deadline_s: float | None = None,
-    ) -> AbstractAsyncContextManager[Registration]:
-        """Be ``member`` for the block: join on a lease, join again whenever that is lost, and leave
-        at the end. A member that another client removes stays out. The block is never cancelled.
-
-        ``on_lost`` is called after each loss, and the next join waits for it. ``on_joined`` is
-        called after each join. Both get the registration, and may be async.
-
-        If the id is on another lease, the first join waits for the end of that lease, or for
-        ``deadline_s``. Rejected: exists. Raises ``ValueError`` if ``ttl_ms`` is too short.
-        """
-        # Not at the top: it loads the rules of nodes and plans, and slows every command's start.
-        from trex_paxos.voters.client.registration import registered
-
-        join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
-        _encoded(join, encode_command, decode_command)
-        return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
-
-    async def update(
-        self,
-        member: str,
-        *,
-        address: str | None = None,
-        zone: str | None = None,
-        weight: int | None = None,
-        state: str | None = None,
-        attributes: Mapping[str, str] | None = None,
-        tokens: tuple[int, ...] | None = None,
-        lease: int | None = None,
-        deadline_s: float | None = None,
-    ) -> Done:
-        """Change the fields of a member that are not given as None. ``attributes`` replaces all
-        attributes. An empty ``address`` or ``zone`` removes it. Rejected: not_found,
-        lease_not_found."""
-        given = None if attributes is None else dict(attributes)
-        command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
-        return await self.execute(command, deadline_s=deadline_s)
-
-    async def leave(self, member: str, *, deadline_s: float | None = None) -> Done:
-        """Remove a member. Rejected: not_found."""
-        return await self.execute(MemberLeave(member), deadline_s=deadline_s)
-
-    async def member(
-        self,
-        member: str,
-        *,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-        deadline_s: float | None = None,
-    ) -> Member | None:
-        """One member, or None."""
-        reply, _ = await self._ask(MemberGet(member), deadline_s, read, at_least, linearizable)
-        assert reply is None or isinstance(reply, Member), _odd(reply)
-        return reply
-
-    async def members(
-        self,
-        *,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-        deadline_s: float | None = None,
-        ring: str | None = None,
-    ) -> Rows[Member]:
-        """All members, or those of one ``ring`` ("": the default ring), sorted by id. Rejected:
-        not_found."""
-        if ring is not None:
-            with _without_rings(ring):
-                question = RingMembers(ring)
-                return await self._ask_pages(question, deadline_s, read, at_least, linearizable)
-        return await self._ask_pages(MemberList(), deadline_s, read, at_least, linearizable)
-
-    async def owner(
-        self,
-        key: str,
-        *,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-        deadline_s: float | None = None,
-        ring: str = "",
-    ) -> Placement:
-        """The owners of ``key`` on the ring, beginning with the first owner, and the key's token.
-        ``ring`` is the name of a named ring. Rejected: not_found."""
-        question = RingOwner(key) if ring == "" else NamedOwner(ring, key)
-        reply = None
-        with _without_rings(ring):
-            reply, _ = await self._ask(question, deadline_s, read, at_least, linearizable)
-        if reply is None:
-            raise _unknown_ring(ring)
-        assert isinstance(reply, Placement), _odd(reply)
-        return reply
-
-    @property
-    def rings(self) -> Rings:
-        """Creates, lists and deletes named rings."""
-        from trex_paxos.voters.client.rings import Rings
-
-        return Rings(self)
-
-    @property
-    def plans(self) -> Plans:
-        """Plans: step-by-step changes of the ring, so that data can move before its
-        owners change."""
-        from trex_paxos.voters.client.plans.api import Plans
-
-        return Plans(self)
-
-    async def wait_applied(
-        self,
-        slot: int,
-        where: Mapping[str, object] | None = None,
-        *,
-        deadline_s: float | None = None,
-        ring: str | None = None,
-    ) -> None:
-        """Wait until all live members that match ``where`` have applied ``slot``. The keys of
-        ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped,
-        and so are nodes over HTTP. A node that returns is live.
-        A member's progress is reported by the listener of the same name. With ``ring``, only the
-        members of that ring count.
-
-        Raises Behind at the deadline (None: no deadline).
-        """
-        from trex_paxos.voters.client.wait_applied import wait_applied  # as in registered()
-
-        await wait_applied(self, slot, where, deadline_s=deadline_s, ring=ring)
-
-    # --- leases -----------------------------------------------------------------------------
-
-    async def grant(self, ttl_ms: int, *, deadline_s: float | None = None) -> Done:
-        """Grant a lease. The slot of the result is its id. It is not renewed: see :meth:`lease`."""
-        return await self.execute(LeaseGrant(ttl_ms), deadline_s=deadline_s)
-
-    async def revoke(self, lease: int, *, deadline_s: float | None = None) -> Done:
-        """End a lease now; its members leave. Rejected: lease_not_found. A writer with prefixes
-        gets Unauthorized if the lease holds anything outside them."""
-        if not (prefixes := grant_held_by(self.driver).prefixes):
-            return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
-        ends_s = clock_s() + (self.driver.deadline_s if deadline_s is None else deadline_s)
-        if (found := await self.lease_info(lease, deadline_s=deadline_s)) is None:
-            with self._keeper.revoking((lease,)):
-                raise Rejected(rows.Reason.LEASE_NOT_FOUND, "no such lease")
-        # The state machine checks in the same slot that the lease holds nothing else.
-        data = encode_command(KvRevoke(found.etcd_id, prefixes))
-        try:
-            return await self._revoking(data, [{lease}], ends_s - clock_s())
-        except Rejected as error:
-            # The command is well formed, so a leader can have "refused" it only for its level.
-            refusals = rows.Reason.DENIED, rows.Reason.LEVEL, rows.Reason.MALFORMED, "refused"
-            if error.reason not in refusals:
-                raise
-            raise Unauthorized(
-                f"Lease {lease} was not revoked. Your certificate may revoke only a lease that "
-                f"holds nothing but names that begin with {', '.join(map(repr, prefixes))}. That "
-                "needs feature level 4, and level 5 if it holds members or locks. Let it expire"
-            ) from error
-
-    async def renew(
-        self, leases: tuple[int, ...], *, deadline_s: float | None = None
-    ) -> tuple[int, ...]:
-        """Renew leases once; returns those that are alive."""
-        return await self.driver.renew(leases, deadline_s)
-
-    async def lease_info(self, lease: int, *, deadline_s: float | None = None) -> Lease | None:
-        """One lease, or None."""
-        reply, _ = await self._ask(LeaseGet(lease), deadline_s)
-        assert reply is None or isinstance(reply, Lease), _odd(reply)
-        return reply
-
-    async def leases(self, *, deadline_s: float | None = None) -> Rows[Lease]:
-        """All leases, sorted by id."""
-        return await self._ask_pages(LeaseList(), deadline_s)
-
-    @asynccontextmanager
-    async def lease(
-        self, ttl_ms: int, *, deadline_s: float | None = None
-    ) -> AsyncIterator[HeldLease]:
-        """Hold a lease for the block: it is renewed meanwhile and revoked at the end. If the block
-        raises, or no voter can be reached at the end, the lease is left to expire. Check ``held``
-        or wait for ``lost``. After the block, ``held`` is false."""
-        self._keeper.check_ttl(ttl_ms)
-        sent_s = clock_s()
-        granted = await self.grant(ttl_ms, deadline_s=deadline_s)
-        async with self.keep_alive(granted.slot, ttl_ms, sent_s) as held:
-            yield held
-        if not held.lost.is_set():
-            try:
-                await self.revoke(held.id, deadline_s=deadline_s)
-            except TrexError:
-                return
-
-    @asynccontextmanager
-    async def keep_alive(
-        self, lease: int, ttl_ms: int, sent_s: float | None = None
-    ) -> AsyncIterator[HeldLease]:
-        """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before its
-        grant was requested. Without that, the lease is renewed first, and its own time to live
-        applies if that is shorter than ``ttl_ms``. Raises Fenced if it is gone."""
-        if sent_s is None:
-            sent_s = clock_s()
-            if lease not in await self.driver.renew((lease,)):
-                raise Fenced(f"lease {lease} does not exist any more. Grant a new one")
-            if (granted := await self.lease_info(lease)) is not None:
-                ttl_ms = min(ttl_ms, granted.ttl_ms)
-        async with self._keeper.keep(lease, ttl_ms, sent_s, logs_loss=True) as held:
-            yield held
-
-    # --- locks and elections ----------------------------------------------------------------
+    # --- locks and recipes -----------------------------------------------------------------
 
     def lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
@@ -560,6 +102,15 @@ class Client:
             self, self._keeper, "election", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
 
+    def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
+        """The barrier ``name``. ``async with`` closes it for the block, and its ``wait()`` waits
+        until it is open."""
+        return Barrier(self, name, partial(self.read_lock, name, ttl_ms=ttl_ms))
+
+    def counter(self, name: str) -> Counter:
+        """The integer counter at the configuration key ``name``, with ``add()`` and ``value()``."""
+        return Counter(self, name)
+
     @property
     def partitions(self) -> Partitions:
         """Shares work among workers, so that each partition of it has one owner."""
@@ -567,90 +118,99 @@ class Client:
 
         return Partitions(self, self._keeper)
 
-    def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
-        """The barrier ``name``. ``async with`` closes it for the block, and its ``wait()`` waits
-        until it is open."""
-        return Barrier(self, name, ttl_ms)
+    # --- members and ring ------------------------------------------------------------------
 
-    def counter(self, name: str) -> Counter:
-        """The integer counter at the configuration key ``name``, with ``add()`` and ``value()``."""
-        return Counter(self, name)
-
-    async def locks(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
-        """The holders and waiters of the locks and semaphores whose name begins with ``prefix``.
-        Sorted by name, then in the order in which they are served. A waiter's ``token`` is 0."""
-        return await self._ask_pages(ClaimList("lock", prefix), deadline_s)
-
-    async def elections(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
-        """As :meth:`locks`, for elections. The leader comes first."""
-        return await self._ask_pages(ClaimList("election", prefix), deadline_s)
-
-    # --- transactions -----------------------------------------------------------------------
-
-    async def txn(
+    def registered(
         self,
+        member: str,
         *,
-        compare: Iterable[Compare] = (),
-        then: Iterable[Operation] = (),
-        otherwise: Iterable[Operation] = (),
+        ttl_ms: int = TTL_MS,
+        address: str | None = None,
+        zone: str | None = None,
+        weight: int = 1,
+        state: str = "up",
+        attributes: Mapping[str, str] | None = None,
+        tokens: tuple[int, ...] | None = None,
+        on_joined: Callback | None = None,
+        on_lost: Callback | None = None,
         deadline_s: float | None = None,
-    ) -> TxnDone:
-        """Run ``then`` if all of ``compare`` hold, otherwise ``otherwise``: atomically, in one
-        slot.
+    ) -> AbstractAsyncContextManager[Registration]:
+        """Be ``member`` for the block: join on a lease, join again whenever that is lost, and leave
+        at the end. A member that another client removes stays out. The block is never cancelled.
 
-        Build comparisons with the functions of ``trex_paxos.voters.when``, and operations with
-        those of ``trex_paxos.voters.do``. An operation sees the effects of those before it. In the
-        result, ``held`` is whether the comparisons held, and ``results`` has an item for each
-        operation that ran. If any operation would be rejected, none is applied: this raises
-        Rejected, whose ``detail`` names the operation.
+        ``on_lost`` is called after each loss, and the next join waits for it. ``on_joined`` is
+        called after each join. Both get the registration, and may be async.
+
+        If the id is on another lease, the first join waits for the end of that lease, or for
+        ``deadline_s``. Rejected: exists. Raises ``ValueError`` if ``ttl_ms`` is too short.
         """
-        command = Txn(tuple(compare), tuple(then), tuple(otherwise))
-        for name, parts, kinds, module in (
-            ("compare", command.compare, Compare, "when"),
-            ("then", command.then, Operation, "do"),
-            ("otherwise", command.otherwise, Operation, "do"),
-        ):
-            for at, part in enumerate(parts):
-                if not isinstance(part, kinds):
-                    made = f"made by trex_paxos.voters.{module}"
-                    raise TypeError(f"{name}[{at}] must be {made}, not {part!r:.100}")
-        result = await self.execute(command, deadline_s=deadline_s)
-        assert isinstance(result, TxnDone), _odd(result)
-        return result
+        # Not at the top: it loads the rules of nodes and plans, and slows every command's start.
+        from trex_paxos.voters.client.registration import registered
 
-    # --- anything ---------------------------------------------------------------------------
+        join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
+        encoded(join, encode_command, decode_command)
+        return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
 
-    async def execute(self, command: Command, *, deadline_s: float | None = None) -> Done:
-        """Replicate any command of the metadata service. Raises ``TypeError`` for an argument of
-        the wrong type."""
-        data = _encoded(command, encode_command, decode_command)
-        branches = (command.then, command.otherwise) if isinstance(command, Txn) else ((command,),)
-        revoked = [_revoked(branch) for branch in branches]
-        if not any(revoked):
-            return done(await self.driver.submit(data, deadline_s))
-        return await self._revoking(data, revoked, deadline_s)
+    @property
+    def rings(self) -> Rings:
+        """Creates, lists and deletes named rings."""
+        from trex_paxos.voters.client.rings import Rings
 
-    async def _revoking(
-        self, data: bytes, revoked: Sequence[set[int]], deadline_s: float | None
-    ) -> Done:
-        """Replicate a command. ``revoked`` has the leases that each of its branches ends."""
-        with self._keeper.revoking(revoked[0] | revoked[-1]) as ended:
-            try:
-                result = done(await self.driver.submit(data, deadline_s))
-            except TrexError as error:
-                is_gone = isinstance(error, Rejected) and error.reason == "lease_not_found"
-                is_refused = isinstance(error, Rejected | Unauthorized | TooLarge)
-                if error.retry_safe or (is_refused and (len(revoked) > 1 or not is_gone)):
-                    ended.clear()
-                raise
-            if isinstance(result, TxnDone):
-                ended.intersection_update(revoked[0 if result.held else 1])
-            return result
+        return Rings(self)
 
-    async def resolve(self, error: OutcomeUnknown, *, deadline_s: float | None = None) -> Done:
-        """Wait for the result of a command after OutcomeUnknown. Raises OutcomeUnknown again if it
-        is still unknown."""
-        return done(await self.driver.resolve(error, deadline_s))
+    @property
+    def plans(self) -> Plans:
+        """Plans: step-by-step changes of the ring, so that data can move before its
+        owners change."""
+        from trex_paxos.voters.client.plans.api import Plans
+
+        return Plans(self)
+
+    async def wait_applied(
+        self,
+        slot: int,
+        where: Mapping[str, object] | None = None,
+        *,
+        deadline_s: float | None = None,
+        ring: str | None = None,
+    ) -> None:
+        """Wait until all live members that match ``where`` have applied ``slot``. The keys of
+        ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped,
+        and so are nodes over HTTP. A node that returns is live.
+        A member's progress is reported by the listener of the same name. With ``ring``, only the
+        members of that ring count.
+
+        Raises Behind at the deadline (None: no deadline).
+        """
+        from trex_paxos.voters.client.wait_applied import wait_applied  # as in registered()
+
+        await wait_applied(self, slot, where, deadline_s=deadline_s, ring=ring)
+
+    # --- watches ---------------------------------------------------------------------------
+
+    def watch(
+        self,
+        prefix: str = "",
+        *,
+        via: Via = None,
+        since: int | None = None,
+        kind: str | None = None,
+        progress: bool = False,
+        deadline_s: float | None = None,
+    ) -> PrefixWatch:
+        """Follow ``prefix`` through the HTTP or etcd port of a listener, with any certificate.
+        ``via`` is one address or several to fail over between (default: TREX_VIA). ``since``,
+        ``kind``, ``progress`` and the deliveries are those of ``Listener.changes``.
+
+        ``async with`` waits until it follows. Reading raises Unavailable if no port has served it
+        for ``deadline_s`` seconds (default: the client's deadline at first, later a minute),
+        Unauthorized, ``CompactedError``, and ConfigError if no address is of any use.
+        """
+        from trex_paxos.voters.client.watch.watches import watch_of
+
+        return watch_of(self.driver, prefix, via, since, kind, progress, deadline_s)
+
+    # --- the voters ------------------------------------------------------------------------
 
     async def status(self, voter: int, *, deadline_s: float | None = None) -> Status:
         """The status of one voter."""
@@ -678,116 +238,6 @@ class Client:
         ``remove``, in one change; see :func:`trex_paxos.voters.client.change_voters.change_voters`.
         Returns the new eras: ``now.voters`` has the ids of the voters."""
         return await change_voters(self.driver, add, remove, copied, deadline_s)
-
-    async def _ask(
-        self,
-        question: Question,
-        deadline_s: float | None,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-    ) -> tuple[rows.Reply, int]:
-        """The answer, and the slot that it is as of."""
-        if read not in ("local", "linearizable"):
-            raise ValueError(f'read is "local" or "linearizable", not {read!r}')
-        data = _encoded(question, encode_question, decode_question)
-        sure = linearizable and read == "linearizable"
-        answer = await self.driver.query(data, sure, deadline_s, at_least)
-        reply = _read(decode_reply, answer.body, "The answer")
-        if isinstance(reply, Unreadable):
-            raise Rejected("malformed", reply.detail)
-        return reply, answer.slot
-
-    async def _ask_pages(
-        self,
-        question: ConfigList | MemberList | RingMembers | LeaseList | ClaimList,
-        deadline_s: float | None,
-        read: ReadLevel = "linearizable",
-        at_least: int = 0,
-        linearizable: bool = True,
-    ) -> Rows[Any]:
-        """The rows of all pages. Each page is at least as new as the one before it."""
-        kind, rows_of, cursor_of = _PAGING[type(question)]
-        found: list[Any] = []
-        while True:
-            page, at_least = await self._ask(question, deadline_s, read, at_least, linearizable)
-            if page is None and isinstance(question, RingMembers):
-                raise _unknown_ring(question.ring)
-            assert isinstance(page, kind), _odd(page)
-            found.extend(rows_of(page))
-            if not page.more:
-                return Rows(at_least, tuple(found))
-            question = msgspec.structs.replace(question, after=cursor_of(rows_of(page)[-1]))
-
-
-def keeper_of(client: Client) -> LeaseKeeper:
-    """What renews the leases of ``client``, for a node of a store."""
-    return client._keeper  # noqa: SLF001 - not part of the public class
-
-
-def _unknown_ring(name: str) -> Rejected:
-    from trex_paxos.voters.client.rings import unknown_ring
-
-    return unknown_ring(name)
-
-
-@contextmanager
-def _without_rings(name: str) -> Iterator[None]:
-    """For a question about a ring. A voter that is too old for it has only the default ring: for
-    that one the block ends quietly."""
-    try:
-        yield
-    except Rejected as error:
-        if error.reason != "malformed":
-            raise
-        if name:
-            raise _unknown_ring(name) from error
-
-
-def _revoked(commands: Iterable[object]) -> set[int]:
-    """The leases that ``commands`` end."""
-    return {each.lease for each in commands if isinstance(each, LeaseRevoke | LeaseExpire)}
-
-
-def _encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:
-    """Encode ``message``. Raises ``TypeError``, naming the argument, if no voter could
-    decode it."""
-    data = encode(message)
-    try:
-        decode(data)
-    except CommandError:
-        if isinstance(message, Txn):
-            for part in (*message.compare, *message.then, *message.otherwise):
-                _check_types(part)
-        _check_types(message)
-        raise
-    return data
-
-
-def _read(decode: Callable[[bytes], T], data: bytes, what: str) -> T:
-    """Decode ``data``. If it uses a feature level that this program does not support, raises a
-    :class:`TrexError` whose message begins with ``what``."""
-    try:
-        return decode(data)
-    except CommandError as error:
-        raise TrexError(
-            f"{what} can only be read by a newer version of TRex. Upgrade it on this machine"
-        ) from error
-
-
-def _check_types(message: object) -> None:
-    for name, kind in get_type_hints(type(message)).items():
-        value = getattr(message, name)
-        try:
-            msgspec.convert(value, kind)
-        except msgspec.ValidationError:
-            argument = "member" if name == "id" else name
-            wanted = getattr(kind, "__name__", kind) if isinstance(kind, type) else kind
-            raise TypeError(f"{argument} must be {wanted}, not {value!r:.100}") from None
-
-
-def _odd(reply: object) -> str:
-    return f"an answer of another kind was expected, not a {type(reply).__name__}"
 
 
 @in_own_task

@@ -3,46 +3,39 @@
 from __future__ import annotations
 
 import functools
-import os
-import weakref
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
+from types import TracebackType
 from typing import (
     TYPE_CHECKING,
-    Any,
     Concatenate,
-    Generic,
     ParamSpec,
-    Protocol,
     Self,
     TypeVar,
 )
 
-from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import (
-    Closable,
     LoopEndedError,
     LoopThread,
     next_while_main_runs,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
-from trex_paxos.voters.client.api import Client, T, connect
+from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
-from trex_paxos.voters.client.locks import TTL_MS
-from trex_paxos.voters.client.recipes import BlockingBarrier, BlockingCounter
+from trex_paxos.voters.client.locks import TTL_MS, HeldClaim
 from trex_paxos.voters.client.registration import (
     BlockingCallback,
     BlockingRegistration,
     for_threads,
     in_thread,
 )
+from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.driver.connection_state import ConnectionState, States
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
 from trex_paxos.voters.driver.errors import (
     Fenced,
     TrexError,
-    Unavailable,
 )
 
 if TYPE_CHECKING:
@@ -54,20 +47,7 @@ if TYPE_CHECKING:
 
 
 P = ParamSpec("P")
-A_co = TypeVar("A_co", covariant=True)
-C = TypeVar("C")
-
-
-class ClientClosedError(Unavailable, LoopEndedError):
-    """The client was closed before this call, or belongs to another process."""
-
-
-class CallBrokenOffError(TrexError, LoopEndedError):
-    """The client was closed during this call, which may have had its effect."""
-
-
-def _ended(message: str, *, begun: bool = False) -> LoopEndedError:
-    return (CallBrokenOffError if begun else ClientClosedError)(message, begun=begun)
+T = TypeVar("T")
 
 
 def _blocking_block(
@@ -88,76 +68,6 @@ def _closed_too_early() -> Fenced:
         "the client was closed during this block, so another client may hold the lock now. Close "
         "the client after its blocks have ended"
     )
-
-
-class Facade(Protocol[A_co]):
-    """A class whose methods are made by :func:`blocking`."""
-
-    def _target(self) -> tuple[Threaded[Any], A_co]:
-        """The client whose event loop runs the methods, and the object to call them on."""
-
-
-def blocking(
-    method: Callable[Concatenate[A_co, P], Awaitable[T]],
-) -> Callable[Concatenate[Facade[A_co], P], T]:
-    """The blocking version of an asynchronous method."""
-
-    @functools.wraps(method)
-    def call(self: Facade[A_co], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        client, target = self._target()
-        return client.run(functools.partial(method, target, *args, **kwargs))
-
-    return call
-
-
-class Threaded(Closable, Generic[C]):
-    """An asynchronous client of any kind, held open on an event loop in its own thread.
-
-    Any thread may use it. In a process that was forked after the client was created, the first
-    call opens a separate connection and session for that process.
-    """
-
-    def __init__(self, opener: Callable[[], AbstractAsyncContextManager[C]]) -> None:
-        self._opener = opener
-        self._closed = False
-        self._threads = {os.getpid(): self._open()}
-
-    def _open(self) -> LoopThread[C]:
-        check_threads()
-        thread = LoopThread("client", self._opener, ended=_ended)
-        weakref.finalize(self, thread.stop).atexit = False  # at exit it is closed, not only stopped
-        return thread
-
-    def _thread(self) -> LoopThread[C]:
-        """The event loop of this process."""
-        if self._closed:
-            raise Unavailable("This client is closed. Open a new one.")
-        thread = self._threads.get(os.getpid())
-        if thread is None:
-            opened = self._open()
-            thread = self._threads.setdefault(os.getpid(), opened)
-            if thread is not opened:  # another thread was faster
-                opened.close()
-        return thread
-
-    def _target(self) -> tuple[Self, C]:
-        return self, self.client
-
-    def close(self) -> None:
-        """Close the connection. A second call does nothing. It is called when the program ends."""
-        self._closed = True
-        thread = self._threads.get(os.getpid())
-        if thread is not None:
-            thread.close()
-
-    @property
-    def client(self) -> C:
-        """The asynchronous client. Use it in :meth:`run` only."""
-        return self._thread().value
-
-    def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run ``work`` on the client's event loop and wait for its result."""
-        return self._thread().run(work)
 
 
 class BlockingClient(Threaded[Client]):
@@ -315,6 +225,61 @@ class BlockingClient(Threaded[Client]):
         """As :meth:`Client.keep_alive`."""
         thread = self._thread()
         return thread.within(thread.value.keep_alive(lease, ttl_ms))
+
+
+class BlockingBarrier:
+    """As :class:`Barrier`, for programs with threads."""
+
+    def __init__(self, client: BlockingClient, name: str, ttl_ms: int) -> None:
+        self._client = client
+        self._name = name
+        self._ttl_ms = ttl_ms
+        self._closed: list[AbstractContextManager[HeldClaim]] = []
+
+    def __enter__(self) -> HeldClaim:
+        lock = self._client.read_lock(self._name, ttl_ms=self._ttl_ms)
+        held = lock.__enter__()
+        self._closed.append(lock)
+        return held
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._closed.pop().__exit__(kind, error, traceback)
+
+    def wait(self, *, deadline_s: float | None = None) -> None:
+        """As :meth:`Barrier.wait`."""
+        client = self._client
+        client.run(lambda: client.client.barrier(self._name).wait(deadline_s=deadline_s))
+
+
+class BlockingCounter:
+    """As :class:`Counter`, for programs with threads."""
+
+    def __init__(self, client: BlockingClient, name: str) -> None:
+        self._client = client
+        self._name = name
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        return
+
+    def value(self, *, deadline_s: float | None = None) -> int:
+        """As :meth:`Counter.value`."""
+        client = self._client
+        return client.run(lambda: client.client.counter(self._name).value(deadline_s=deadline_s))
+
+    def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
+        """As :meth:`Counter.add`."""
+        client = self._client
+        return client.run(
+            lambda: client.client.counter(self._name).add(amount, deadline_s=deadline_s)
+        )
 
 
 def _states(thread: LoopThread[Client]) -> Iterator[ConnectionState]:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
-from trex_paxos.voters.client.blocking import Threaded, blocking
+from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, open_driver
 from trex_paxos.voters.driver.errors import Unavailable
 

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.plans import failure_key
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.driver.errors import TrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 
 def error_text(error: BaseException) -> str:
@@ -22,7 +19,7 @@ class FailureNote:
     """The note of ``member``, on its ``lease``. It is only a help: the member goes on whether or
     not it may write the key."""
 
-    def __init__(self, client: Client, member: str, lease: int) -> None:
+    def __init__(self, client: BaseClient, member: str, lease: int) -> None:
         self._client = client
         self._key = failure_key(member)
         self._lease = lease

@@ -16,12 +16,13 @@ import socket
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 
 from trex_paxos.core.metadata.commands import Claimed, ClaimEnd, ClaimPut, Reason
 from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import grant_held_by
@@ -33,9 +34,6 @@ from trex_paxos.voters.driver.errors import (
     TrexError,
     Unauthorized,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 TTL_MS: Final = 10_000
 """Default time after its holder died until a lock is free again, in milliseconds."""
@@ -104,7 +102,7 @@ class TokenGuard:
             self.highest = token
 
 
-def holder_text(client: Client, pid: int) -> str:
+def holder_text(client: BaseClient, pid: int) -> str:
     """The value of a lock's claim, by which an operator finds its holder: "admin@web-1 pid 4711".
     The client says so itself, and nothing depends on it."""
     text = f"{grant_held_by(client.driver).name}@{socket.gethostname()} pid {pid}"
@@ -113,7 +111,7 @@ def holder_text(client: Client, pid: int) -> str:
 
 @in_own_task
 async def hold(
-    client: Client,
+    client: BaseClient,
     keeper: LeaseKeeper,
     kind: str,
     name: str,
@@ -203,7 +201,7 @@ def _not_granted(name: str, since: float) -> NotGranted:
     )
 
 
-async def _granted(client: Client, claim: int, lease: HeldLease, deadline_s: float) -> int:
+async def _granted(client: BaseClient, claim: int, lease: HeldLease, deadline_s: float) -> int:
     """Wait until ``claim`` is granted, and return its token. Returns ``claim`` at the deadline, and
     0 if the claim ended with its lease."""
     if deadline_s <= 0:
@@ -222,7 +220,7 @@ async def _granted(client: Client, claim: int, lease: HeldLease, deadline_s: flo
 
 
 async def _watch(
-    client: Client, keeper: LeaseKeeper, name: str, claim: int, token: int, lease: HeldLease
+    client: BaseClient, keeper: LeaseKeeper, name: str, claim: int, token: int, lease: HeldLease
 ) -> None:
     """Raise :class:`Fenced` as soon as the lease is lost, or another client has ended the claim."""
     async with anyio.create_task_group() as group:
@@ -237,7 +235,9 @@ async def _watch(
     raise _fenced(name)
 
 
-async def _release(client: Client, name: str, lease: int, claim: int, deadline_s: float) -> bool:
+async def _release(
+    client: BaseClient, name: str, lease: int, claim: int, deadline_s: float
+) -> bool:
     """End the lease, and with it the claim, whether or not that has arrived. Without an answer, or
     without permission, the lease is left to expire. Returns whether it had ended already."""
     try:

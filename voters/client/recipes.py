@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 import anyio
 
 from trex_paxos.core.access import may_read, why_unreadable
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import NotGranted, Rejected, Unauthorized
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
-    from trex_paxos.voters.client.blocking import BlockingClient
 
 
 class Barrier:
@@ -23,14 +21,19 @@ class Barrier:
     for the block. Several clients can do so at once: it opens when the last of them has left or
     died. It is the read lock of the same name. Created by :meth:`Client.barrier`."""
 
-    def __init__(self, client: Client, name: str, ttl_ms: int) -> None:
+    def __init__(
+        self,
+        client: BaseClient,
+        name: str,
+        read_lock: Callable[[], AbstractAsyncContextManager[HeldClaim]],
+    ) -> None:
         self._client = client
         self._name = name
-        self._ttl_ms = ttl_ms
+        self._read_lock = read_lock
         self._closed: list[AbstractAsyncContextManager[HeldClaim]] = []
 
     async def __aenter__(self) -> HeldClaim:
-        lock = self._client.read_lock(self._name, ttl_ms=self._ttl_ms)
+        lock = self._read_lock()
         held = await lock.__aenter__()
         self._closed.append(lock)
         return held
@@ -65,7 +68,7 @@ class Counter:
     """An integer that clients share: the value of the configuration key of the same name, or 0 if
     that is absent. Created by :meth:`Client.counter`."""
 
-    def __init__(self, client: Client, name: str) -> None:
+    def __init__(self, client: BaseClient, name: str) -> None:
         self._client = client
         self._name = name
 
@@ -108,58 +111,3 @@ class Counter:
         except ValueError:
             why = f"{self._name!r} is no counter: its value is no whole number"
             raise Rejected("invalid", why, entry.slot) from None
-
-
-class BlockingBarrier:
-    """As :class:`Barrier`, for programs with threads."""
-
-    def __init__(self, client: BlockingClient, name: str, ttl_ms: int) -> None:
-        self._client = client
-        self._name = name
-        self._ttl_ms = ttl_ms
-        self._closed: list[AbstractContextManager[HeldClaim]] = []
-
-    def __enter__(self) -> HeldClaim:
-        lock = self._client.read_lock(self._name, ttl_ms=self._ttl_ms)
-        held = lock.__enter__()
-        self._closed.append(lock)
-        return held
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self._closed.pop().__exit__(kind, error, traceback)
-
-    def wait(self, *, deadline_s: float | None = None) -> None:
-        """As :meth:`Barrier.wait`."""
-        client = self._client
-        client.run(lambda: client.client.barrier(self._name).wait(deadline_s=deadline_s))
-
-
-class BlockingCounter:
-    """As :class:`Counter`, for programs with threads."""
-
-    def __init__(self, client: BlockingClient, name: str) -> None:
-        self._client = client
-        self._name = name
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        return
-
-    def value(self, *, deadline_s: float | None = None) -> int:
-        """As :meth:`Counter.value`."""
-        client = self._client
-        return client.run(lambda: client.client.counter(self._name).value(deadline_s=deadline_s))
-
-    def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
-        """As :meth:`Counter.add`."""
-        client = self._client
-        return client.run(
-            lambda: client.client.counter(self._name).add(amount, deadline_s=deadline_s)
-        )

@@ -13,7 +13,7 @@ import math
 import random
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import anyio
 from msgspec.structs import replace
@@ -23,9 +23,11 @@ from trex_paxos.core.metadata.nodes.status import why_taken
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.failure_note import FailureNote, error_text
 from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import RELEASE_S
+from trex_paxos.voters.client.threaded import Threaded
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.errors import (
     Fenced,
@@ -35,10 +37,6 @@ from trex_paxos.voters.driver.errors import (
     TrexError,
     Unauthorized,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
-    from trex_paxos.voters.client.blocking import BlockingClient
 
 PAUSE_S_MIN: Final = 0.02
 """Seconds before the second attempt to join. Each further pause is twice as long."""
@@ -139,7 +137,7 @@ class Registrar:
 
     def __init__(
         self,
-        client: Client,
+        client: BaseClient,
         keeper: LeaseKeeper,
         join: MemberJoin,
         ttl_ms: int,
@@ -369,7 +367,7 @@ def _taken(found: Member) -> Rejected:
 
 @in_own_task
 async def registered(
-    client: Client,
+    client: BaseClient,
     keeper: LeaseKeeper,
     join: MemberJoin,
     ttl_ms: int,
@@ -400,7 +398,7 @@ async def registered(
 class BlockingRegistration:
     """As :class:`Registration`, for programs with threads."""
 
-    def __init__(self, client: BlockingClient, registration: Registration) -> None:
+    def __init__(self, client: Threaded[BaseClient], registration: Registration) -> None:
         self._run = client.run
         self._of = registration
         self.member: Final = registration.member
@@ -444,7 +442,7 @@ class BlockingRegistration:
         self._run(lambda: self._of.wait_joined(deadline_s=deadline_s))
 
 
-def in_thread(client: BlockingClient, callback: BlockingCallback | None) -> Callback | None:
+def in_thread(client: Threaded[BaseClient], callback: BlockingCallback | None) -> Callback | None:
     """``callback`` in a thread of its own, where it may block and call ``client``."""
     if callback is None:
         return None
@@ -455,7 +453,7 @@ def in_thread(client: BlockingClient, callback: BlockingCallback | None) -> Call
 
 @contextmanager
 def for_threads(
-    client: BlockingClient, block: AbstractContextManager[Registration]
+    client: Threaded[BaseClient], block: AbstractContextManager[Registration]
 ) -> Iterator[BlockingRegistration]:
     """``block``, which yields a :class:`BlockingRegistration` instead."""
     with block as registration:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from trex_paxos.core.levels import NODES_LEVEL, RINGS_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.machine import OWN_MACHINE
@@ -25,22 +25,19 @@ from trex_paxos.core.metadata.rings.specs import (
     key_fault,
     key_of,
     name_fault,
-    no_ring,
 )
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client.blocking import BlockingClient, blocking
+from trex_paxos.voters.client.base import BaseClient, Rows, unknown_ring
+from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized
 from trex_paxos.voters.machines import machine_of
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client, Rows
 
 
 class Rings:
     """The rings of the cluster. Get it from :attr:`Client.rings`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: BaseClient) -> None:
         self._client = client
 
     async def create(
@@ -152,8 +149,6 @@ class Rings:
         self, *, linearizable: bool = True, deadline_s: float | None = None
     ) -> Rows[RingInfo]:
         """The rings whose members this client may read, by name. The default one is named ""."""
-        from trex_paxos.voters.client.api import Rows
-
         client = self._client
         try:
             page, slot = await client._ask(RingList(), deadline_s, linearizable=linearizable)  # noqa: SLF001
@@ -169,11 +164,6 @@ class Rings:
             return Rows(keys.slot, (info_of(config, "", "", settings_of(config), len(members)),))
         assert isinstance(page, RingPage)
         return Rows(slot, page.rings)
-
-
-def unknown_ring(name: str) -> Rejected:
-    """The error for a ring that does not exist."""
-    return Rejected(Reason.NOT_FOUND, no_ring(name))
 
 
 def _check_name(name: str) -> None:
@@ -193,10 +183,10 @@ def _of_ring(error: Rejected, what: str) -> Rejected:
 class BlockingRings:
     """As :class:`Rings`, for threaded programs. Get it from :attr:`BlockingClient.rings`."""
 
-    def __init__(self, client: BlockingClient) -> None:
+    def __init__(self, client: Threaded[BaseClient]) -> None:
         self.client: Final = client
 
-    def _target(self) -> tuple[BlockingClient, Rings]:
+    def _target(self) -> tuple[Threaded[BaseClient], Rings]:
         return self.client, Rings(self.client.client)
 
     create = blocking(Rings.create)

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 import msgspec
@@ -21,11 +21,9 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.stream.roster import FORGET_INTERVALS, FORGET_MS_MIN, REPORTS_PER_S_MAX
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX, VOTERS_MAX
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.driver.connection import ROUND_TRIPS
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, TrexError, Unavailable
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 ASK_S: Final = 2.0
 """How long the first request waits. Then the members that are behind are read again, and the next
@@ -56,7 +54,7 @@ _random = random.SystemRandom()
 
 
 async def wait_applied(
-    client: Client,
+    client: BaseClient,
     slot: int,
     where: Mapping[str, object] | None = None,
     *,
@@ -107,7 +105,7 @@ async def wait_applied(
 
 
 async def _read(
-    client: Client,
+    client: BaseClient,
     ring: str | None,
     names: Collection[str] | None,
     ends: float,
@@ -125,7 +123,7 @@ async def _read(
     return [each for each in found if each is not None]
 
 
-async def ask_applied(client: Client, slot: int, members: Iterable[Member]) -> tuple[str, ...]:
+async def ask_applied(client: BaseClient, slot: int, members: Iterable[Member]) -> tuple[str, ...]:
     """Those of ``members`` that some voter does not know to have applied ``slot`` after a short
     wait. It lists no members, so its cost does not grow with their ring."""
     asked, since = awaited(members), anyio.current_time()
@@ -152,7 +150,7 @@ def why_behind(behind: Sequence[str], slot: int) -> str:
 
 
 async def _unless_changed(
-    client: Client, watched: Sequence[Member], ask: Callable[[], Awaitable[tuple[str, ...]]]
+    client: BaseClient, watched: Sequence[Member], ask: Callable[[], Awaitable[tuple[str, ...]]]
 ) -> tuple[str, ...] | None:
     """The result of ``ask``; None if one of the ``watched`` members changes first."""
     earliest = anyio.current_time() + REREAD_S
@@ -179,7 +177,7 @@ async def _unless_changed(
 
 
 async def _behind(
-    client: Client, slot: int, asked: Awaited, wait_s: float, ends: float, turn: int | None
+    client: BaseClient, slot: int, asked: Awaited, wait_s: float, ends: float, turn: int | None
 ) -> tuple[str, ...]:
     """Those of ``asked`` that are behind ``slot``, according to one voter. Each ``turn`` asks
     another voter, since one may miss reports that others receive. None asks the leader first."""

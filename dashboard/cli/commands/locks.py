@@ -84,7 +84,7 @@ def lock(
     Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was ended. 4: COMMAND was
     not started, because the lock was not free in time or too few voters answer.
     """
-    from trex_paxos.voters.client.api import keeper_of
+    from trex_paxos.voters.client.base import keeper_of
     from trex_paxos.voters.client.locks import hold, holder_text
 
     ttl_ms = round(ttl * 1000)

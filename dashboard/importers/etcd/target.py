@@ -42,7 +42,7 @@ from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
 from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, digest_of, now_s
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client
-from trex_paxos.voters.client.api import done
+from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.driver import lease_left_ms
 
 T = TypeVar("T")

@@ -14,7 +14,7 @@ from trex_paxos.dashboard.importers.etcd.difference import EtcdDifference
 from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, SourceKey, row_bytes_of
 from trex_paxos.dashboard.importers.etcd.target import EtcdTarget, OvertakenError
 from trex_paxos.voters.client import Client, Rejected, TrexError
-from trex_paxos.voters.client.api import done
+from trex_paxos.voters.client.base import done
 
 T = TypeVar("T")
 

@@ -17,7 +17,8 @@ from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.node.position import NodePosition
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters import when
-from trex_paxos.voters.client.api import Client, keeper_of
+from trex_paxos.voters.client.api import Client
+from trex_paxos.voters.client.base import keeper_of
 from trex_paxos.voters.client.failure_note import FailureNote
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized

@@ -40,7 +40,7 @@ from trex_paxos.voters.driver.errors import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.blocking import Threaded
+    from trex_paxos.voters.client.threaded import Threaded
 
 T = TypeVar("T")
 
@@ -81,7 +81,7 @@ def connect_service_blocking(
 ) -> AbstractContextManager[T]:
     """As :func:`connect_service`, for programs with threads. Any thread may call the proxy, also in
     a forked process. It works without ``with`` too, and is then closed when the program ends."""
-    from trex_paxos.voters.client.blocking import Threaded
+    from trex_paxos.voters.client.threaded import Threaded
 
     defined = service_of(service)
     client = Threaded(_opener(defined, cluster, credentials, deadline_s, in_flight_max))

@@ -70,7 +70,7 @@ _EDITS = (
     ("voter-whole-status", "a voter cuts its status", REQUESTS, "status_within(client.holder.grant, self._status(request.id))", "self._status(request.id)", HIDDEN),
     ("voter-whole-levels", "a voter cuts the levels", REQUESTS, "levels_within(client.holder.grant, self._levels.view())", "self._levels.view()", HIDDEN),
     ("barrier-seems-open", "a barrier outside is refused", "voters/client/recipes.py", "if not may_read(grant, self._name):", "if False:", VOTER + "locks_and_recipes_work_within_the_limit"),
-    ("plan-on-a-cut-list", "a plan needs all plans of its ring", "voters/client/plans/hand_run.py", "if not may_read(grant, start):", "if False:", VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
+    ("plan-on-a-cut-list", "a plan needs all plans of its ring", "voters/client/plans/view.py", "if not may_read(grant, start):", "if False:", VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
     ("replaced-ring", "a waiting question is judged again", "voters/server/sliced/ring_reads.py", " or not may_read_ring(grant, machine.state, read.ring)", "", VOTER + "a_ring_that_is_replaced_while_a_question_waits_is_not_shown"),
     ("archive-serves-it", "an archive serves only who has the stream", "voters/archive/server.py", "if not grant.has_stream or session", "if session", "e2e/security/test_limited_commands.py::test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_why_not"),
     ("gets-the-stream-key", "only who has the stream gets its key", AUTHORITY, "        if grant.has_stream:\n", "        if True:\n", ISSUE + "a_writer_that_follows_has_the_stream_key_through_renewal_and_rotation"),

@@ -9,7 +9,7 @@ import pytest
 
 from tests.voters.here import SOON_S
 from trex_paxos.testing import open_cluster
-from trex_paxos.voters.client import api
+from trex_paxos.voters.client import base
 
 pytestmark = pytest.mark.anyio
 TTL_MS = 600_000
@@ -17,7 +17,7 @@ TTL_MS = 600_000
 
 async def test_each_list_has_all_its_rows_once_and_in_order(monkeypatch):
     for question in ("ConfigList", "MemberList", "LeaseList", "ClaimList"):
-        monkeypatch.setattr(api, question, partial(getattr(api, question), limit=2))
+        monkeypatch.setattr(base, question, partial(getattr(base, question), limit=2))
     names = list("abcde")
     async with open_cluster() as cluster, AsyncExitStack() as stack:
         client = await cluster.client(deadline_s=SOON_S)

@@ -9,24 +9,27 @@ from typing import Final
 
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import LoopThread
-from trex_paxos.voters.client.api import Client, keeper_of
-from trex_paxos.voters.client.blocking import BlockingClient, blocking
+from trex_paxos.voters.client.base import BaseClient, keeper_of
 from trex_paxos.voters.client.locks import TTL_MS
 from trex_paxos.voters.client.partitions.groups import STOP_S, Partitions, checked_settings
 from trex_paxos.voters.client.partitions.runs import BlockingPartition, Runs
 from trex_paxos.voters.client.partitions.worker import Worker, worker
+from trex_paxos.voters.client.threaded import Threaded, blocking
 
 
 class BlockingPartitions:
     """As :class:`Partitions`, for threaded programs. Get it from
     :attr:`BlockingClient.partitions`."""
 
-    def __init__(self, client: BlockingClient, thread: Callable[[], LoopThread[Client]]) -> None:
+    def __init__(
+        self, client: Threaded[BaseClient], thread: Callable[[], LoopThread[BaseClient]]
+    ) -> None:
         self.client: Final = client
         self._thread = thread
 
-    def _target(self) -> tuple[BlockingClient, Partitions]:
-        return self.client, self.client.client.partitions
+    def _target(self) -> tuple[Threaded[BaseClient], Partitions]:
+        client = self.client.client
+        return self.client, Partitions(client, keeper_of(client))
 
     def worker(
         self,

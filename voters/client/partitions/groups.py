@@ -8,7 +8,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 
@@ -24,6 +24,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.partitions import layout, steps
 from trex_paxos.core.metadata.partitions.layout import Keys, Presence, record_of
 from trex_paxos.core.metadata.partitions.view import GroupInfo, WorkerInfo, info_of
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS
 from trex_paxos.voters.client.partitions.runs import Partition, Runs
@@ -32,9 +33,6 @@ from trex_paxos.voters.client.partitions.worker import Settings, Worker, refusal
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauthorized
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 STOP_S: Final = 30.0
 """Default seconds after which a function that has not stopped is reported."""
@@ -48,7 +46,7 @@ AFTER_ALL: Final = "\U0010ffff"
 class Partitions:
     """Shares the partitions of a group among its workers. Get it from :attr:`Client.partitions`."""
 
-    def __init__(self, client: Client, keeper: LeaseKeeper) -> None:
+    def __init__(self, client: BaseClient, keeper: LeaseKeeper) -> None:
         self._client = client
         self._keeper = keeper
 
@@ -245,7 +243,7 @@ class Partitions:
 
 
 def checked_settings(
-    client: Client,
+    client: BaseClient,
     keeper: LeaseKeeper,
     group: str,
     work: object,
@@ -314,7 +312,7 @@ def _keys_of(group: str) -> Keys:
     return Keys(group)
 
 
-def _check_readable(client: Client, keys: Keys) -> None:
+def _check_readable(client: BaseClient, keys: Keys) -> None:
     """A list leaves out what the client may not read, so the group would only seem empty."""
     grant = grant_held_by(client.driver)
     if not may_read(grant, keys.prefix):

@@ -6,7 +6,7 @@ import logging
 import math
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 from anyio.abc import TaskGroup
@@ -15,14 +15,12 @@ from trex_paxos.core.metadata.commands import Txn, TxnDone
 from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import Assigned, Keys, Owner, record_of
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.partitions.runs import Runs
 from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 WAITS_MAX: Final = 4096
 """A worker waits for this many partitions at a time, since a leader limits such waits."""
@@ -33,7 +31,7 @@ class Owning:
 
     def __init__(
         self,
-        client: Client,
+        client: BaseClient,
         keys: Keys,
         worker: str,
         address: str,

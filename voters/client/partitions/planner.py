@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import anyio
 
@@ -24,12 +24,10 @@ from trex_paxos.core.metadata.partitions.layout import (
 )
 from trex_paxos.core.metadata.partitions.planning import Seen, planned
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.partitions.waiting import LOG, KeyWatches, Signal, changed, pause
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import TrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 R = TypeVar("R")
 
@@ -37,7 +35,7 @@ R = TypeVar("R")
 class Planner:
     """Makes ``worker`` the planner, on ``lease``, whenever its group has none."""
 
-    def __init__(self, client: Client, keys: Keys, worker: str, lease: int, count: int) -> None:
+    def __init__(self, client: BaseClient, keys: Keys, worker: str, lease: int, count: int) -> None:
         self._client = client
         self._keys = keys
         self._own = Planning(worker, lease)

@@ -6,16 +6,14 @@ import logging
 import math
 import random
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 from anyio.abc import TaskGroup
 
 from trex_paxos.runtime.logs import spell_out
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.driver.errors import TrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 LOG: Final = logging.getLogger("trex.client.partitions")
 LOG.addFilter(spell_out)
@@ -50,7 +48,9 @@ class Signal:
 class KeyWatches:
     """Waits for changes of many keys. ``on_change`` gets each key that may have changed, once."""
 
-    def __init__(self, client: Client, tasks: TaskGroup, on_change: Callable[[str], None]) -> None:
+    def __init__(
+        self, client: BaseClient, tasks: TaskGroup, on_change: Callable[[str], None]
+    ) -> None:
         self._client = client
         self._tasks = tasks
         self._on_change = on_change
@@ -73,7 +73,7 @@ class KeyWatches:
             self._on_change(key)
 
 
-async def changed(client: Client, key: str, slot: int) -> None:
+async def changed(client: BaseClient, key: str, slot: int) -> None:
     """Wait until ``key`` may have another slot than ``slot``."""
     try:
         await client.wait_changed(key, slot, deadline_s=math.inf)

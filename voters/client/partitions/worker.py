@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import anyio
 
@@ -15,6 +15,7 @@ from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import Keys, Presence, Troubles, record_of, text_of
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
 from trex_paxos.voters.client.partitions.owning import Owning
 from trex_paxos.voters.client.partitions.planner import Planner
@@ -23,9 +24,6 @@ from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pa
 from trex_paxos.voters.client.registration import EXPIRY_S
 from trex_paxos.voters.driver.connection_state import clock_s, now_ms
 from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected, TrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 LEAVE_S: Final = 5.0
 """Seconds that a worker's last requests may take. After that, its lease is left to expire."""
@@ -95,7 +93,9 @@ def refusals() -> Iterator[None]:
 class _Membership:
     """Keeps one worker in its group."""
 
-    def __init__(self, client: Client, keeper: LeaseKeeper, settings: Settings, runs: Runs) -> None:
+    def __init__(
+        self, client: BaseClient, keeper: LeaseKeeper, settings: Settings, runs: Runs
+    ) -> None:
         self.worker: Final = Worker(settings, runs)
         self.has_joined: Final = anyio.Event()
         self.must_leave: Final = anyio.Event()
@@ -359,7 +359,7 @@ def _lease_in(entry: ConfigEntry) -> int:
 
 @in_own_task
 async def worker(
-    client: Client, keeper: LeaseKeeper, settings: Settings, runs: Runs
+    client: BaseClient, keeper: LeaseKeeper, settings: Settings, runs: Runs
 ) -> AsyncIterator[Worker]:
     """See :meth:`Partitions.worker`."""
     membership = _Membership(client, keeper, settings, runs)

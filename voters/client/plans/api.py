@@ -11,7 +11,7 @@ import functools
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from types import NoneType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 import msgspec
@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of, ring_name_of
 from trex_paxos.voters import do, when
-from trex_paxos.voters.client.blocking import BlockingClient, blocking
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans import holds, may_stop, node_plans
 from trex_paxos.voters.client.plans.hand_run import (
     Edit,
@@ -38,11 +38,10 @@ from trex_paxos.voters.client.plans.hand_run import (
     started,
 )
 from trex_paxos.voters.client.plans.view import RingView, look, look_at_ring, read_plans, refused
+from trex_paxos.voters.client.rings import Rings
+from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 LOOK_S: Final = 2.0
 """While a plan waits for members, it checks for other changes at this interval."""
@@ -63,7 +62,7 @@ class Plans:
     end.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: BaseClient) -> None:
         self._client = client
 
     async def list(
@@ -401,7 +400,7 @@ class Plans:
     async def _tokens_outside(self, ring: str, deadline_s: float | None) -> int:
         """How many tokens the other rings have, as far as this client may read them."""
         count = 0
-        for info in await self._client.rings.list(deadline_s=deadline_s):
+        for info in await Rings(self._client).list(deadline_s=deadline_s):
             if info.name != ring:
                 for each in await self._client.members(ring=info.name, deadline_s=deadline_s):
                     count += len(each.tokens or ()) or each.weight * info.tokens_per_weight
@@ -518,10 +517,10 @@ def _consent(view: RingView, members: Collection[str]) -> tuple[tuple[str, ...],
 class BlockingPlans:
     """As :class:`Plans`, for threaded programs. Get it from :attr:`BlockingClient.plans`."""
 
-    def __init__(self, client: BlockingClient) -> None:
+    def __init__(self, client: Threaded[BaseClient]) -> None:
         self.client: Final = client
 
-    def _target(self) -> tuple[BlockingClient, Plans]:
+    def _target(self) -> tuple[Threaded[BaseClient], Plans]:
         return self.client, Plans(self.client.client)
 
     list = blocking(Plans.list)

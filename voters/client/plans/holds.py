@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 import msgspec
@@ -18,14 +18,12 @@ from trex_paxos.core.metadata.commands import ConfigDelete, ConfigPut, MemberCom
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.node_plans import LOOK_S, has_held, node_in
 from trex_paxos.voters.client.plans.view import look, refused
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 NO_REASON: Final = "no reason was given"
 TRIES_MAX: Final = 20
@@ -33,7 +31,7 @@ TRIES_MAX: Final = 20
 
 
 async def hold_out(
-    client: Client, name: str, why: str, report: Callable[[str], None], ends: float
+    client: BaseClient, name: str, why: str, report: Callable[[str], None], ends: float
 ) -> None:
     """See :meth:`Plans.hold_out`. Raises Behind at the time ``ends``."""
     by = grant_held_by(client.driver).name
@@ -49,13 +47,13 @@ async def hold_out(
             view = await look(client, name, before=view)
 
 
-async def let_in(client: Client, name: str, deadline_s: float | None) -> bool:
+async def let_in(client: BaseClient, name: str, deadline_s: float | None) -> bool:
     """See :meth:`Plans.let_in`."""
     return await _take_step(client, name, lambda view: letting_in(view, name), deadline_s)
 
 
 async def _take_step(
-    client: Client,
+    client: BaseClient,
     name: str,
     decide: Callable[[NodeRing], Txn | None],
     deadline_s: float | None = None,

@@ -8,7 +8,7 @@ write. No other node writes or is asked anything.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 
@@ -17,12 +17,10 @@ from trex_paxos.core.metadata.nodes import health, notes
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
 from trex_paxos.voters import do
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.view import look
 from trex_paxos.voters.client.wait_applied import PAUSE_S, ask_applied
 from trex_paxos.voters.driver.errors import Rejected, TrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
 
 RUNNING_S: Final = 5.0
 """How long a node may take to show that it is running."""
@@ -32,7 +30,7 @@ READERS: Final = 32
 """How many answers are waited for at a time."""
 
 
-async def why_not_stop(client: Client, names: Collection[str], deadline_s: float | None) -> str:
+async def why_not_stop(client: BaseClient, names: Collection[str], deadline_s: float | None) -> str:
     """See :meth:`Plans.why_not_stop`."""
     first = min(names)
     view = await look(client, first, deadline_s)
@@ -63,7 +61,7 @@ def _why_silent(view: NodeRing, names: Sequence[str]) -> str:
 
 
 async def _silent(
-    client: Client, view: NodeRing, names: Sequence[str], deadline_s: float | None
+    client: BaseClient, view: NodeRing, names: Sequence[str], deadline_s: float | None
 ) -> set[str]:
     """Those of the members ``names`` that do not show in time that they work."""
     if not names:
@@ -79,7 +77,7 @@ async def _silent(
     return silent
 
 
-async def _ask(client: Client, names: Sequence[str], deadline_s: float | None) -> int:
+async def _ask(client: BaseClient, names: Sequence[str], deadline_s: float | None) -> int:
     """Write the questions, and return the slot of the first. They end with their lease, and are
     never deleted before: another caller may have written the same keys since."""
     lease = (await client.grant(round(2000 * RUNNING_S), deadline_s=deadline_s)).slot
@@ -92,7 +90,7 @@ async def _ask(client: Client, names: Sequence[str], deadline_s: float | None) -
 
 
 async def _without_answer(
-    client: Client, names: Sequence[str], slot: int, ends_s: float, deadline_s: float | None
+    client: BaseClient, names: Sequence[str], slot: int, ends_s: float, deadline_s: float | None
 ) -> set[str]:
     """The nodes among ``names`` that answer no question from ``slot`` on until ``ends_s``."""
     unread, silent = list(names), set(names)
@@ -125,7 +123,9 @@ async def _without_answer(
     return silent
 
 
-async def _behind(client: Client, members: Sequence[Member], slot: int, ends_s: float) -> set[str]:
+async def _behind(
+    client: BaseClient, members: Sequence[Member], slot: int, ends_s: float
+) -> set[str]:
     """The ``members`` whose listeners do not apply ``slot`` until ``ends_s``."""
     while True:
         behind = set(await ask_applied(client, slot, members))

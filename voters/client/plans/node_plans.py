@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 from msgspec.structs import replace
@@ -25,24 +25,22 @@ from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
+from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.view import RingView, look, refused
 from trex_paxos.voters.client.wait_applied import ask_applied
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
-
 LOOK_S: Final = 0.5
 """While a client waits for nodes, it reads their ring at this interval."""
 
 
-async def has_held(client: Client, txn: Txn, deadline_s: float | None = None) -> bool:
+async def has_held(client: BaseClient, txn: Txn, deadline_s: float | None = None) -> bool:
     """Send ``txn``, and return whether its comparisons held."""
     return (await client.txn(compare=txn.compare, then=txn.then, deadline_s=deadline_s)).held
 
 
-async def carry_out(client: Client, action: Send | AskApplied) -> Outcome:
+async def carry_out(client: BaseClient, action: Send | AskApplied) -> Outcome:
     """Carry out an action of a node's machine that needs only a client."""
     if isinstance(action, AskApplied):
         return await ask_applied(client, action.slot, action.members)
@@ -188,7 +186,7 @@ def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Tx
 
 
 async def run(
-    client: Client, first: RingView, member: str, report: Callable[[str], None], ends: float
+    client: BaseClient, first: RingView, member: str, report: Callable[[str], None], ends: float
 ) -> Plan:
     """Wait until the plan of ``member`` has finished, or else until it is current, and take the
     steps that are due meanwhile. Raises Behind at the time ``ends``."""

@@ -1,9 +1,8 @@
-"""Reading a ring with its members and plans, for plans of both kinds and for an operator's tools."""
+"""Reading a ring with its members and plans, for all plans and for an operator's tools."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -46,12 +45,10 @@ from trex_paxos.core.metadata.rings.specs import (
     spans_of,
 )
 from trex_paxos.voters import when
-from trex_paxos.voters.client.rings import unknown_ring
+from trex_paxos.voters.client.base import BaseClient, Rows, unknown_ring
+from trex_paxos.voters.client.rings import Rings
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Rejected, Unauthorized
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client, Rows
 
 
 class RingView(msgspec.Struct, frozen=True):
@@ -164,7 +161,7 @@ def specs_of(infos: Iterable[RingInfo]) -> RingSpecs:
     return RingSpecs(RingSpec(info.name, info.prefix) for info in infos if info.name)
 
 
-def ring_among(client: Client, infos: Iterable[RingInfo], name: str) -> RingInfo:
+def ring_among(client: BaseClient, infos: Iterable[RingInfo], name: str) -> RingInfo:
     """The ring ``name`` in the list that ``client`` got. Raises Rejected if there is none, or
     Unauthorized if the list may have been cut."""
     for info in infos:
@@ -176,21 +173,21 @@ def ring_among(client: Client, infos: Iterable[RingInfo], name: str) -> RingInfo
     raise unknown_ring(name)
 
 
-async def read_ring(client: Client, name: str = "") -> tuple[Ring, tuple[Member, ...]]:
+async def read_ring(client: BaseClient, name: str = "") -> tuple[Ring, tuple[Member, ...]]:
     """Read a ring, and its members in any state. Raises Rejected if there is no such ring."""
     members = await client.members(ring=name)
-    return _ring(ring_among(client, await client.rings.list(), name), members), members.rows
+    return _ring(ring_among(client, await Rings(client).list(), name), members), members.rows
 
 
 async def read_plans(
-    client: Client, name: str | None = None, deadline_s: float | None = None
+    client: BaseClient, name: str | None = None, deadline_s: float | None = None
 ) -> list[tuple[Plan, tuple[str, ...]]]:
     """The plans of one ring (None: of all), each with the members that still have to fetch ranges.
     With a limit on reading, "all" are the readable rings. Raises Unauthorized if their plans are
     not readable, and Rejected if there is no such ring, or a plan is damaged."""
     infos: Iterable[RingInfo] = ()
     if name is not None or grant_held_by(client.driver).read_prefixes:
-        infos = await client.rings.list(deadline_s=deadline_s)
+        infos = await Rings(client).list(deadline_s=deadline_s)
         rings = infos if name is None else [ring_among(client, infos, name)]
         for prefix in [each.prefix for each in rings] or [""]:
             _need_plans(client, prefix)
@@ -211,7 +208,7 @@ async def read_plans(
     return found
 
 
-def _need_plans(client: Client, prefix: str) -> None:
+def _need_plans(client: BaseClient, prefix: str) -> None:
     """Raise Unauthorized unless all plans and reports of the ring with ``prefix`` are readable. A
     list that is cut would hide some."""
     grant = grant_held_by(client.driver)
@@ -239,26 +236,26 @@ def _places(members: Iterable[Member]) -> list[RingPlace]:
 
 
 async def look(
-    client: Client, member: str, deadline_s: float | None = None, before: RingView | None = None
+    client: BaseClient, member: str, deadline_s: float | None = None, before: RingView | None = None
 ) -> RingView:
     """Read the ring that ``member`` belongs to, and its plans. The ring of ``before``, an earlier
     view, is reused if it is unchanged. Raises Rejected if a plan cannot be read."""
-    infos = await client.rings.list(deadline_s=deadline_s)
+    infos = await Rings(client).list(deadline_s=deadline_s)
     name = ring_name_of(specs_of(infos), member)
     return await _view(client, infos, name, deadline_s, before)
 
 
 async def look_at_ring(
-    client: Client, name: str, deadline_s: float | None = None, before: RingView | None = None
+    client: BaseClient, name: str, deadline_s: float | None = None, before: RingView | None = None
 ) -> RingView:
     """As :func:`look`, for the ring ``name``. Raises Rejected if there is none."""
-    infos = await client.rings.list(deadline_s=deadline_s)
+    infos = await Rings(client).list(deadline_s=deadline_s)
     ring_among(client, infos, name)
     return await _view(client, infos, name, deadline_s, before)
 
 
 async def _view(
-    client: Client,
+    client: BaseClient,
     infos: Rows[RingInfo],
     name: str,
     deadline_s: float | None,

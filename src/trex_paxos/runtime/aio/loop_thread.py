@@ -37,7 +37,7 @@ CLOSE_S: Final = 30.0
 MAIN_ENDED_S: Final = 0.2
 """Iterations in other threads end within this many seconds after the main thread has ended."""
 
-T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 R = TypeVar("R")
 
 
@@ -63,7 +63,7 @@ class Closable(ABC):
         """Close it. A second call does nothing."""
 
 
-class LoopThread(Generic[T]):
+class LoopThread(Generic[T_co]):
     """A background event loop that holds the context manager ``opener()`` open.
 
     ``value`` is the result of entering it; the constructor raises if that fails. Any thread may use
@@ -74,7 +74,7 @@ class LoopThread(Generic[T]):
     def __init__(
         self,
         what: str,
-        opener: Callable[[], AbstractAsyncContextManager[T]],
+        opener: Callable[[], AbstractAsyncContextManager[T_co]],
         loop: asyncio.AbstractEventLoop | None = None,
         ended: Callable[..., LoopEndedError] = LoopEndedError,
     ) -> None:
@@ -90,7 +90,7 @@ class LoopThread(Generic[T]):
         self._entered: list[AbstractAsyncContextManager[Any]] = []
         """The context managers that :meth:`within` has entered and not yet exited."""
         self._loop = loop or _new_loop()
-        opened: Future[T] = Future()
+        opened: Future[T_co] = Future()
         self._calls.add(opened)
         # The thread's frames keep `self` and all open resources alive. In a forked child they do so
         # forever, so no finalizer runs there and disturbs the parent.
@@ -218,7 +218,7 @@ class LoopThread(Generic[T]):
             raise self._failure
 
     def _work(
-        self, opener: Callable[[], AbstractAsyncContextManager[T]], opened: Future[T]
+        self, opener: Callable[[], AbstractAsyncContextManager[T_co]], opened: Future[T_co]
     ) -> None:
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
@@ -239,7 +239,7 @@ class LoopThread(Generic[T]):
         )
 
     async def _serve(
-        self, opener: Callable[[], AbstractAsyncContextManager[T]], opened: Future[T]
+        self, opener: Callable[[], AbstractAsyncContextManager[T_co]], opened: Future[T_co]
     ) -> None:
         try:
             async with opener() as value:

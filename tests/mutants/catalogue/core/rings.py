@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 CORE = "trex_core/metadata/"
 RULES = CORE + "rings/rules.py"
 SPECS = CORE + "rings/specs.py"
-STEPS = "voters/client/plans/hand_run.py"
+VIEW = "voters/client/plans/view.py"
 
 CASE = "core/metadata/test_rings.py::test_"
 WRITES = CASE + "every_write_keeps_the_rules"
@@ -130,7 +130,7 @@ MUTANTS = (
     one(
         "rings-plan-forgets-a-deleted-ring",
         "a plan of the default ring notices members where another ring was",
-        STEPS,
+        VIEW,
         "if self.name else self.specs)",
         "if self.name else ())",
         CLIENT + "a_plan_notices_members_where_a_ring_was",

@@ -1,0 +1,117 @@
+"""What all clients for threaded programs are made of: an event loop in its own thread, and
+blocking versions of asynchronous methods."""
+
+from __future__ import annotations
+
+import functools
+import os
+import weakref
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import (
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+)
+
+from trex_paxos.runtime.aio.green_threads import check_threads
+from trex_paxos.runtime.aio.loop_thread import (
+    Closable,
+    LoopEndedError,
+    LoopThread,
+)
+from trex_paxos.voters.driver.errors import (
+    TrexError,
+    Unavailable,
+)
+
+P = ParamSpec("P")
+T = TypeVar("T")
+A_co = TypeVar("A_co", covariant=True)
+C_co = TypeVar("C_co", covariant=True)
+
+
+class ClientClosedError(Unavailable, LoopEndedError):
+    """The client was closed before this call, or belongs to another process."""
+
+
+class CallBrokenOffError(TrexError, LoopEndedError):
+    """The client was closed during this call, which may have had its effect."""
+
+
+def _ended(message: str, *, begun: bool = False) -> LoopEndedError:
+    return (CallBrokenOffError if begun else ClientClosedError)(message, begun=begun)
+
+
+class Facade(Protocol[A_co]):
+    """A class whose methods are made by :func:`blocking`."""
+
+    def _target(self) -> tuple[Threaded[Any], A_co]:
+        """The client whose event loop runs the methods, and the object to call them on."""
+
+
+def blocking(
+    method: Callable[Concatenate[A_co, P], Awaitable[T]],
+) -> Callable[Concatenate[Facade[A_co], P], T]:
+    """The blocking version of an asynchronous method."""
+
+    @functools.wraps(method)
+    def call(self: Facade[A_co], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        client, target = self._target()
+        return client.run(functools.partial(method, target, *args, **kwargs))
+
+    return call
+
+
+class Threaded(Closable, Generic[C_co]):
+    """An asynchronous client of any kind, held open on an event loop in its own thread.
+
+    Any thread may use it. In a process that was forked after the client was created, the first
+    call opens a separate connection and session for that process.
+    """
+
+    def __init__(self, opener: Callable[[], AbstractAsyncContextManager[C_co]]) -> None:
+        self._opener = opener
+        self._closed = False
+        self._threads = {os.getpid(): self._open()}
+
+    def _open(self) -> LoopThread[C_co]:
+        check_threads()
+        thread = LoopThread("client", self._opener, ended=_ended)
+        weakref.finalize(self, thread.stop).atexit = False  # at exit it is closed, not only stopped
+        return thread
+
+    def _thread(self) -> LoopThread[C_co]:
+        """The event loop of this process."""
+        if self._closed:
+            raise Unavailable("This client is closed. Open a new one.")
+        thread = self._threads.get(os.getpid())
+        if thread is None:
+            opened = self._open()
+            thread = self._threads.setdefault(os.getpid(), opened)
+            if thread is not opened:  # another thread was faster
+                opened.close()
+        return thread
+
+    def _target(self) -> tuple[Self, C_co]:
+        return self, self.client
+
+    def close(self) -> None:
+        """Close the connection. A second call does nothing. It is called when the program ends."""
+        self._closed = True
+        thread = self._threads.get(os.getpid())
+        if thread is not None:
+            thread.close()
+
+    @property
+    def client(self) -> C_co:
+        """The asynchronous client. Use it in :meth:`run` only."""
+        return self._thread().value
+
+    def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run ``work`` on the client's event loop and wait for its result."""
+        return self._thread().run(work)
