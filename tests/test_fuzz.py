@@ -161,7 +161,9 @@ KNOWN = {
     "listeners/http_nodes/caller.py": None,  # an error that its own service has encoded
     "src/trex_paxos/service/listener/http_calls.py": None,  # a result, from a voter by TLS
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
-    "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
+    "src/trex_paxos/service/cli/call.py": None,  # the result of a call, from a voter by TLS
+    "src/trex_paxos/service/testing/determinism.py": None,  # what its own children write
+    "src/trex_paxos/service/testing/replay.py": None,  # the job that its own parent writes
     "dashboard/tui/sql_text.py": "dashboard.sqltext",
     "dashboard/importers/conftool.py": "dashboard.conftool",
     "dashboard/tui/recording.py": "dashboard.recording",

@@ -19,7 +19,6 @@ import typer
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.service.shards.groups import GroupFile
     from trex_paxos.voters.client import Client
 
 REFUSED: Final = 1
@@ -164,6 +163,7 @@ def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
 
 def exit_if_expected(error: Exception) -> None:
     """End with one line and an exit code, unless ``error`` is a bug."""
+    from trex_paxos.add_ons import AddOnMissingError
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.runtime.files import drop_output
     from trex_paxos.voters.driver import errors
@@ -180,7 +180,7 @@ def exit_if_expected(error: Exception) -> None:
             end(BROKEN, f"result lost: {error}")
         case errors.Fenced():
             end(REFUSED, f"lease lost: {error}")
-        case ConfigError() | errors.TrexError():
+        case ConfigError() | errors.TrexError() | AddOnMissingError():
             end(REFUSED, str(error))
         case OverflowError():
             end(USAGE, "A number in the command has more than 64 bits")
@@ -223,22 +223,6 @@ class Call(NamedTuple):
     """The credentials of ``groups``, if the user has given them."""
     kept: Rows | None = None
     """Takes the JSON rows in place of stdout, if this call is for one of several groups."""
-
-    def read_groups(self) -> list[GroupFile]:
-        """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
-        from trex_paxos.core.cluster import ConfigError
-        from trex_paxos.runtime.files import is_stream
-        from trex_paxos.service.shards.groups import find_groups
-
-        for file in self.groups:
-            if not (os.path.isfile(file) or is_stream(file)):  # noqa: PTH113 - it never raises
-                raise ConfigError(
-                    f"cannot read the cluster file {file}. Give --group once for each group's "
-                    "file, or put `:` between the files in TREX_GROUP"
-                )
-        if len(self.groups) < 2:
-            return find_groups(self.groups or [self.config or "cluster.toml"], self.credentials)
-        return find_groups(self.groups, self.folders or None)
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """The cluster file and its folder. Raises :class:`ConfigError`."""
@@ -301,6 +285,17 @@ class Call(NamedTuple):
             anyio.run(run)
         except KeyboardInterrupt:
             end(INTERRUPTED, f"interrupted. {outcome}" if outcome else "interrupted")
+
+
+def for_each_group(call: Call, work: Callable[[Call], None]) -> None:
+    """Do ``work`` for the one cluster, or for each group of a sharded service if ``call`` names
+    groups."""
+    if call.groups:
+        from trex_paxos.add_ons import load_add_on
+
+        load_add_on("service.cli.groups").run_in_groups(call, work)
+    else:
+        work(call)
 
 
 def outcome_text(uncertain: bool) -> str:

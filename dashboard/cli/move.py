@@ -6,6 +6,7 @@ until a comparison finds none. At last it asks etcd whether it has changed since
 
 from __future__ import annotations
 
+import hashlib
 import tempfile
 from collections import Counter
 from contextlib import closing, suppress
@@ -39,13 +40,18 @@ from trex_paxos.dashboard.importers.etcd.identity import target_of
 from trex_paxos.dashboard.importers.etcd.reading import EtcdCopy, MoveObstacle
 from trex_paxos.dashboard.importers.etcd.source import EtcdAccess, EtcdSource
 from trex_paxos.dashboard.importers.etcd.target import EtcdTarget, OvertakenError
-from trex_paxos.listeners.etcd.rpc import id_of
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.voters.driver.driver import grant_held_by
 
 COMPARISONS_MAX: Final = 4
 """The second finds no difference, unless a lease has run out or somebody else writes."""
+
+
+def id_of(cluster_id: bytes) -> int:
+    """The id that the etcd endpoints of this cluster report. ``listeners.etcd.rpc`` has the same
+    formula, but a move from etcd must work without that add-on."""
+    return int.from_bytes(hashlib.sha256(cluster_id).digest()[:8]) >> 1 or 1
 
 
 def move(call: Call, access: EtcdAccess, permits: Permits, *, dry_run: bool) -> None:

@@ -6,8 +6,6 @@ listener answers. So a script only has to wait for that file.
 
 from __future__ import annotations
 
-import asyncio
-import json
 import logging
 import os
 import shlex
@@ -19,8 +17,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self, TextIO
+from typing import Final, Protocol, Self
 
+from trex_paxos.add_ons import load_add_on, require_add_on
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
@@ -34,12 +33,9 @@ from trex_paxos.dashboard.dev.folder import (
 )
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalCluster
 from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.logs import TextLines, event_of, fields_of, log_line
+from trex_paxos.runtime.logs import TextLines, log_line
 from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.runtime.process import BROKEN
-
-if TYPE_CHECKING:
-    from trex_paxos.service.definition.service import Service
 
 START_S: Final = 120.0
 """Seconds that each step of the start may take on a busy machine."""
@@ -52,15 +48,33 @@ NODE_SETTINGS: Final = ("TREX_VOTER_", "TREX_LISTENER_", "TREX_CREDENTIALS", "TR
 """How the environment variables begin that configure a voter or a listener."""
 ETCD: Final = "etcd"
 """The name of the credentials with which a listener writes for clients of etcd and HTTP."""
-STATE_EVENT: Final = "service.state.unrestorable"
-"""The event with which a voter reports that a command has left a state that cannot be restored."""
-SAMPLES: Final = {"str": "a", "int": 1, "float": 1.5, "bool": True, "date": "2030-05-01"}
-"""Arguments for the call that is printed, by the names of their types."""
 LOG: Final = logging.getLogger("trex.dev")
 
 
 class DevFailedError(Exception):
     """A process of the cluster did not start, or has ended."""
+
+
+class DevService(Protocol):
+    """What ``--service`` adds to the cluster. ``trex_paxos.service.dev.run`` implements it."""
+
+    path: str
+    """The class, as ``MODULE:CLASS``."""
+    name: str
+    voter_module: str
+    """The module that runs as a voter."""
+
+    def prepare(self, cluster: DevCluster) -> None:
+        """Make the service ready for calls, once the voters work at their highest levels."""
+
+    def log_handler(self) -> logging.Handler:
+        """The handler that shows the warnings of all processes."""
+
+    def sample_call(self) -> str:
+        """The words after ``trex`` for a first call."""
+
+    def sample_post(self) -> tuple[str, str]:
+        """The path and the options of curl for a first call over HTTP."""
 
 
 class DevCluster(LocalCluster):
@@ -117,28 +131,19 @@ class DevCluster(LocalCluster):
             self.etcd = f"127.0.0.1:{port}"
             yield
 
-    def bring_up(
-        self,
-        service: str | None,
-        *,
-        is_sharded: bool = False,
-        check_state: bool = True,
-        accept_new_results: bool = False,
-    ) -> None:
+    def bring_up(self, service: DevService | None, *, accept_new_results: bool = False) -> None:
         """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
-        options = ["--service", service] if service else []
+        options = ["--service", service.path] if service else []
         options += ["--accept-new-results"] if accept_new_results else []
-        module = "dashboard.dev.voter" if service and check_state else "voters"
+        module = service.voter_module if service else "trex_paxos.voters"
         for voter in self.voter_ids:
-            self.start(
-                f"voter-{voter}", f"trex_paxos.{module}", "run", "--id", str(voter), *options
-            )
+            self.start(f"voter-{voter}", module, "run", "--id", str(voter), *options)
         place = ("--name", LISTENER, "--dir", self.directory / LISTENER, "--http", self.http)
         served = ("--http-write", "--etcd", self.etcd)
         self.start(LISTENER, "trex_paxos.listeners", "run", *place, *served)
         self._raise_levels()
-        if is_sharded:
-            asyncio.run(self._take_buckets())
+        if service:
+            service.prepare(self)
         self._wait_for(self.children[LISTENER], "listener.started")
         self.config_path = publish(self.config_path)
         self._wait_for(self.children[LISTENER], "listener.etcd.ready")
@@ -162,21 +167,6 @@ class DevCluster(LocalCluster):
                     if time.monotonic() >= until_s:
                         raise DevFailedError(f"the voters did not get ready: {error}") from error
                     time.sleep(AGAIN_S)
-
-    async def _take_buckets(self) -> None:
-        """Serve all buckets, unless this cluster is in a set of groups already."""
-        from trex_paxos.core.machine import SERVICE_PREFIX
-        from trex_paxos.service.shards.groups import find_groups, open_groups
-        from trex_paxos.service.shards.mover import Mover
-        from trex_paxos.voters.driver.errors import TrexError
-
-        files = find_groups(self.config_path, self.credentials())
-        async with open_groups(files, SERVICE_PREFIX, START_S) as groups:
-            try:
-                if not (await groups[0].ask()).table.founders:
-                    await Mover(groups, START_S).init()
-            except TrexError as error:
-                raise DevFailedError(f"the voters did not get their buckets: {error}") from error
 
     def _wait_for(self, child: Child, event: str) -> None:
         try:
@@ -220,10 +210,13 @@ def run_dev(
     accept_new_results: bool = False,
 ) -> None:
     """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
-    :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
+    :class:`ConfigError`, :class:`DevFailedError`, ``AddOnMissingError`` and ``OSError``."""
+    require_add_on("listeners.etcd")  # the listener always serves etcd's API
     voters_run: list[Child] = []
     with _until_signal() as signals, ExitStack() as stack:
-        definition = _load(service) if service else None
+        added: DevService | None = None
+        if service:
+            added = load_add_on("service.dev.run").ServiceInDev(service, check_state=check_state)
         if directory is None:
             folder, descriptor = stack.enter_context(temporary_folder())
         else:
@@ -232,14 +225,9 @@ def run_dev(
         cluster.inherited = () if descriptor is None else (descriptor,)
         stack.enter_context(cluster.serving_etcd(etcd_port))
         stack.callback(cluster.stop)
-        stack.enter_context(_showing_warnings())
-        cluster.bring_up(
-            service,
-            is_sharded=bool(definition and definition.keys),
-            check_state=check_state,
-            accept_new_results=accept_new_results,
-        )
-        print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
+        stack.enter_context(_showing_warnings(added))
+        cluster.bring_up(added, accept_new_results=accept_new_results)
+        print(_greeting(cluster, added, is_kept=directory is not None), flush=True)
         voters_run += map(cluster.voter, cluster.voter_ids)
         cluster.watch(until=lambda: bool(signals))
     if directory is not None and any(each.process.returncode == BROKEN for each in voters_run):
@@ -271,39 +259,10 @@ def _until_signal() -> Iterator[list[int]]:
             raise
 
 
-def _load(service: str) -> Service:
-    from trex_paxos.service import ServiceError
-    from trex_paxos.service.definition.service import load_service, service_of
-
-    try:
-        return service_of(load_service(service))
-    except ServiceError as error:
-        raise ConfigError(f"--service: {error}") from error
-
-
-class _Warnings(logging.StreamHandler[TextIO]):
-    """Shows events as lines of text, and a fault of the state as a paragraph. Each voter reports
-    that fault, so only the first report is shown."""
-
-    _has_shown_fault = False
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if event_of(record) != STATE_EVENT:
-            super().emit(record)
-        elif not self._has_shown_fault:
-            self._has_shown_fault = True
-            print(
-                f"\n{fields_of(record)['why']}\nCalls go on, but no snapshot or backup can be made "
-                "of this state. Correct the class, and start again with new data.\n",
-                file=self.stream,
-                flush=True,
-            )
-
-
 @contextmanager
-def _showing_warnings() -> Iterator[None]:
+def _showing_warnings(service: DevService | None) -> Iterator[None]:
     """Show the warnings and errors of all processes, and what a service prints."""
-    handler = _Warnings()
+    handler = service.log_handler() if service else logging.StreamHandler()
     handler.setFormatter(TextLines())
     LOG.propagate = False
     LOG.setLevel(logging.WARNING)
@@ -314,7 +273,7 @@ def _showing_warnings() -> Iterator[None]:
         LOG.disabled = True  # processes that stop complain of each other
 
 
-def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) -> str:
+def _greeting(cluster: DevCluster, service: DevService | None, *, is_kept: bool) -> str:
     count = len(cluster.voter_ids)
     what = f"{count} voter{'s' if count > 1 else ''}" + (f" of {service.name}" if service else "")
     export = f"export TREX_CONFIG={shlex.quote(str(cluster.config_path))}"
@@ -324,10 +283,10 @@ def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) ->
         None if shutil.which("trex") else shutil.which("trex", path=Path(sys.executable).parent)
     )
     trex = shlex.quote(beside or "trex")
-    path, body = ("config/colour?read=linearizable", "") if service is None else _post(service)
+    path, body = service.sample_post() if service else ("config/colour?read=linearizable", "")
     sql = "key, value FROM config" if service is None else "slot, kind, key FROM commits"
     commands = (
-        f"{trex} {'config put colour green' if service is None else _call(service)}",
+        f"{trex} {'config put colour green' if service is None else service.sample_call()}",
         f"{trex} sql --read linearizable 'SELECT {sql}'",
         f"curl -sS --noproxy '*' -w '\\n' 'http://{cluster.http}/v1/{path}'{body}",
         f"etcdctl --endpoints {cluster.etcd} {'get colour' if service is None else 'member list'}",
@@ -341,25 +300,3 @@ def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) ->
             f"\nCtrl-C stops the cluster. {end}",
         )
     )
-
-
-def _call(service: Service) -> str:
-    """A call that needs no arguments and changes nothing; or else the one that lists all."""
-    plain = (each for each in service.methods.values() if not (each.is_command or each.parameters))
-    return " ".join(("call", *(each.name for each in plain))[:2])
-
-
-def _post(service: Service) -> tuple[str, str]:
-    """The path and the options of curl for a query that a new instance answers without an
-    exception; or else for the document that lists all methods."""
-    for method in sorted(service.methods.values(), key=lambda each: len(each.required)):
-        with suppress(Exception):  # it has no sample, or the method refuses that
-            given = {
-                name: SAMPLES[method.parameters[name].name] for name in sorted(method.required)
-            }
-            if not method.is_command:
-                kinds = {name: codec.kind for name, codec in method.parameters.items()}
-                made = {name: kinds[name].made(it, is_json=True) for name, it in given.items()}
-                method.function(service.cls(), **made)
-                return f"service/{method.name}", f" -d '{json.dumps(given)}'"
-    return "openapi.json", ""

@@ -16,8 +16,8 @@ from tests.service.local import Local
 from tests.service.objects.holding import holder, holding
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.sessions import NO_SESSIONS
-from trex_paxos.dashboard.dev.state_check import StateCheck
 from trex_paxos.service import command
+from trex_paxos.service.dev.state_check import StateCheck
 from trex_paxos.service.snapshots.verify.record import TrialSide, compare, record_of
 
 

@@ -16,8 +16,8 @@ from tests.testing.subjects import Faulty, Forgets, OwnSnapshot, OwnStamp, Right
 from trex_paxos.core.metadata.calls import decode_request
 from trex_paxos.service import ServiceError, command
 from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.testing.call_lists import listed_calls
 from trex_paxos.testing import NotDeterministic, check_deterministic
-from trex_paxos.testing.call_lists import listed_calls
 
 ROOT = Path(__file__).parent.parent.parent
 long = pytest.mark.long

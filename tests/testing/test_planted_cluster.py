@@ -12,7 +12,7 @@ from tests.e2e.harness import config_of
 from tests.testing import planted
 from trex_paxos import connect_service
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.testing.surroundings import environment
+from trex_paxos.service.testing.surroundings import environment
 from trex_paxos.voters.driver.driver import open_driver
 
 ROOT = Path(__file__).parent.parent.parent

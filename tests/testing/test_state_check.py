@@ -6,8 +6,8 @@ import pytest
 
 from tests.voters.here import SOON_S
 from trex_paxos import connect_service, connect_service_blocking
-from trex_paxos.dashboard.dev.state_check import SMALL_BYTES
 from trex_paxos.service import command, query
+from trex_paxos.service.dev.state_check import SMALL_BYTES
 from trex_paxos.service.snapshots import state
 from trex_paxos.testing import (
     NotRestorable,
@@ -121,7 +121,7 @@ def test_each_slot_is_checked_once_and_a_large_state_only_at_the_end(monkeypatch
 
 
 def test_many_calls_on_a_small_state_end_the_check_too(monkeypatch):
-    monkeypatch.setattr("trex_paxos.dashboard.dev.state_check.CHECKS_MAX", 2)
+    monkeypatch.setattr("trex_paxos.service.dev.state_check.CHECKS_MAX", 2)
     with open_cluster_blocking(service=Stock) as cluster:
         stock = cluster.service(deadline_s=SOON_S)
         for count in (1, 2, 3, 4, None):

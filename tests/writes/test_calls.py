@@ -23,7 +23,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.service import bucket_of, command, query
 from trex_paxos.service.listener import http_calls as calls
 from trex_paxos.service.shards.buckets import founded
-from trex_paxos.testing.cluster import open_cluster, open_shards
+from trex_paxos.testing import open_cluster, open_shards
 
 pytestmark = pytest.mark.anyio
 RIGHTS = {

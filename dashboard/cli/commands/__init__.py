@@ -2,6 +2,7 @@
 
 A module is imported, and a command is built, only when it is looked up. ``trex --help`` imports all
 of these modules, so each imports anything slow (asyncio, msgspec, the client) inside its functions.
+The commands for services are in that add-on, and the tables name them with ``service.cli.``.
 """
 
 from __future__ import annotations
@@ -10,12 +11,14 @@ import copy
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from functools import partial
 from importlib import import_module
+from types import ModuleType
 from typing import Any, Final
 
 import typer
 from typer.main import get_command, get_command_name, get_group
 from typer.models import CommandInfo
 
+from trex_paxos.dashboard.cli.common import reports_errors
 from trex_paxos.dashboard.cli.conversion import convert_without_pydantic
 from trex_paxos.dashboard.cli.suggestions import Verbs
 from trex_paxos.runtime.help import PlainCommand
@@ -25,7 +28,7 @@ COMMANDS: Final = {
     "status": "cluster",
     "doctor": "cluster",
     "txn": "txn",
-    "call": "call",
+    "call": "service.cli.call",
     "lock": "locks",
     "elect": "locks",
     "locks": "locks",
@@ -44,8 +47,8 @@ GROUPS: Final = {
     "partitions": "partitions",
     "leader": "cluster",
     "voters": "voters",
-    "service": "service",
-    "shards": "shards",
+    "service": "service.cli.service",
+    "shards": "service.cli.shards",
     "upgrade": "upgrade",
     "snapshot": "snapshots",
     "cert": "certs",
@@ -63,6 +66,8 @@ SECTIONS: Final = {
     "Research": ("import",),
 }
 """The headings of ``trex --help``, each with its commands."""
+ADD_ON: Final = "service.cli."
+"""How the modules of the add-on begin in COMMANDS and GROUPS."""
 FOLDERS: Final = ("directory", "out", "credentials")
 """The parameters that name a folder."""
 
@@ -123,17 +128,44 @@ class Trex(_LazyGroup):
         own = self.commands
         self.commands = LazyCommands(
             {name: partial(own.get, name) for name in own}
-            | {name: partial(_load_command, name) for name in COMMANDS}
-            | {name: partial(_load_group, name) for name in GROUPS}
+            | {name: partial(_load, _command_in, name, at) for name, at in COMMANDS.items()}
+            | {name: partial(_load, _group_in, name, at) for name, at in GROUPS.items()}
         )
 
 
-def _load_command(name: str) -> object:
-    return _builders(import_module(f"{__name__}.{COMMANDS[name]}").app)[name]()
+def _load(build: Callable[[ModuleType, str], object], name: str, module: str) -> object:
+    if not module.startswith(ADD_ON):
+        return build(import_module(f"{__name__}.{module}"), name)
+    try:
+        # Not with `load_add_on`, which loads the core: `trex --help` must stay quick.
+        return build(import_module(f"trex_paxos.{module}"), name)
+    except ModuleNotFoundError:
+        from trex_paxos.add_ons import has_add_on
+
+        if has_add_on(module):
+            raise
+        return _stand_in(name, module)
 
 
-def _load_group(name: str) -> object:
-    app: typer.Typer = getattr(import_module(f"{__name__}.{GROUPS[name]}"), f"{name}_app")
+def _stand_in(name: str, module: str) -> object:
+    """A command that takes any arguments, and says that the add-on of ``module`` is missing."""
+    from trex_paxos.add_ons import load_add_on
+
+    @reports_errors
+    def refuse() -> None:
+        """Not available: this installation has no support for services."""
+        load_add_on(module)
+
+    settings = {"allow_extra_args": True, "ignore_unknown_options": True}
+    return _build(CommandInfo(name, callback=refuse, context_settings=settings))
+
+
+def _command_in(module: ModuleType, name: str) -> object:
+    return _builders(module.app)[name]()
+
+
+def _group_in(module: ModuleType, name: str) -> object:
+    app: typer.Typer = getattr(module, f"{name}_app")
     empty = copy.copy(app)
     empty.registered_commands = []
     parent = typer.Typer()

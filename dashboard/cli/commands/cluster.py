@@ -20,12 +20,12 @@ from trex_paxos.dashboard.cli.common import (
     Call,
     Rows,
     end,
+    for_each_group,
     on_cluster,
     reader_may_leave,
     reports_errors,
     say,
 )
-from trex_paxos.dashboard.cli.groups import for_each_group, watch_groups
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
@@ -362,7 +362,9 @@ def status(
     With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """
     if watch and call.groups:
-        watch_groups(call, _status, interval, count)
+        from trex_paxos.add_ons import load_add_on
+
+        load_add_on("service.cli.groups").watch_groups(call, _status, interval, count)
     else:
         for_each_group(call, lambda one: _status(one, (interval, count) if watch else None))
 

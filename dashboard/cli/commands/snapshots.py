@@ -6,14 +6,12 @@ import os
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from trex_paxos.dashboard.cli.common import (
     BROKEN,
-    NO_QUORUM,
-    REFUSED,
     USAGE,
     Call,
     Json,
@@ -22,10 +20,8 @@ from trex_paxos.dashboard.cli.common import (
     end,
     on_cluster,
     reports_errors,
-    say,
     show,
 )
-from trex_paxos.dashboard.cli.groups import GroupResults
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
@@ -33,9 +29,6 @@ if TYPE_CHECKING:
 snapshot_app = typer.Typer(
     help="Have a voter write a snapshot, save one to a file, or check such a file."
 )
-
-SETS_MAX: Final = 3
-"""How often the backups of all groups are taken before a move is reported."""
 
 File = Annotated[
     Path, typer.Argument(metavar="FILE", dir_okay=False, help="`-`: standard input or output.")
@@ -83,49 +76,14 @@ def save(
     if call.groups and (stored or str(file) == "-"):
         end(USAGE, "Groups are saved from their voters into a folder. For one, give --config")
     elif call.groups:
-        _save_groups(call, file, voter)
+        from trex_paxos.add_ons import load_add_on
+
+        backups = load_add_on("service.cli.backups")
+        backups.save_groups(call, file, lambda one, its_file: _save(one, its_file, voter))
     elif str(file) != "-" and os.path.isdir(file):  # noqa: PTH112 - it never raises
         end(USAGE, f"{file} is a directory. Name a file, or give --group for each group")
     else:
         _save(call, file, voter, stored, directory)
-
-
-def _save_groups(call: Call, folder: Path, voter: int) -> None:
-    """Save each group into ``folder``. Places only ever advance, so if the tables are the same
-    before and after, no bucket is missing from the backups or is served by two of them."""
-    import asyncio
-
-    from trex_paxos.dashboard.cli.shard_views import survey
-
-    found, files = call.read_groups(), dict[str, Path]()
-    for at, path in enumerate(call.groups, 1):
-        label = path.absolute().parent.name if path.stem == "cluster" else path.stem
-        files[str(path)] = folder / f"{at}-{label}.backup"
-    try:
-        folder.mkdir(0o700, parents=True, exist_ok=True)
-        if any(folder.iterdir()):
-            end(REFUSED, f"{folder} is not empty, and sets must not be mixed. Name a new folder")
-    except OSError as error:
-        end(BROKEN, f"The folder {folder} cannot be made: {error.strerror}")
-    after = asyncio.run(survey(found, call.deadline_s, sizes=False))
-    for _ in range(SETS_MAX):
-        before, results, is_steady = after, GroupResults(call), False
-        try:
-            results.run(lambda one: _save(one, files[str(one.config)], voter))
-            after = asyncio.run(survey(found, call.deadline_s, sizes=False))
-            pairs = zip(before.groups, after.groups, strict=True)
-            is_steady = all(a.table == b.table for a, b in pairs if a.name not in results.failed)
-        finally:
-            for file in () if is_steady else files.values():
-                file.unlink(missing_ok=True)
-        if is_steady:
-            break
-        say("trex: These backups were deleted, because a bucket may have moved meanwhile")
-    else:
-        end(NO_QUORUM, "Nothing was saved. Repeat it after `trex shards balance` or `drain`")
-    results.finish(f". {folder} lacks their backups")
-    if problems := after.problems():
-        end(REFUSED, f"The backups in {folder} may lack buckets: {problems[0]}")
 
 
 def _save(

@@ -11,10 +11,10 @@ from trex_paxos.dashboard.cli.common import (
     REFUSED,
     Call,
     end,
+    for_each_group,
     on_cluster,
     output,
 )
-from trex_paxos.dashboard.cli.groups import GroupResults, for_each_group
 
 if TYPE_CHECKING:
     from trex_paxos.core.wire.messages import Levels, Status
@@ -49,7 +49,7 @@ def status(call: Call) -> None:
     for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))
 
 
-async def _judge(
+async def judge_levels(
     client: Client, call: Call
 ) -> tuple[list[NodeLevels], int, Upgrade, Upgrade | None]:
     """The nodes, how many more listeners there are, and the state of both levels."""
@@ -77,7 +77,7 @@ async def _show(client: Client, call: Call) -> None:
     from trex_paxos.dashboard.fmt import visible
     from trex_paxos.dashboard.health import feature_levels
 
-    nodes, more, judged, service = await _judge(client, call)
+    nodes, more, judged, service = await judge_levels(client, call)
     if call.as_json:
         name, newest = client.driver.cluster.name, service.newest if service else None
         nodes.insert(0, feature_levels.NodeLevels("cluster", name, judged.newest, None, newest))
@@ -142,42 +142,10 @@ def raise_(
     none unless all are ready for the same levels.
     """
     if call.groups:
-        goals: dict[str, str] = {}
+        from trex_paxos.add_ons import load_add_on
 
-        async def check(client: Client, one: Call) -> None:
-            goals[str(one.config)] = await _goal(client, one, level)
-
-        checks = GroupResults(call)
-        checks.run(lambda one: one.run(lambda client: check(client, one)), headings=False)
-        if checks.failed:
-            checks.finish(". No group was raised")
-        if len(set(goals.values())) > 1:
-            each = "; ".join(f"{name} to {goal}" for name, goal in goals.items())
-            end(
-                REFUSED,
-                f"No group was raised, because they would differ: {each}. Upgrade all first",
-            )
+        load_add_on("service.cli.upgrade").check_groups(call, level)
     for_each_group(call, lambda one: one.run(lambda client: _raise(client, one, level)))
-
-
-async def _goal(client: Client, call: Call, level: int | None) -> str:
-    """The levels to which a group would be raised. Exits if its leader would refuse."""
-    from trex_paxos.voters.driver.driver import grant_held_by
-
-    if (grant := grant_held_by(client.driver)).role != "admin":
-        end(REFUSED, f"{grant.name!r} has the role {grant.role}. Name an admin with --credentials")
-    nodes, _, judged, service = await _judge(client, call)
-    await client.driver.find_leader()
-    wanted = level or max(judged.level, judged.newest)
-    goal = f"feature level {wanted}"
-    missing = [each for each in nodes if judged.level < wanted > (each.level_known or 0)]
-    if service and not level:
-        goal += f" and service level {max(service.level, service.newest)}"
-        missing += service.missing if service.newest > service.level else ()
-    if missing:
-        names = ", ".join(dict.fromkeys(f"{each.kind} {each.name}" for each in missing))
-        end(REFUSED, f"not ready for {goal}. First start or upgrade {names}")
-    return goal
 
 
 async def _raise(client: Client, call: Call, level: int | None) -> None:

@@ -11,19 +11,12 @@ from typing import TYPE_CHECKING
 from trex_paxos.lazy import lazily
 
 if TYPE_CHECKING:
-    from trex_paxos.testing.blocking import (
-        BlockingCluster,
-        open_cluster_blocking,
-        open_shards_blocking,
-    )
-    from trex_paxos.testing.cluster import (
-        InProcessCluster,
-        NotRestorable,
-        open_cluster,
-        open_shards,
-    )
-    from trex_paxos.testing.determinism import NotDeterministic, check_deterministic
-    from trex_paxos.testing.moment import set_current
+    from trex_paxos.service.testing.blocking import open_shards_blocking
+    from trex_paxos.service.testing.cluster import open_shards
+    from trex_paxos.service.testing.determinism import NotDeterministic, check_deterministic
+    from trex_paxos.service.testing.moment import set_current
+    from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
+    from trex_paxos.testing.cluster import InProcessCluster, NotRestorable, open_cluster
 
 __all__ = [
     "BlockingCluster",
@@ -42,5 +35,11 @@ if not TYPE_CHECKING:  # else a type checker would take any name for one of this
     __getattr__ = lazily(
         __name__,
         __all__,
-        ("testing.moment", "testing.determinism", "testing.cluster", "testing.blocking"),
+        ("testing.cluster", "testing.blocking"),
+        add_ons={
+            "service.testing.blocking": ["open_shards_blocking"],
+            "service.testing.cluster": ["open_shards"],
+            "service.testing.determinism": ["NotDeterministic", "check_deterministic"],
+            "service.testing.moment": ["set_current"],
+        },
     )

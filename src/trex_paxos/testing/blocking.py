@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 
@@ -22,10 +22,8 @@ from trex_paxos.testing.cluster import (
     InProcessCluster,
     Options,
     T,
-    check_shards,
     lease_id,
     open_cluster,
-    share_buckets,
 )
 from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
@@ -34,8 +32,8 @@ from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.errors import Rejected, Unavailable
 
 if TYPE_CHECKING:
+    from trex_paxos.listeners import BlockingReplica
     from trex_paxos.listeners.blocking import BlockingListener
-    from trex_paxos.service.listener.blocking_replica import BlockingReplica
 
 P = ParamSpec("P")
 
@@ -101,7 +99,7 @@ class BlockingCluster(Closable):
 
     def replica(self, **options: Any) -> BlockingReplica[Any]:  # noqa: ANN401
         """As :meth:`InProcessCluster.replica`."""
-        from trex_paxos.service.listener.blocking_replica import open_replica_blocking
+        from trex_paxos.listeners import open_replica_blocking
 
         options.setdefault("name", f"replica-{next(self._numbers)}")
         opener = functools.partial(open_replica_blocking, self._thread.value.service_class)
@@ -162,28 +160,3 @@ def open_cluster_blocking(
         check_state=check_state,
     )
     return BlockingCluster(LoopThread("cluster", opener))
-
-
-@contextmanager
-def open_shards_blocking(
-    service: type,
-    groups: int = 2,
-    voters: int = 1,
-    *,
-    level: int | None = None,
-    deadline_s: float = DEADLINE_S,
-    check_state: bool = True,
-) -> Iterator[list[BlockingCluster]]:
-    """As :func:`open_shards`, with each group in a thread of its own."""
-    check_shards(service, groups)
-    options: Options = {"service": service, "level": level, "deadline_s": deadline_s}
-    with ExitStack() as stack:
-        opened = [
-            stack.enter_context(
-                open_cluster_blocking(voters, buckets=False, check_state=check_state, **options)
-            )
-            for _ in range(groups)
-        ]
-        threads = [each._thread for each in opened]  # noqa: SLF001
-        threads[0].run(lambda: share_buckets([each.value for each in threads]))
-        yield opened

@@ -10,7 +10,7 @@ import asyncio
 import functools
 import itertools
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -20,15 +20,16 @@ from contextlib import (
     suppress,
 )
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 import anyio
 
 import trex_paxos
+from trex_paxos.add_ons import load_add_on, service_machine_for
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.core.machine import SERVICE_PREFIX, Machine
+from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
 from trex_paxos.core.metadata.commands import LeaseExpire, Reason
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -37,13 +38,8 @@ from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
 from trex_paxos.core.wire.messages import Kind, Value, encode_value
 from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.dev.state_check import StateCheck
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
-from trex_paxos.service.definition.service import service_of
-from trex_paxos.service.shards.groups import find_groups, open_groups
-from trex_paxos.service.shards.machine import machine_for
-from trex_paxos.service.shards.mover import Mover
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.group import VoterGroup
@@ -57,8 +53,8 @@ from trex_paxos.voters.server.status import wall_ms
 from trex_paxos.voters.server.voter import Voter
 
 if TYPE_CHECKING:
+    from trex_paxos.listeners import ReadReplica
     from trex_paxos.listeners.listener import Listener
-    from trex_paxos.service.listener.read_replica import ReadReplica
 
 DEADLINE_S: Final = 30.0
 """Default for the longest wait of a method of the cluster, in seconds."""
@@ -85,6 +81,30 @@ class NotRestorable(AssertionError, BaseTrexError):  # noqa: N818 - a finding, n
     ``restore`` in another process."""
 
 
+class _StateCheck(Protocol):
+    """The check of a service's state after each command."""
+
+    def machine(self) -> Machine: ...
+
+    def check_rest(self) -> None: ...
+
+
+class _Services(Protocol):
+    """The module ``trex_paxos.service.testing.cluster``."""
+
+    def checked_level(self, service: type, level: int | None) -> int: ...
+
+    def state_check(self, service: type, report: Callable[[str], None]) -> _StateCheck: ...
+
+    async def take_buckets(self, cluster: InProcessCluster) -> None: ...
+
+
+def _services() -> _Services:
+    """What a cluster with a service needs from that add-on. Raises ``AddOnMissingError``."""
+    module: _Services = load_add_on("service.testing.cluster")
+    return module
+
+
 class InProcessCluster:
     """A running cluster, created by :func:`open_cluster`.
 
@@ -109,7 +129,9 @@ class InProcessCluster:
         self._config = read_cluster(config_path)
         self.voter_ids: Final = self._config[0].voter_ids
         self._faults: list[str] = []
-        self._check = StateCheck(service, self._faults.append) if service and check_state else None
+        self._check: _StateCheck | None = None
+        if service and check_state:
+            self._check = _services().state_check(service, self._faults.append)
         self._machine = self._check.machine if self._check else machine
         self._service = service
         self._group = VoterGroup(self._open_voter, deadline_s)
@@ -175,7 +197,8 @@ class InProcessCluster:
     async def raise_service_level(self, level: int | None = None) -> None:
         """Raise the service to ``level``, or to the highest of its class. Unlike `trex upgrade
         raise`, this does not wait seconds for the reports of read replicas."""
-        level = _checked_level(self.service_class, level)
+        service = self.service_class
+        level = _services().checked_level(service, level)
         command = encode_request(ServiceRaise(level))
         async with self._change(()):
             with self._waiting(f"The service has not reached level {level}"):
@@ -395,13 +418,6 @@ def _is_at(voter: Voter, slot: int) -> bool:
     return voter.replica.applied >= slot and voter.replica.level >= voter.replica.level_first
 
 
-def _checked_level(service: type, level: int | None) -> int:
-    known = service_of(service).level_known
-    if level is not None and not (type(level) is int and 1 <= level <= known):
-        raise ValueError(f"level must be from 1 to {known} for {service.__name__}, not {level!r}")
-    return level or known
-
-
 def lease_id(lease: int | HeldLease | HeldClaim) -> int:
     """The id of a lease, or of the lease of a lock. Raises ``TypeError``."""
     if isinstance(lease, HeldClaim):
@@ -448,7 +464,8 @@ async def open_cluster(
     if service is not None:
         if machine is not None:
             raise ValueError("A cluster runs a service or a machine. Give only one of the two")
-        level, machine = _checked_level(service, level), functools.partial(machine_for, service)
+        level = _services().checked_level(service, level)
+        machine = functools.partial(service_machine_for, service)
     elif level is not None:
         raise ValueError("level is the level of a service. Give service= too")
     with closing(PortBlock()) as block, tempfile.TemporaryDirectory(prefix="trex-test-") as folder:
@@ -473,47 +490,6 @@ async def open_cluster(
         async with cluster._running():  # noqa: SLF001
             if service is not None:
                 await cluster.raise_service_level(level)
-                if buckets and service_of(service).keys:
-                    await share_buckets([cluster])
+                if buckets:
+                    await _services().take_buckets(cluster)
             yield cluster
-
-
-async def share_buckets(clusters: Sequence[InProcessCluster]) -> None:
-    """Do what `trex shards init` does."""
-    deadline_s = clusters[0].deadline_s
-    files = find_groups([c.config_path for c in clusters], [c.credentials() for c in clusters])
-    async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
-        await Mover(groups, deadline_s).init()
-
-
-@in_own_task
-async def open_shards(
-    service: type,
-    groups: int = 2,
-    voters: int = 1,
-    *,
-    level: int | None = None,
-    deadline_s: float = DEADLINE_S,
-    check_state: bool = True,
-) -> AsyncIterator[list[InProcessCluster]]:
-    """Run ``groups`` clusters that share the buckets of the sharded class ``service``. The other
-    arguments are those of :func:`open_cluster`. Give each one's ``config_path`` to
-    ``connect_service``."""
-    check_shards(service, groups)
-    opener = functools.partial(
-        open_cluster, service=service, level=level, deadline_s=deadline_s, check_state=check_state
-    )
-    async with AsyncExitStack() as stack:
-        opened = [
-            await stack.enter_async_context(opener(voters, buckets=False)) for _ in range(groups)
-        ]
-        await share_buckets(opened)
-        yield opened
-
-
-def check_shards(service: type, groups: int) -> None:
-    """Raise ``ValueError`` unless ``service`` can run on this many groups."""
-    if type(groups) is not int or groups < 1:
-        raise ValueError(f"groups must be a number from 1, not {groups!r}")
-    if not service_of(service).keys:
-        raise ValueError(f"{service.__name__} has no keys, so it is not sharded. Use open_cluster")

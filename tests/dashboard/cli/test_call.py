@@ -17,9 +17,9 @@ from tests.credentials import folder
 from tests.voters.client.test_proxies import Accounts
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.dashboard.cli.commands import call
 from trex_paxos.dashboard.cli.commands.voters import tables_of
 from trex_paxos.service import query
+from trex_paxos.service.cli import call
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.voters.server import voter

@@ -22,6 +22,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.cli.commands import snapshots
 from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.service.cli.backups import SETS_MAX
 from trex_paxos.testing import open_cluster_blocking
 
 # ruff: noqa: F811 - the fixtures
@@ -144,7 +145,7 @@ def test_a_set_of_backups_is_whole_or_reported_and_replaces_nothing(pair, tmp_pa
     assert {each: each.read_bytes() for each in tmp_path.glob("set/*")} == before
 
 
-@pytest.mark.parametrize("moves", [1, snapshots.SETS_MAX])
+@pytest.mark.parametrize("moves", [1, SETS_MAX])
 def test_backups_are_taken_again_if_a_bucket_moves(pair, tmp_path, monkeypatch, moves):
     """The bucket goes to the group that was just saved, so neither backup would have it."""
     a, b = pair
@@ -173,7 +174,7 @@ def test_a_terminal_gets_a_bar_and_a_pipe_few_lines(pair, monkeypatch):
     drawn = on_terminal("shards", "drain", str(pair[1].config_path)).partition("\n")[0].split("\r")
     assert any(each.startswith("[##########..........] 64/128: ") for each in drawn)
     assert all(len(each.removesuffix("\x1b[K")) < 60 for each in drawn[:-1])
-    monkeypatch.setattr("trex_paxos.dashboard.cli.shard_views.LINE_S", 3600)
+    monkeypatch.setattr("trex_paxos.service.cli.shard_views.LINE_S", 3600)
     piped = trex("shards", "balance", "--json")
     assert re.findall(r"^(\d+)/128: bucket", piped.err, re.MULTILINE) == [
         "1",

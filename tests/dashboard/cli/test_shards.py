@@ -18,9 +18,9 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import BucketStep, encode_request
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.cli.shard_views import ProgressLine
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import bucket_of, command, query
+from trex_paxos.service.cli.shard_views import ProgressLine
 from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.testing import open_cluster_blocking, open_shards_blocking
 

@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli import commands, tables
 from trex_paxos.dashboard.cli.commands import voters
 from trex_paxos.dashboard.cli.conversion import convert_without_pydantic
+from trex_paxos.service import cli as service_commands
 from trex_paxos.voters.client.change_voters import CHANGE_S
 
 PROGRAM = """
@@ -62,12 +63,14 @@ def test_help_loads_no_client(words):
 
 def test_the_tables_name_every_command_of_every_module():
     singles, groups = {}, {}
-    for module in iter_modules(commands.__path__):
-        for name, app in vars(import_module(f"{commands.__name__}.{module.name}")).items():
-            if name == "app":
-                singles |= dict.fromkeys(typer.main.get_group(app).commands, module.name)
-            elif isinstance(app, typer.Typer):
-                groups[name.removesuffix("_app")] = module.name
+    for package, prefix in ((commands, ""), (service_commands, commands.ADD_ON)):
+        for module in iter_modules(package.__path__):
+            entry = prefix + module.name
+            for name, app in vars(import_module(f"{package.__name__}.{module.name}")).items():
+                if name == "app":
+                    singles |= dict.fromkeys(typer.main.get_group(app).commands, entry)
+                elif isinstance(app, typer.Typer):
+                    groups[name.removesuffix("_app")] = entry
     assert (singles, groups) == (commands.COMMANDS, commands.GROUPS)
 
 

@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 ACCESS = "trex_core/access/roles.py"
-CALL = "dashboard/cli/commands/call.py"
+CALL = "src/trex_paxos/service/cli/call.py"
 LEADERSHIP = "voters/server/leadership.py"
 LEVELS = "voters/server/admin/feature_levels.py"
 PROXIES = "src/trex_paxos/service/proxies.py"

@@ -2,9 +2,9 @@
 
 from tests.mutants.tree import one
 
-CHECK = "src/trex_paxos/testing/determinism.py"
-REPLAY = "src/trex_paxos/testing/replay.py"
-SURROUNDINGS = "src/trex_paxos/testing/surroundings.py"
+CHECK = "src/trex_paxos/service/testing/determinism.py"
+REPLAY = "src/trex_paxos/service/testing/replay.py"
+SURROUNDINGS = "src/trex_paxos/service/testing/surroundings.py"
 TESTS = "testing/test_determinism.py"
 LUCK = f"{TESTS}::test_what_two_processes_may_have_alike_by_luck_is_found"
 

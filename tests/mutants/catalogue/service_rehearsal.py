@@ -26,7 +26,7 @@ MUTANTS = (
     one(
         "rehearsal-passes-misread-calls",
         "code that misreads the old calls is not deployed beside the old code",
-        "dashboard/cli/commands/service.py",
+        "src/trex_paxos/service/cli/service.py",
         "not found.starts or (found.calls and not is_after_stop)",
         "not found.starts",
         _TESTS + "test_code_that_would_misread_the_old_calls_needs_a_stop",

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-COMMANDS = "dashboard/cli/commands/shards.py"
+COMMANDS = "src/trex_paxos/service/cli/shards.py"
 FAULTS = "dashboard/cli/test_shards.py::test_faults_are_noticed_and_repaired_only_with_consent"
 GROUPS = "dashboard/cli/test_groups.py::test_"
 
@@ -10,7 +10,7 @@ MUTANTS = (
     one(
         "shard-tools-backups-across-a-move",
         "backups between which a bucket has moved are not kept",
-        "dashboard/cli/commands/snapshots.py",
+        "src/trex_paxos/service/cli/backups.py",
         "all(a.table == b.table for",
         "all(True for",
         GROUPS + "backups_are_taken_again_if_a_bucket_moves",
@@ -18,9 +18,9 @@ MUTANTS = (
     one(
         "shard-tools-raise-unchecked",
         "no group is raised while one is not ready",
-        "dashboard/cli/commands/upgrade.py",
-        "        if checks.failed:\n",
-        "        if False:\n",
+        "src/trex_paxos/service/cli/upgrade.py",
+        "    if checks.failed:\n",
+        "    if False:\n",
         GROUPS + "no_group_is_raised_until_all_are_ready",
     ),
     one(

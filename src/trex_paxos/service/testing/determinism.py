@@ -18,11 +18,11 @@ import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import service_of
-from trex_paxos.testing import surroundings
-from trex_paxos.testing.call_lists import CallList, listed_calls
-from trex_paxos.testing.class_source import StatementSkipped, source_of
-from trex_paxos.testing.outline import contrast
-from trex_paxos.testing.replay import IN_CHILD, ReplayJob, ReplayStep
+from trex_paxos.service.testing import surroundings
+from trex_paxos.service.testing.call_lists import CallList, listed_calls
+from trex_paxos.service.testing.class_source import StatementSkipped, source_of
+from trex_paxos.service.testing.outline import contrast
+from trex_paxos.service.testing.replay import IN_CHILD, ReplayJob, ReplayStep
 
 PROCESSES_MAX: Final = 16
 """Two processes may toss a coin alike. So a service that uses chance or a clock gets this many."""
@@ -114,7 +114,7 @@ class _Comparison:
             "PYTHONPATH": os.pathsep.join(self._job.source.path),
             IN_CHILD: "1",
         }
-        arguments = ("trex_paxos.testing.replay", self._job_file, out, str(variant))
+        arguments = ("trex_paxos.service.testing.replay", self._job_file, out, str(variant))
         with (
             out.with_suffix(".log").open("wb") as log,
             subprocess.Popen(

@@ -22,6 +22,7 @@ from trex_paxos.dashboard.cli.common import (
     reader_may_leave,
     say,
 )
+from trex_paxos.service.cli.groups import read_groups
 
 if TYPE_CHECKING:
     from trex_paxos.service.shards.groups import GroupFile
@@ -47,9 +48,9 @@ def shards(call: Call) -> None:
     """
     import asyncio
 
-    from trex_paxos.dashboard.cli.shard_views import survey
+    from trex_paxos.service.cli.shard_views import survey
 
-    found = asyncio.run(survey(call.read_groups(), call.deadline_s))
+    found = asyncio.run(survey(read_groups(call), call.deadline_s))
     with reader_may_leave():
         call.show(found.rows(as_json=call.as_json))
     for line in found.problems():
@@ -70,7 +71,7 @@ def init(call: Call) -> None:
         await mover.init()
         return "The groups have their buckets", 0
 
-    _run(call, call.read_groups(), work)
+    _run(call, read_groups(call), work)
 
 
 @shards_app.command("balance")
@@ -84,7 +85,7 @@ def balance(call: Call) -> None:
     async def work(mover: Mover) -> tuple[str, int]:
         return "Moved {}", await mover.balance()
 
-    _run(call, call.read_groups(), work, lambda counts: _excess(sorted(counts)))
+    _run(call, read_groups(call), work, lambda counts: _excess(sorted(counts)))
 
 
 def _excess(counts: list[int]) -> int:
@@ -102,12 +103,12 @@ def drain(
     """Move all buckets of one group to the others. Then it can be shut down."""
     from trex_paxos.runtime.cluster_file import read_cluster
 
-    wanted, found = read_cluster(file)[0].cluster_id_bytes, call.read_groups()
+    wanted, found = read_cluster(file)[0].cluster_id_bytes, read_groups(call)
     ids = [each.cluster.cluster_id_bytes for each in found]
     if wanted not in ids and (call.folders or not call.groups):
         end(USAGE, f"{file} is not among the groups. Name all groups with --group, also this one")
     if wanted not in ids:
-        found = call._replace(groups=(*call.groups, file)).read_groups()
+        found = read_groups(call._replace(groups=(*call.groups, file)))
     at = [*ids, wanted].index(wanted)
 
     async def work(mover: Mover) -> tuple[str, int]:
@@ -127,7 +128,7 @@ def cancel(call: Call) -> None:
     async def work(mover: Mover) -> tuple[str, int]:
         return "Undid the move of {}", await mover.cancel()
 
-    _run(call, call.read_groups(), work, needs_all=False)
+    _run(call, read_groups(call), work, needs_all=False)
 
 
 @shards_app.command("repair")
@@ -153,9 +154,9 @@ def repair(
     Of two copies of a bucket, it deletes the one with the lower epoch. A bucket of which no copy is
     left starts empty.
     """
-    from trex_paxos.dashboard.cli.shard_views import repair_plan
+    from trex_paxos.service.cli.shard_views import repair_plan
 
-    found, plan = call.read_groups(), list[str]()
+    found, plan = read_groups(call), list[str]()
 
     async def look(mover: Mover) -> None:
         plan.extend(await repair_plan(mover))
@@ -213,8 +214,8 @@ def _run(
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
-    from trex_paxos.dashboard.cli.shard_views import ProgressLine, ShardSurvey
     from trex_paxos.dashboard.fmt import plural
+    from trex_paxos.service.cli.shard_views import ProgressLine, ShardSurvey
     from trex_paxos.service.shards.groups import open_groups
     from trex_paxos.service.shards.mover import Mover
     from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, Unavailable

@@ -10,7 +10,7 @@ from trex_paxos.dashboard.cli.common import show
 from trex_paxos.dashboard.fmt import visible
 
 if TYPE_CHECKING:
-    from trex_paxos.dashboard.admin.rehearsal import Rehearsed
+    from trex_paxos.service.cli.rehearsal import Rehearsed
 
 _TRY_IT: Final = "To try it, add --out FILE, and rehearse the old code with --from FILE."
 _WAYS_BACK: Final = {

@@ -1,15 +1,17 @@
-"""Running a command of one cluster for each group of a sharded service, one after the other."""
+"""The option ``--group``: reading the groups of a sharded service, and running a command of one
+cluster for each of them, one after the other."""
 
 from __future__ import annotations
 
 import io
 import itertools
+import os
 import sys
 import time
 from collections.abc import Callable
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import typer
 
@@ -24,7 +26,27 @@ from trex_paxos.dashboard.cli.common import (
     say,
 )
 
+if TYPE_CHECKING:
+    from trex_paxos.service.shards.groups import GroupFile
+
 Work: TypeAlias = Callable[[Call], None]
+
+
+def read_groups(call: Call) -> list[GroupFile]:
+    """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.runtime.files import is_stream
+    from trex_paxos.service.shards.groups import find_groups
+
+    for file in call.groups:
+        if not (os.path.isfile(file) or is_stream(file)):  # noqa: PTH113 - it never raises
+            raise ConfigError(
+                f"cannot read the cluster file {file}. Give --group once for each group's "
+                "file, or put `:` between the files in TREX_GROUP"
+            )
+    if len(call.groups) < 2:
+        return find_groups(call.groups or [call.config or "cluster.toml"], call.credentials)
+    return find_groups(call.groups, call.folders or None)
 
 
 class GroupResults:
@@ -39,7 +61,7 @@ class GroupResults:
         """Call ``work`` for each group, with its credentials. An error ends only that call."""
         from trex_paxos.dashboard.fmt import visible
 
-        for at, (name, _, folder) in enumerate(self.call.read_groups()):
+        for at, (name, _, folder) in enumerate(read_groups(self.call)):
             if headings and not self.call.as_json:
                 with reader_may_leave():
                     print("\n" * bool(at) + f"== {visible(name)} ==")
@@ -70,14 +92,11 @@ class GroupResults:
             end(max(self.failed.values()), f"{text}: {', '.join(self.failed)}{consequence}")
 
 
-def for_each_group(call: Call, work: Work) -> None:
-    """Do ``work`` for each group and report on all, or for the one cluster if there are none."""
-    if call.groups:
-        results = GroupResults(call)
-        results.run(work)
-        results.finish()
-    else:
-        work(call)
+def run_in_groups(call: Call, work: Work) -> None:
+    """Do ``work`` for each group, and report on all."""
+    results = GroupResults(call)
+    results.run(work)
+    results.finish()
 
 
 def watch_groups(call: Call, work: Work, interval_s: float, count: int) -> None:

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Final
 
 from trex_paxos.core.machine import StateUnwritable
-from trex_paxos.dashboard.dev.copy_check import CopyCheck
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import service_of
+from trex_paxos.service.dev.copy_check import CopyCheck
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.service.snapshots import state

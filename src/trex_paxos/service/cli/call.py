@@ -22,6 +22,7 @@ from trex_paxos.dashboard.cli.common import (
     outcome_text,
     output,
 )
+from trex_paxos.service.cli.groups import read_groups
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.calls import MethodSummary
@@ -99,7 +100,7 @@ def call_(
     if method is None and by_name:
         end(USAGE, f"--{next(iter(by_name))} is no option. For an argument, name a method first")
 
-    files, outcome = call.read_groups(), outcome_text(False)
+    files, outcome = read_groups(call), outcome_text(False)
 
     async def run() -> None:
         nonlocal outcome

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from trex_paxos.service.definition.service import Service
-from trex_paxos.testing.outline import clipped
+from trex_paxos.service.testing.outline import clipped
 
 CallList: TypeAlias = Iterable[Sequence[Any]] | Callable[[Any], object]
 

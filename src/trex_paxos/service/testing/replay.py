@@ -36,16 +36,16 @@ from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.snapshots.state import StateWriter
-from trex_paxos.service.values.packing import decode_untyped
-from trex_paxos.testing.class_source import ClassSource, load_class
-from trex_paxos.testing.outline import (
+from trex_paxos.service.testing.class_source import ClassSource, load_class
+from trex_paxos.service.testing.outline import (
     Leaf,
     attributes_of,
     contrast,
     differing,
     outline_of,
 )
-from trex_paxos.testing.surroundings import Surroundings
+from trex_paxos.service.testing.surroundings import Surroundings
+from trex_paxos.service.values.packing import decode_untyped
 
 IN_CHILD: Final = "TREX_DETERMINISM_CHILD"
 """The variable that is set in these processes."""

@@ -24,11 +24,12 @@ from trex_paxos.dashboard.cli.common import (
     reports_errors,
     say,
 )
+from trex_paxos.service.cli.groups import read_groups
 
 if TYPE_CHECKING:
     from trex_paxos.core.seed import Seed
-    from trex_paxos.dashboard.admin.rehearsal import Rehearsed
     from trex_paxos.service.calls.origin import StoredCommand
+    from trex_paxos.service.cli.rehearsal import Rehearsed
 
 service_app = typer.Typer(
     help="Print the state of a service as JSON, make a seed from such JSON, or rehearse a "
@@ -105,7 +106,7 @@ def _taken(call: Call, what: str = "a dump") -> list[Seed]:
     from trex_paxos.voters.driver.driver import grant_held_by
     from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 
-    files, seeds = call.read_groups(), []
+    files, seeds = read_groups(call), []
 
     async def take() -> None:
         async with open_groups(files, SERVICE_PREFIX, call.deadline_s) as groups:
@@ -248,8 +249,8 @@ def rehearse(
     """
     import msgspec
 
-    from trex_paxos.dashboard.cli.rehearsal_view import show_rehearsal
     from trex_paxos.dashboard.cli.tables import show_json
+    from trex_paxos.service.cli.rehearsal_view import show_rehearsal
 
     with redirect_stdout(sys.stderr):  # the user's code may print
         found = _rehearsed(call, service, backups or [], outs or [])
@@ -264,13 +265,13 @@ def rehearse(
 
 def _rehearsed(call: Call, service: str, backups: list[Path], outs: list[Path]) -> Rehearsed:
     from trex_paxos.dashboard.admin.backup import read_seeds
-    from trex_paxos.dashboard.admin.rehearsal import Rehearsal, Rehearsed, names_commands
     from trex_paxos.runtime import files
     from trex_paxos.runtime.durable import write_whole
     from trex_paxos.service import ServiceError
+    from trex_paxos.service.cli.rehearsal import Rehearsal, Rehearsed, names_commands
     from trex_paxos.service.definition.service import load_service
 
-    if outs and len(outs) != len(backups or call.read_groups()):
+    if outs and len(outs) != len(backups or read_groups(call)):
         end(USAGE, "give one --out for each group, in the same order")
     for out in outs:
         if out.exists() or files.is_standard_output(out):
@@ -309,7 +310,7 @@ def _commands_of(call: Call) -> dict[str, dict[str, StoredCommand]]:
     found = {}
 
     async def ask() -> None:
-        async with open_groups(call.read_groups(), SERVICE_PREFIX, call.deadline_s) as groups:
+        async with open_groups(read_groups(call), SERVICE_PREFIX, call.deadline_s) as groups:
             for group in groups:
                 reply = await group.driver.query(encode_request(ServiceDescribe()))
                 found[group.name] = {

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from trex_paxos.dashboard.dev.run import STATE_EVENT
-from trex_paxos.dashboard.dev.state_check import StateCheck
+from trex_paxos.service.dev.run import STATE_EVENT
+from trex_paxos.service.dev.state_check import StateCheck
 from trex_paxos.voters.__main__ import app, main
 from trex_paxos.voters.logs import log
 
