@@ -59,6 +59,14 @@ USUAL: Final = frozenset(
 )
 _ALIASES: Final[dict[object, str]] = {threading.Lock: "threading:Lock", weakref.ref: "weakref:ref"}
 """These call themselves by other names."""
+_MOVED: Final = (
+    ("trex_paxos.core.metadata.rings.ring", "trex_paxos.core.metadata.ring", ""),
+    ("trex_paxos.core.metadata.rings.balanced", "trex_paxos.core.metadata.balanced", ""),
+    ("trex_paxos.voters.client.base", "trex_paxos.voters.client.api", "Rows"),
+)
+"""TRex's own values that a state may hold, and that snapshots name by another module: the module
+that defines them, the one in snapshots, and their name ("": all of that module). So every release
+reads and writes the same names."""
 _ANNOTATE: Final = ".__annotate__"
 """Since Python 3.14, ``update_wrapper`` copies this function in place of the annotations."""
 _AFTER_NEW_PYTHON: Final = (
@@ -88,7 +96,8 @@ class Names:
 
     def is_listed(self, module: str) -> bool:
         """Whether ``module`` is in a package of the service or its bases, or in a listed one."""
-        return any(f"{module}.".startswith(f"{package}.") for package in self._packages)
+        names = (module, *(stored for home, stored, _ in _MOVED if home == module))
+        return any(f"{name}.".startswith(f"{each}.") for name in names for each in self._packages)
 
     def name_of(self, thing: Any) -> str:  # noqa: ANN401
         """The name of a class or function. Raises :class:`UnlistedError`."""
@@ -181,10 +190,16 @@ class Names:
         return code, vars(sys.modules[module])
 
     def _name_in(self, module: str, path: str) -> str:
+        for home, stored, moved in _MOVED:
+            if module == home and moved in ("", path):
+                return f"{stored}:{path}"
         return f"{'' if module == self._cls.__module__ else module}:{path}"
 
     def _parts(self, name: str) -> tuple[str, str]:
         module, _, path = name.partition(":")
+        for home, stored, moved in _MOVED:
+            if module == stored and moved in ("", path):
+                return home, path
         return module or self._cls.__module__, path
 
     def _new_name(self, thing: Any) -> str:  # noqa: ANN401
