@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 from typer.main import get_command
 
+from tests.core.monitoring.metric_tables import tables
 from tests.reference import reference
-from trex_paxos.core.monitoring.metrics import tables
 from trex_paxos.dashboard.admin.cluster_init import KNOBS, TABLES, VOTER_KNOBS
 
 COMMON = (

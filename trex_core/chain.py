@@ -23,13 +23,10 @@ def chain_start(cluster_id: bytes) -> bytes:
     return cluster_id.ljust(CHAIN_BYTES, b"\0")
 
 
-def chain_next(before: bytes, slot: int, value: bytes) -> bytes:
-    """``chain[n] = BLAKE2b-256(chain[n-1], n as 8 bytes, kind as 1 byte, value)``."""
-    return chain_run(before, slot, (value,))[0]
-
-
 def chain_run(before: bytes, first: int, values: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """The chain at each slot of a run that starts at ``first``."""
+    """The chain at each slot of a run that starts at ``first``.
+
+    ``chain[n] = BLAKE2b-256(chain[n-1], n as 8 bytes, kind as 1 byte, value)``."""
     chains = []
     for slot, value in enumerate(values, first):
         digest = _EMPTY_DIGEST.copy()  # faster than creating a new one

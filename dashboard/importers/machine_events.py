@@ -74,7 +74,6 @@ __all__ = [
     "examine",
     "import_file",
     "readable",
-    "row_command",
 ]
 
 LINE_BYTES_MAX: Final = 4096
@@ -203,14 +202,6 @@ def _event(fields: list[str]) -> Event:
             return MemberUpdate(machine, attributes=attributes)
         case _:
             raise ValueError(f"event type {event!r} is not 0 (ADD), 1 (REMOVE) or 2 (UPDATE)")
-
-
-def row_command(line: bytes) -> Event:
-    """The command for one row. Raises ``ValueError`` with the reason if the row is invalid."""
-    fields = _fields(line)
-    if not fields:
-        raise ValueError("the line is blank")
-    return _event(fields)
 
 
 def examine(path: Path, name: str = "") -> TraceFile:

@@ -176,10 +176,6 @@ class Since(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     prefix: Annotated[str, Meta(description="Only keys or ids that begin so.")] = ""
 
 
-class Nothing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """No parameters."""
-
-
 class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a query."""
 

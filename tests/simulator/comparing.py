@@ -10,11 +10,11 @@ from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
+from tests.core.monitoring.hashes import state_hash
 from tests.simulator.observer import Violation
 from tests.simulator.replica import SPAN_SLOTS
 from trex_paxos.core.monitoring.alarms import divergence_words
 from trex_paxos.core.monitoring.comparison import ListenerComparison
-from trex_paxos.core.monitoring.fingerprints import state_hash
 from trex_paxos.core.paxos.state import Receive
 from trex_paxos.core.wire.frames import decode_peer, encode_body
 from trex_paxos.core.wire.messages import ChainReport

@@ -294,8 +294,3 @@ class StateHash:
         """Read all chunks at once. It takes about as long as encoding a snapshot."""
         deque(self.chunks(), 0)
         return self
-
-
-def state_hash(sessions: Sessions, machine: Iterable[bytes]) -> int:
-    """The value of a :class:`StateHash`, for a machine whose states need no basis."""
-    return StateHash(sessions, machine).read().value

@@ -507,8 +507,8 @@ class Journal:
             raise self._failure
 
     def abandon(self) -> None:
-        """Close like a crash, for tests and for a voter that must stop at once. Only batches that
-        the sync thread already has are written, and there is no stop record."""
+        """Close like a crash, for tests. Only batches that the sync thread already has are
+        written, and there is no stop record."""
         self._waiting = None
         self._stop_in_order = False
         try:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.core.metadata.checks import check
+from tests.core.metadata.key_ranges import is_within
 from trex_paxos.core.metadata import ordered
 from trex_paxos.core.metadata.commands import (
     BytesPut,
@@ -41,7 +42,7 @@ from trex_paxos.core.metadata.kv.commands import (
     KvRevoke,
     KvTxn,
 )
-from trex_paxos.core.metadata.kv.keys import config_key, count_in, entries_in, etcd_key, is_within
+from trex_paxos.core.metadata.kv.keys import config_key, count_in, entries_in, etcd_key
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import EMPTY, state_of
 from trex_paxos.core.metadata.transitions import apply

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from tests.core.monitoring.hashes import state_hash
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.metadata.calls import (
     Raised,
@@ -18,7 +19,7 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.comparison import ListenerComparison, VoterComparison
-from trex_paxos.core.monitoring.fingerprints import HASHES_KEPT, OwnHashes, state_hash
+from trex_paxos.core.monitoring.fingerprints import HASHES_KEPT, OwnHashes
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import Delivered, Session, sessions_of
 from trex_paxos.core.snapshot import NOT_FORMED

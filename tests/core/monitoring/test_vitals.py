@@ -6,8 +6,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.core.monitoring.metric_tables import tables
 from tests.core.monitoring.samples import LISTENER_A, NOW_S
-from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER, tables
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.core.monitoring.vitals import (
     DEAD_MS,
     DURATIONS_US,

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from tests.command import Ran
+from tests.core.monitoring.hashes import state_hash
 from tests.e2e.libraries import GUIDE
 from tests.readme import blocks
 from tests.service.groups import LocalGroup
@@ -18,7 +19,6 @@ from tests.service.local import Local
 from trex_paxos.core.levels import ORIGIN_LEVEL
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.core.monitoring.fingerprints import state_hash
 from trex_paxos.core.seed import SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, encode_snapshot

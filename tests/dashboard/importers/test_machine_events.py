@@ -18,6 +18,7 @@ import anyio
 import pytest
 
 from tests.credentials import folder
+from tests.dashboard.importers.rows import row_command
 from tests.voters.fake_gateway import Do, FakeCluster
 from trex_paxos.core.metadata.commands import (
     BytesPut,
@@ -35,12 +36,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.wire.messages import Kind, RefusalReason
 from trex_paxos.dashboard.importers import machine_events
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
-from trex_paxos.dashboard.importers.machine_events import (
-    commands,
-    examine,
-    import_file,
-    row_command,
-)
+from trex_paxos.dashboard.importers.machine_events import commands, examine, import_file
 from trex_paxos.voters import open_driver
 
 pytestmark = pytest.mark.anyio

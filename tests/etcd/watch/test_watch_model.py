@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from tests.core.metadata.key_ranges import is_within
 from tests.etcd.watch.scripted import scripted
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
-from trex_paxos.core.metadata.kv.keys import entries_in, is_within
+from trex_paxos.core.metadata.kv.keys import entries_in
 from trex_paxos.listeners.etcd.watch import batches, hub, pace, streams
 from trex_paxos.listeners.etcd.wire import messages
 

@@ -7,12 +7,12 @@ import itertools
 
 import pytest
 
+from tests.core.metadata.key_ranges import is_within
 from tests.etcd.watch.scripted import read, scripted
 from tests.work import Work
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
-from trex_paxos.core.metadata.kv.keys import is_within
 from trex_paxos.listeners.etcd.store import history
 from trex_paxos.listeners.etcd.watch import hub, streams
 from trex_paxos.listeners.etcd.watch.index import RangeIndex

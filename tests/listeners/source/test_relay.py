@@ -17,11 +17,12 @@ from msgspec.structs import replace
 
 import trex_paxos.listeners.source.relay
 import trex_paxos.listeners.source.trust
+from tests.core.chains import chain_next
 from tests.credentials import folder, held, issue
 from tests.listeners.backbone import BALLOT, Backbone, make_cluster
 from tests.listeners.workload import put, replayed, same, workload
 from trex_paxos.core.access import REVOKED_KEY, Grant, holder_of
-from trex_paxos.core.chain import FixedRun, chain_next
+from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.stream.proof import ContradictionError, tip_of
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, encode_body, frame

@@ -9,6 +9,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
+from tests.dashboard.importers.rows import row_command
 from tests.listeners.feed import BALLOT, CLUSTER_ID, GENESIS, Feed
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
@@ -25,7 +26,6 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.wire.messages import Ballot, Kind, Value
-from trex_paxos.dashboard.importers.machine_events import row_command
 from trex_paxos.listeners.sql.queries import SqlInvalidError, run_select
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.schema import MACROS

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import trex_paxos.voters.storage.journal
+from tests.voters.storage.in_memory import recover
 from tests.voters.storage.journals import (
     BALLOT,
     CLUSTER,
@@ -56,7 +57,6 @@ from trex_paxos.voters.storage.segments import (
     highest_slot,
     open_segment,
     place,
-    recover,
     segment_name,
 )
 

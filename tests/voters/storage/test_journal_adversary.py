@@ -30,6 +30,7 @@ from tests.adversary.journal import (
     run,
     sector_cases,
 )
+from tests.voters.storage.in_memory import recover
 from tests.voters.storage.journals import CLUSTER, GENESIS, VOTER, Writer
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.paxos.state import State, first_state
@@ -37,7 +38,7 @@ from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.storage.journal import Journal, verify
-from trex_paxos.voters.storage.segments import SECTOR_BYTES, JournalError, recover, segment_name
+from trex_paxos.voters.storage.segments import SECTOR_BYTES, JournalError, segment_name
 from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name
 
 pytestmark = pytest.mark.computes

@@ -62,11 +62,6 @@ def strays_in(keys: Ordered[str]) -> frozenset[str]:
     return frozenset(name for name in below if etcd_key(name) is None)
 
 
-def is_within(key: bytes, start: bytes, end: bytes) -> bool:
-    """Whether ``key`` is in the range of ``start`` and ``end``."""
-    return key == start if not end else start <= key and (end == TO_LAST or key < end)
-
-
 def entries_in(state: _Keys, key: bytes, end: bytes) -> Iterator[tuple[bytes, ConfigEntry]]:
     """The keys of a range with their entries, ascending."""
     if not end:
