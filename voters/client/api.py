@@ -28,12 +28,12 @@ from trex_paxos.voters.client.base import BaseClient, encoded
 from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_voters
 from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, hold
-from trex_paxos.voters.client.recipes import Barrier, Counter
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.partitions.groups import Partitions
     from trex_paxos.voters.client.plans.api import Plans
+    from trex_paxos.voters.client.recipes import Barrier, Counter
     from trex_paxos.voters.client.registration import Callback, Registration
     from trex_paxos.voters.client.rings import Rings
     from trex_paxos.voters.client.watch.addresses import Via
@@ -105,10 +105,14 @@ class Client(BaseClient):
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
         """The barrier ``name``. ``async with`` closes it for the block, and its ``wait()`` waits
         until it is open."""
+        from trex_paxos.voters.client.recipes import Barrier  # few programs need it
+
         return Barrier(self, name, partial(self.read_lock, name, ttl_ms=ttl_ms))
 
     def counter(self, name: str) -> Counter:
         """The integer counter at the configuration key ``name``, with ``add()`` and ``value()``."""
+        from trex_paxos.voters.client.recipes import Counter  # few programs need it
+
         return Counter(self, name)
 
     @property
