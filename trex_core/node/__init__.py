@@ -9,6 +9,6 @@ the next actions. Event loops, threads, the HTTP service and the simulation only
 - The background work is in six parts, which run side by side, each with one action at a time:
   ``holding`` (its lease and its label), ``fitness`` (stepping down), ``transfers`` (copying and
   deleting), ``reporting`` (other nodes that fail), ``runner`` (plans) and ``showing`` (notes for
-  operators).
+  operators). ``holding_states`` has the states of the first, and their diagram.
 - ``stamps``, ``versions`` and ``labels`` are the three texts that a program carries or stores.
 """

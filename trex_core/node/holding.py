@@ -1,4 +1,12 @@
-"""A node's lease and its disk: it joins, and each new lease begins a return."""
+"""A node's lease and its disk: it joins, and each new lease begins a return.
+
+An attempt catches up with the voters, reads the disk's label, grants a lease, and sends the *hold*:
+the transaction that puts the node on that lease. A node that is held stores a new label if its disk
+needs one, and then keeps looking at the label. When the lease is lost, the next attempt begins.
+
+``holding_states`` has the states, their diagram and the tables of transitions. This module chooses
+the action for each state, and turns views and outcomes into events.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +42,16 @@ from trex_paxos.core.node.actions import (
     Sent,
     Wait,
 )
+from trex_paxos.core.node.holding_states import (
+    OWNERSHIPS,
+    PHASES,
+    STANDINGS,
+    Event,
+    Ownership,
+    Phase,
+    Standing,
+    after,
+)
 from trex_paxos.core.node.labels import (
     Label,
     UnknownDataError,
@@ -53,61 +71,78 @@ class Holding(Part):
     ``has_data`` is False for a disk that was put back from a copy."""
 
     hold: NodeHold
+    phase: Phase = Phase.NEW
+    standing: Standing = Standing.STARTING
+    ownership: Ownership = Ownership.UNSEEN
     lease: int = 0
     """The lease of the present attempt, or of the present life of the node."""
     own_leases: tuple[int, ...] = ()
     """The leases of this process that the node may be on."""
-    is_held: bool = False
-    """Whether the log has put the node on :attr:`lease`."""
-    has_started: bool = False
-    """Whether it has been the node, or waits only because it was taken out of the writes."""
-    has_joined: bool = False
-    has_owned: bool = False
-    """Whether the node was seen to own ranges. Then only a plan can have removed it."""
     predecessor: Member | None = None
     """The node on the lease of another process, while this one waits for its end."""
     began_ms: int = 0
-    """When it began to wait for its next lease."""
-    is_view_fresh: bool = False
+    """When the process began to wait for its next lease."""
     label: str | None = None
-    """The label that it has found in this attempt."""
-    has_waited: bool = False
-    """Whether it has waited since, so that the label may be another by now."""
+    """The label that the process has found in this attempt."""
     sent: NodeHold | None = None
     """The hold of the present attempt."""
     labelled_ms: int = 0
-    """When it last looked at the label."""
+    """When the process last looked at the label."""
     held_slot: int = 0
     """The slot that has put the node on :attr:`lease`."""
     new_label: str = ""
-    """The label that it has tried to store last."""
-    may_label: bool = False
-    """Whether it has just seen that the disk is still the one for which it has taken the lease."""
+    """The label that the process has tried to store last."""
+
+    @property
+    def is_held(self) -> bool:
+        """True if the log has put the node on :attr:`lease`."""
+        return self.phase in (Phase.HELD, Phase.MAY_LABEL)
+
+    @property
+    def has_started(self) -> bool:
+        """True if the process has been the node, or was only kept out of the writes."""
+        return self.standing is not Standing.STARTING
+
+    @property
+    def has_joined(self) -> bool:
+        """True if the process has been the node."""
+        return self.standing is Standing.JOINED
+
+    @property
+    def has_owned(self) -> bool:
+        """True if the node was seen to own ranges. Then only a plan can have removed it."""
+        return self.ownership is Ownership.OWNER
+
+    def _change_phase(self, event: Event) -> None:
+        self.phase = after(PHASES, self.phase, event)
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         own = view.members.get(me.name)
         if own is not None and own.lease in self.own_leases and own.state != "joining":
-            self.has_owned = True
+            self.ownership = after(OWNERSHIPS, self.ownership, Event.SEEN_AS_OWNER)
         if self.is_held and (view.slot < self.held_slot or me.row_in(view) is not None):
             return self._tend_label(me, view, now_ms)
-        if self.is_held or not self.began_ms:
-            self._begin_attempt(me)
+        if self.is_held or self.phase is Phase.NEW:
+            self._begin_attempt(me, Event.LEASE_LOST if self.is_held else Event.STARTED)
             self.began_ms = now_ms
         action = self._attempt(me, view, now_ms)
         if isinstance(action, Refuse):
             self.label = None  # an operator may put the right disk back
-        self.has_waited = isinstance(action, Wait)
+        if self.phase is Phase.TRYING and isinstance(action, Wait):
+            self._change_phase(Event.WAIT_BEGAN)
+        elif self.phase is Phase.WAITING and not isinstance(action, Wait):
+            self._change_phase(Event.WAIT_ENDED)
         return action
 
-    def _begin_attempt(self, me: NodeProcess) -> None:
-        self.lease, self.is_held, self.is_view_fresh, self.label = 0, False, False, None
+    def _begin_attempt(self, me: NodeProcess, event: Event) -> None:
+        self._change_phase(event)
+        self.lease, self.label = 0, None
         me.lease, me.label, me.is_stepping_down, me.stuck_ms = 0, "", False, 0
 
     def _tend_label(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         keeps_label = me.carries_stamps and not me.fault
-        if (
-            keeps_label and not me.label
-        ):  # before its view shows the lease: writers may see it first
+        # Writers may see the lease before this node's view does, so the label does not wait.
+        if keeps_label and not me.label:
             return self._label_disk(me, view)
         if view.slot < self.held_slot:
             return Wait(slot=self.held_slot)
@@ -119,9 +154,9 @@ class Holding(Part):
     def _label_disk(self, me: NodeProcess, view: NodeRing) -> Action:
         """Taking a lease may last long, and another disk may have been mounted meanwhile."""
         assert self.sent is not None
-        may_label, self.may_label = self.may_label, False
-        if not may_label:
+        if self.phase is Phase.HELD:
             return LoadLabel()
+        self._change_phase(Event.SAVE_BEGAN)
         label = Label(me.cluster.hex(), view.name, me.name, self.sent.disk, self.held_slot)
         self.new_label = label.text
         return SaveLabel(label.text)
@@ -132,7 +167,7 @@ class Holding(Part):
         own = view.members.get(me.name)
         if me.is_removed or me.is_deleting:  # a deletion would take writes of the new epoch along
             return Wait()
-        if not self.is_view_fresh:
+        if self.phase is Phase.CATCHING_UP:
             return AskVoters()
         if own is None and self._was_removed(me, view):
             me.is_removed = True
@@ -150,16 +185,17 @@ class Holding(Part):
         if self.predecessor is not None:
             return Wait(why=why_taken(self.predecessor))
         if (wait := self._wait_after_fault(me, view, now_ms)) is not None:
-            self.has_started = True
+            self.standing = after(STANDINGS, self.standing, Event.FAULT_FOUND)
             return wait
-        if me.carries_stamps and self.has_waited:  # only now: each outcome would end the wait
+        # The label is read again only now, because each outcome would end the wait.
+        if me.carries_stamps and self.phase is Phase.WAITING:
             return LoadLabel()
         if not self.lease:
             return Grant()
         return self._put_on_lease(me, view, disk)
 
     def _was_removed(self, me: NodeProcess, view: NodeRing) -> bool:
-        """Whether a plan has removed the node, which is no member. Else it was only joining."""
+        """True if a plan has removed the node, which is no member. Else it was only joining."""
         if me.carries_stamps:
             return self.has_joined and not view.disk_of(me.name)
         return self.has_owned
@@ -216,7 +252,7 @@ class Holding(Part):
         elif isinstance(outcome, Failed):
             return
         elif isinstance(action, AskVoters):
-            self.is_view_fresh = True
+            self._change_phase(Event.CAUGHT_UP)
         elif isinstance(action, Grant):
             assert isinstance(outcome, int)
             self.lease, self.own_leases = outcome, (*self.own_leases, outcome)
@@ -231,8 +267,10 @@ class Holding(Part):
         if self.is_held and not me.label:
             assert self.sent is not None
             is_same = text in (self.label, self.new_label)
-            self.may_label = is_same if text else not self.sent.has_data
-            if not self.may_label:
+            is_expected = is_same if text else not self.sent.has_data
+            if is_expected:
+                self._change_phase(Event.DISK_CONFIRMED)
+            else:
                 me.give_up(OTHER_LABEL if text else DATA_GONE)
         self.label, self.labelled_ms = text, now_ms
         me.show_label(text, self.lease)
@@ -242,11 +280,12 @@ class Holding(Part):
         if not isinstance(outcome, Sent) or not outcome.held:
             if isinstance(outcome, Sent):
                 self._back_off(me, now_ms)
-            self._begin_attempt(me)
+            self._begin_attempt(me, Event.HOLD_FAILED)
             return
-        self.is_held = self.has_started = self.has_joined = True
+        self._change_phase(Event.HOLD_APPLIED)
+        self.standing = after(STANDINGS, self.standing, Event.HOLD_APPLIED)
         self.own_leases = (self.lease,)
-        self.held_slot, self.needs_slot, self.may_label = outcome.slot, 0, False
+        self.held_slot, self.needs_slot = outcome.slot, 0
         if not me.carries_stamps:  # from now on it keeps its data
             self.hold = replace(self.hold, has_data=True, disk=self.sent.disk)
 

@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.metadata.rings.places import places_unchanged
 from trex_paxos.core.node.actions import Wait
+from trex_paxos.core.node.holding_states import Phase
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.process import NodeProcess
 
@@ -108,7 +109,7 @@ class Bystander:
         self.views.jump(log.state)
         self.me = NodeProcess("1", b"", "salt", lease=leases["1"])
         self.machine = NodeMachine(self.me, holds[1], 5000, deletes=True)
-        self.machine.holding.is_held = True
+        self.machine.holding.phase = Phase.HELD
         self.view = self.newest_view()
         self.machine.transfers.lease, self.me.tidied = self.me.lease, self.view.layout
         self.wakes = 0

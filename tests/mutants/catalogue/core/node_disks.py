@@ -89,8 +89,8 @@ MUTANTS = (
         "disks-label-late",
         "a new disk gets its label before the view shows the lease",
         HOLDING,
-        "= outcome.slot, 0, False",
-        "= outcome.slot, outcome.slot, False",
+        "= outcome.slot, 0",
+        "= outcome.slot, outcome.slot",
         DISKS + "a_node_with_a_new_disk_stores_writes_before_its_view_shows_its_lease",
     ),
     one(

@@ -1,0 +1,154 @@
+"""The states of the part ``holding``, and the tables of their transitions.
+
+``Holding`` is three small machines. It turns views and outcomes into events, and changes a state
+only by :func:`after`. An event that has no row for the present state is a bug, and raises.
+
+:class:`Phase` is the way to a lease. A node goes round once for each return::
+
+    NEW
+     | STARTED
+     v
+    CATCHING_UP <-----------+---------------------------------------+
+     | CAUGHT_UP            | HOLD_FAILED                           |
+     v                      |                                       |
+    TRYING -----------------+                                       |
+     |  |  ^                                                        |
+     |  |  +---- WAIT_ENDED ----+                                   |
+     |  +------- WAIT_BEGAN --> WAITING                             |
+     | HOLD_APPLIED                                                 |
+     v                                                              |
+    HELD -------------------------------------------- LEASE_LOST ---+
+        |  ^                                                        |
+        |  +---- SAVE_BEGAN --------+                               |
+        +------- DISK_CONFIRMED --> MAY_LABEL ------- LEASE_LOST ---+
+
+The other two remember what the process has been, across its leases. They never go back::
+
+    Standing:   STARTING -- FAULT_FOUND --> KEPT_OUT -- HOLD_APPLIED --> JOINED
+                    +------------------- HOLD_APPLIED ---------------------^
+
+    Ownership:  UNSEEN -- SEEN_AS_OWNER --> OWNER
+
+These two are independent: a hold whose answer was lost can make the node an owner, although the
+process does not know that it has joined. ``metadata.nodes`` lists the rules that the rows cite.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Final, TypeAlias, TypeVar
+
+from trex_paxos.core.errors import BaseTrexError
+
+
+class TransitionError(BaseTrexError):
+    """An event has come in a state that has no transition for it. This is a bug in TRex."""
+
+
+class Phase(Enum):
+    """How far the process is on its way to a lease."""
+
+    NEW = auto()
+    """The process has decided nothing yet."""
+    CATCHING_UP = auto()
+    """An attempt has begun. The view may still lack what the voters have committed."""
+    TRYING = auto()
+    """The process reads the label, checks the disk, grants a lease and sends the hold."""
+    WAITING = auto()
+    """The attempt waits: for another process to end, after a fault, or for a deletion. A node that
+    a plan has removed waits for ever."""
+    HELD = auto()
+    """The log has put the node on the lease."""
+    MAY_LABEL = auto()
+    """The node is held, and has just seen that its disk is still the one that the hold names."""
+
+
+class Standing(Enum):
+    """How the start of the process has ended."""
+
+    STARTING = auto()
+    """The start has not ended. A refusal now ends the process."""
+    KEPT_OUT = auto()
+    """The process could be the node, but the node was taken out of the writes."""
+    JOINED = auto()
+    """The process has been the node at least once."""
+
+
+class Ownership(Enum):
+    """Whether a view has shown the node as an owner of ranges, on a lease of this process."""
+
+    UNSEEN = auto()
+    OWNER = auto()
+
+
+class Event(Enum):
+    """What ``Holding`` has seen or decided."""
+
+    STARTED = auto()
+    """The part is asked for its first action."""
+    CAUGHT_UP = auto()
+    """The view has all that the voters had committed when the attempt began."""
+    WAIT_BEGAN = auto()
+    WAIT_ENDED = auto()
+    HOLD_APPLIED = auto()
+    HOLD_FAILED = auto()
+    """The comparisons of the hold have failed, or its outcome is unknown."""
+    DISK_CONFIRMED = auto()
+    """The disk needs a new label, and has the one that the process expects until then."""
+    SAVE_BEGAN = auto()
+    """The program is asked to store the new label."""
+    LEASE_LOST = auto()
+    """A view from after the hold no longer shows the node on the lease."""
+    FAULT_FOUND = auto()
+    """A report or an operator keeps the node out of the writes for now."""
+    SEEN_AS_OWNER = auto()
+
+
+State = TypeVar("State", Phase, Standing, Ownership)
+Table: TypeAlias = Mapping[tuple[State, Event], State]
+
+PHASES: Final[Table[Phase]] = {
+    # Rules 14 and 15: an old view may lack a report, or the disk on which the node ran last.
+    (Phase.NEW, Event.STARTED): Phase.CATCHING_UP,
+    (Phase.CATCHING_UP, Event.CAUGHT_UP): Phase.TRYING,
+    # Rule 15: another disk may be mounted during a wait, so the label is read again after it.
+    (Phase.TRYING, Event.WAIT_BEGAN): Phase.WAITING,
+    (Phase.WAITING, Event.WAIT_ENDED): Phase.TRYING,
+    # Rule 4: a hold begins an epoch. One without an answer may have, too: only a new view tells.
+    (Phase.TRYING, Event.HOLD_APPLIED): Phase.HELD,
+    (Phase.TRYING, Event.HOLD_FAILED): Phase.CATCHING_UP,
+    # Rule 15: one look at the disk allows one try to store its label.
+    (Phase.HELD, Event.DISK_CONFIRMED): Phase.MAY_LABEL,
+    (Phase.MAY_LABEL, Event.SAVE_BEGAN): Phase.HELD,
+    # Rule 1: a node without a lease is down but keeps its ranges, so it begins a return.
+    (Phase.HELD, Event.LEASE_LOST): Phase.CATCHING_UP,
+    (Phase.MAY_LABEL, Event.LEASE_LOST): Phase.CATCHING_UP,
+}
+
+STANDINGS: Final[Table[Standing]] = {
+    # Rule 14: a node may be kept out for long, and the program's start must not fail for that.
+    (Standing.STARTING, Event.FAULT_FOUND): Standing.KEPT_OUT,
+    (Standing.KEPT_OUT, Event.FAULT_FOUND): Standing.KEPT_OUT,
+    (Standing.JOINED, Event.FAULT_FOUND): Standing.JOINED,
+    # Rule 15: from its first hold on, the process knows which disk the log has for the node.
+    (Standing.STARTING, Event.HOLD_APPLIED): Standing.JOINED,
+    (Standing.KEPT_OUT, Event.HOLD_APPLIED): Standing.JOINED,
+    (Standing.JOINED, Event.HOLD_APPLIED): Standing.JOINED,
+}
+
+OWNERSHIPS: Final[Table[Ownership]] = {
+    # Rule 1: only a plan removes an owner. So an owner that is no member must not join again.
+    (Ownership.UNSEEN, Event.SEEN_AS_OWNER): Ownership.OWNER,
+    (Ownership.OWNER, Event.SEEN_AS_OWNER): Ownership.OWNER,
+}
+
+
+def after(table: Table[State], state: State, event: Event) -> State:
+    """The state to which ``event`` leads from ``state``. Raises :class:`TransitionError`."""
+    if (state, event) not in table:
+        raise TransitionError(
+            f"A node in the state {state.name} cannot take the event {event.name}. "
+            "This is a bug in TRex. Please report it"
+        )
+    return table[state, event]
