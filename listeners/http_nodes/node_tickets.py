@@ -12,7 +12,7 @@ from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.actions import Copied, SourceCopy
 from trex_paxos.core.node.runner import Informed
-from trex_paxos.core.node.showing import Transfers
+from trex_paxos.core.node.transfers import Transfers
 from trex_paxos.listeners.http.parameters import SLOT_MAX
 from trex_paxos.listeners.http_nodes.tickets import bad_ticket, ticket_in
 from trex_paxos.listeners.writes.parameters import WorkReport

@@ -23,7 +23,8 @@ from trex_paxos.core.node.fitness import Fitness
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
-from trex_paxos.core.node.showing import Showing, Transfers
+from trex_paxos.core.node.showing import Showing
+from trex_paxos.core.node.transfers import Transfers
 from trex_paxos.listeners.http_nodes.caller import NodeCaller, now_ms
 from trex_paxos.listeners.http_nodes.node_tickets import WorkTicket, check_sources
 from trex_paxos.listeners.http_nodes.tickets import ticket_text

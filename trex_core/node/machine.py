@@ -14,7 +14,8 @@ from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.reporting import Reporting
 from trex_paxos.core.node.runner import Runner
-from trex_paxos.core.node.showing import Showing, Transfers
+from trex_paxos.core.node.showing import Showing
+from trex_paxos.core.node.transfers import Transfers
 
 
 class NodeMachine:

@@ -9,62 +9,16 @@ from typing import Final
 
 from trex_paxos.core.metadata.commands import ConfigDeleteRange, KeyPut, Member, Operation, Txn
 from trex_paxos.core.metadata.nodes import copying, notes
-from trex_paxos.core.metadata.nodes.notes import WaitNote
-from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
-from trex_paxos.core.node import transfers
-from trex_paxos.core.node.actions import (
-    Action,
-    AskApplied,
-    Copy,
-    LoadLabel,
-    Outcome,
-    Send,
-    Sent,
-    Wait,
-)
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Action, LoadLabel, Outcome, Send, Sent, Wait
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.core.node.transfers import Transfers
 
 LONG_MS: Final = 3000
 """A wait is shown when it has lasted this long. So a usual return costs the voters no note."""
 LOOK_MS: Final = 1000
 """While a node has ranges to copy, it looks at this interval whom it waits for."""
-
-
-class Transfers(transfers.Transfers):
-    """The part ``transfers``, which also remembers whom it waits for."""
-
-    awaited: WaitNote | None = None
-    awaited_since_ms: int = 0
-    is_copying: bool = False
-    """Whether :attr:`awaited` is about a copy."""
-
-    def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """What to do now."""
-        action = super().next(me, view, now_ms)
-        is_pause = isinstance(action, Wait) and bool(action.ms)
-        if isinstance(action, Copy):
-            sources = tuple(each.source for each in action.copies)
-            self._await(f"Copying from {named(sources)}", sources, now_ms)
-            self.is_copying = True
-        elif not is_pause and (self.is_copying or not isinstance(action, AskApplied)):
-            self.awaited, self.is_copying = None, False
-        return action
-
-    def done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
-        """Take the ``outcome`` of the last ``action``."""
-        super().done(me, action, outcome, now_ms)
-        if isinstance(action, AskApplied) and isinstance(outcome, tuple) and outcome:
-            why = (
-                f"Waiting for {named(outcome)} to apply slot {action.slot}. A node that is paused "
-                "or cut off is waited for until its lease ends"
-            )
-            self._await(why, outcome, now_ms)
-
-    def _await(self, why: str, members: tuple[str, ...], now_ms: int) -> None:
-        note = WaitNote(why, members[:NAMES_SHOWN])
-        if note != self.awaited:
-            self.awaited, self.awaited_since_ms = note, now_ms
 
 
 class Showing(Part):

@@ -14,9 +14,10 @@ import msgspec
 from trex_paxos.core.metadata.commands import ConfigDeleteRange, KeyPut, Member, NodeUpdate, Txn
 from trex_paxos.core.metadata.nodes import copying
 from trex_paxos.core.metadata.nodes.copying import CopyTask
+from trex_paxos.core.metadata.nodes.notes import WaitNote
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import state_of_node
-from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.plans import probe_key
 from trex_paxos.core.node.actions import (
     Action,
@@ -57,7 +58,8 @@ class Progress(msgspec.Struct, omit_defaults=True):
 
 
 class Transfers(Part):
-    """Copies, reports, and if the program ``deletes``, has it delete."""
+    """Copies, reports, and if the program ``deletes``, has it delete. The part also remembers
+    whom the node waits for, which ``showing`` tells operators."""
 
     deletes: bool = True
     lease: int = 0
@@ -70,6 +72,28 @@ class Transfers(Part):
     is_label_checked: bool = False
     error: str = ""
     """Why the last copy or deletion has failed; "" if it has not."""
+    awaited: WaitNote | None = None
+    """The nodes that this one waits for, and why."""
+    awaited_since_ms: int = 0
+    is_copying: bool = False
+    """True if :attr:`awaited` is about a copy."""
+
+    def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        """As :meth:`Part.next`, and keep :attr:`awaited` up to date."""
+        action = super().next(me, view, now_ms)
+        is_pause = isinstance(action, Wait) and bool(action.ms)
+        if isinstance(action, Copy):
+            sources = tuple(each.source for each in action.copies)
+            self._await(f"Copying from {named(sources)}", sources, now_ms)
+            self.is_copying = True
+        elif not is_pause and (self.is_copying or not isinstance(action, AskApplied)):
+            self.awaited, self.is_copying = None, False
+        return action
+
+    def _await(self, why: str, members: tuple[str, ...], now_ms: int) -> None:
+        note = WaitNote(why, members[:NAMES_SHOWN])
+        if note != self.awaited:
+            self.awaited, self.awaited_since_ms = note, now_ms
 
     def wants(self, me: NodeProcess, view: NodeRing, copy: SourceCopy) -> bool:
         """Whether ``copy``, of the last action, is still worth beginning or waiting for."""
@@ -212,6 +236,11 @@ class Transfers(Part):
             informed.take(action, outcome)
             if outcome:
                 self._pause(PAUSE_MS_MIN, now_ms)
+                why = (
+                    f"Waiting for {named(outcome)} to apply slot {action.slot}. A node that is "
+                    "paused or cut off is waited for until its lease ends"
+                )
+                self._await(why, outcome, now_ms)
         elif isinstance(action, Delete):
             self.deleted = _digest_of(action.ranges)
         else:
