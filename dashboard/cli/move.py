@@ -6,7 +6,6 @@ until a comparison finds none. At last it asks etcd whether it has changed since
 
 from __future__ import annotations
 
-import hashlib
 import tempfile
 from collections import Counter
 from contextlib import closing, suppress
@@ -14,6 +13,7 @@ from typing import IO, Final, NoReturn
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.levels import ETCD_LEVEL
+from trex_paxos.core.metadata.kv.ids import id_of
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
@@ -46,12 +46,6 @@ from trex_paxos.voters.driver.driver import grant_held_by
 
 COMPARISONS_MAX: Final = 4
 """The second finds no difference, unless a lease has run out or somebody else writes."""
-
-
-def id_of(cluster_id: bytes) -> int:
-    """The id that the etcd endpoints of this cluster report. ``listeners.etcd.rpc`` has the same
-    formula, but a move from etcd must work without that add-on."""
-    return int.from_bytes(hashlib.sha256(cluster_id).digest()[:8]) >> 1 or 1
 
 
 def move(call: Call, access: EtcdAccess, permits: Permits, *, dry_run: bool) -> None:

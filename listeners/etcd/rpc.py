@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import hashlib
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
@@ -98,8 +97,3 @@ AtOnce: TypeAlias = Callable[[Proto, RpcCaller], bytes | None]
 """A short cut for a :data:`Unary`, which needs no task. It changes nothing, and returns the same
 response, of AT_ONCE_BYTES_MAX at most. If it returns None or raises, the handler gets the call."""
 AT_ONCE_BYTES_MAX: Final = 8192
-
-
-def id_of(name: bytes) -> int:
-    """A number above 0 that fits a signed 64-bit field."""
-    return int.from_bytes(hashlib.sha256(name).digest()[:8]) >> 1 or 1

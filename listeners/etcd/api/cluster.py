@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NoReturn
 
+from trex_paxos.core.metadata.kv.ids import id_of
 from trex_paxos.listeners.etcd.api.members import Members
 from trex_paxos.listeners.etcd.rpc import (
     Code,
@@ -16,7 +17,6 @@ from trex_paxos.listeners.etcd.rpc import (
     RpcError,
     Unary,
     etcd_error,
-    id_of,
 )
 from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace
 from trex_paxos.listeners.etcd.wire import messages

@@ -17,6 +17,7 @@ from trex_paxos.core.metadata.commands import (
     kv_changes,
 )
 from trex_paxos.core.metadata.kv.commands import KvDelete, KvDone, KvRevoke, KvTxn, Level4
+from trex_paxos.core.metadata.kv.ids import id_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA, STALL_MS
 from trex_paxos.core.wire.messages import Kind, Submit
@@ -27,7 +28,6 @@ from trex_paxos.listeners.etcd.rpc import (
     RpcCaller,
     RpcError,
     etcd_error,
-    id_of,
 )
 from trex_paxos.listeners.etcd.store import errors
 from trex_paxos.listeners.etcd.store.history import KeyHistory
