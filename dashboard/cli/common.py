@@ -293,7 +293,9 @@ def for_each_group(call: Call, work: Callable[[Call], None]) -> None:
     if call.groups:
         from trex_paxos.add_ons import load_add_on
 
-        load_add_on("service.cli.groups").run_in_groups(call, work)
+        run: Callable[[Call, Callable[[Call], None]], None]
+        run = load_add_on("service.cli.groups").run_in_groups
+        run(call, work)
     else:
         work(call)
 

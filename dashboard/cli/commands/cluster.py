@@ -364,7 +364,9 @@ def status(
     if watch and call.groups:
         from trex_paxos.add_ons import load_add_on
 
-        load_add_on("service.cli.groups").watch_groups(call, _status, interval, count)
+        watch_groups: Callable[[Call, Callable[[Call], None], float, int], None]
+        watch_groups = load_add_on("service.cli.groups").watch_groups
+        watch_groups(call, _status, interval, count)
     else:
         for_each_group(call, lambda one: _status(one, (interval, count) if watch else None))
 

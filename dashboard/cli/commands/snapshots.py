@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -78,8 +79,9 @@ def save(
     elif call.groups:
         from trex_paxos.add_ons import load_add_on
 
-        backups = load_add_on("service.cli.backups")
-        backups.save_groups(call, file, lambda one, its_file: _save(one, its_file, voter))
+        save_groups: Callable[[Call, Path, Callable[[Call, Path], None]], None]
+        save_groups = load_add_on("service.cli.backups").save_groups
+        save_groups(call, file, lambda one, its_file: _save(one, its_file, voter))
     elif str(file) != "-" and os.path.isdir(file):  # noqa: PTH112 - it never raises
         end(USAGE, f"{file} is a directory. Name a file, or give --group for each group")
     else:

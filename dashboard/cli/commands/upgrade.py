@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -144,7 +145,9 @@ def raise_(
     if call.groups:
         from trex_paxos.add_ons import load_add_on
 
-        load_add_on("service.cli.upgrade").check_groups(call, level)
+        check_groups: Callable[[Call, int | None], None]
+        check_groups = load_add_on("service.cli.upgrade").check_groups
+        check_groups(call, level)
     for_each_group(call, lambda one: one.run(lambda client: _raise(client, one, level)))
 
 
