@@ -28,7 +28,7 @@ from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.calls.outcomes import error_of
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import Service, service_of
-from trex_paxos.service.shards.groups import Folders, ShardGroup, find_groups, open_groups
+from trex_paxos.service.shards.groups import Folders, find_groups, open_groups
 from trex_paxos.service.shards.router import Router
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import (
@@ -113,11 +113,6 @@ def _opener(
             yield Router(groups, service.keys) if service.keys else groups[0].driver
 
     return opened
-
-
-def _caller(service: Service, driver: Driver) -> Driver | Router:
-    """The caller of ``service`` on one cluster."""
-    return Router([ShardGroup("this cluster", driver)], service.keys) if service.keys else driver
 
 
 # --- proxies --------------------------------------------------------------------------------
