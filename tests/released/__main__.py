@@ -1,0 +1,52 @@
+"""Writes the list of a release: ``python -m tests.released COMMIT``.
+
+The list is made from the code of that commit. A list that exists is never written again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.released import lists
+from tests.released.promise import Promise
+from tests.releases import ROOT, check_out
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.released", description=__doc__)
+    parser.add_argument("commit", help="the first seven digits of the release's commit")
+    commit = parser.parse_args(arguments).commit
+    path = lists.FOLDER / f"{commit}.txt"
+    if path.exists():
+        sys.exit(f"{path.name} exists. What was released does not change, so neither does its list")
+    found = subprocess.run(("git", "rev-parse", commit), cwd=ROOT, capture_output=True, text=True)
+    if found.returncode or found.stdout[:7] != commit:
+        sys.exit(f"{commit} is not the first seven digits of a commit in this clone")
+    with tempfile.TemporaryDirectory(prefix="trex-") as folder:
+        lists.write(path, _promised(check_out(commit, Path(folder))))
+    print(f"wrote {path.relative_to(ROOT)}")
+
+
+def _promised(checkout: Path) -> dict[str, set[str]]:
+    promise = Promise(checkout)
+    parts = {}
+    for part in lists.PARTS:
+        lines = lists.survey(part, checkout, promise.python_names())
+        if problems := lists.problems(lines):
+            sys.exit("\n".join(["No list was written, because it would lack these:", *problems]))
+        parts[part] = set(filter(promise.covers, _without_repeats(lines)))
+    return parts
+
+
+def _without_repeats(lines: set[str]) -> set[str]:
+    """A method or property has a line of its own, so it needs none as an attribute."""
+    members = (line.partition("(")[0].split() for line in lines)
+    return lines - {f"attribute {name}" for kind, name, *_ in members if kind in lists.SIGNED}
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,42 @@
+"""Lines of the lists that today's code is known to break, each with its reason.
+
+An entry is a line without its signature. Do not add one to make a test pass: put back what is gone.
+"""
+
+SHARED_VARIABLES = {
+    "variable TREX_ADDRESS trex members update --address",
+    "variable TREX_ATTRIBUTE trex members update --attribute",
+    "variable TREX_KEEP trex lease grant --keep",
+    "variable TREX_LEASE trex members update --lease",
+    "variable TREX_PREFIX trex watch --prefix",
+    "variable TREX_SLOT trex config cas --slot",
+    "variable TREX_STATE trex members update --state",
+    "variable TREX_TOKEN trex members update --token",
+    "variable TREX_WEIGHT trex members update --weight",
+    "variable TREX_ZONE trex members update --zone",
+}
+"""Only the first release read these. A variable that was set for one command changed what another
+did, so each name now has its command in it, as in ``TREX_MEMBERS_UPDATE_ZONE``."""
+
+CONSTRUCTORS = {
+    "python listeners:BlockingReplica",
+    "python listeners:Listener",
+    "python trex_paxos.listeners:BlockingReplica",
+    "python trex_paxos.node:BlockingNode",
+    "python trex_paxos.node:Node",
+    "python trex_paxos.voters:Voter",
+    "python voters.client:BlockingClient",
+    "python voters:BlockingClient",
+    "python voters:Voter",
+}
+"""A program gets these objects from a function such as ``open_voter``. Their constructors take
+internal parts. Their members are still compared."""
+
+RENAMED_PARAMETERS = {"python voters.client:OutcomeUnknown", "python voters:OutcomeUnknown"}
+"""In the first release, its first parameter was ``message``. A call by position still works."""
+
+INTERNAL_METHODS = {"python voters:Voter.count"}
+"""Only the first release had it, to raise the voter's own counters. No document named it."""
+
+GONE = SHARED_VARIABLES | INTERNAL_METHODS
+CHANGED = CONSTRUCTORS | RENAMED_PARAMETERS

@@ -1,0 +1,106 @@
+"""The lists of what each release offers, and their comparison with a survey of today's code.
+
+A list is the file ``COMMIT.txt`` in this folder. It has a section for each part of the survey, with
+sorted lines of the form ``KIND NAME``.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+from tests.released import known_breaks, signatures
+from tests.releases import ROOT, environment_of
+
+FOLDER = Path(__file__).parent
+PARTS = ("python", "programs", "data", "listener", "voters", "services")
+SIGNED = {"python", "returned"}
+"""The kinds of lines that may end with a signature."""
+SURVEY_S = 230
+"""Longest time of one part of a survey."""
+
+
+def survey(part: str, checkout: Path, names: Iterable[str] = ()) -> set[str]:
+    """What the code in ``checkout`` offers. ``names`` are Python names beyond ``__all__``."""
+    plain = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
+    with tempfile.TemporaryDirectory(prefix="trex-") as folder:
+        # With the repository itself on the path, its folders would hide those of the checkout.
+        Path(folder, "tests").symlink_to(ROOT / "tests")
+        path = os.pathsep.join((folder, environment_of(checkout)["PYTHONPATH"]))
+        ran = subprocess.run(
+            [sys.executable, "-m", "tests.released.survey", part, checkout],
+            cwd=folder,
+            env=plain | {"PYTHONPATH": path},
+            input=json.dumps(sorted(names)),
+            capture_output=True,
+            text=True,
+            timeout=SURVEY_S,
+        )
+        assert ran.returncode == 0, f"the survey of {part} failed:\n{ran.stdout}{ran.stderr}"
+        return set(json.loads(Path(folder, "lines.json").read_text()))
+
+
+def problems(lines: set[str]) -> list[str]:
+    """The steps of a survey that have failed."""
+    return sorted(line for line in lines if line.startswith("problem "))
+
+
+def write(path: Path, parts: dict[str, set[str]]) -> None:
+    sections = ["\n".join([f"[{part}]", *sorted(lines), ""]) for part, lines in parts.items()]
+    with path.open("x") as file:
+        file.write("\n".join(sections))
+
+
+def read(path: Path) -> dict[str, set[str]]:
+    sections = (section.splitlines() for section in path.read_text().split("\n\n"))
+    return {heading.strip("[]"): set(lines) for heading, *lines in sections}
+
+
+def released(part: str) -> dict[str, list[str]]:
+    """Each line of ``part`` in any list, with the releases that have it."""
+    found: dict[str, list[str]] = {}
+    for path in sorted(FOLDER.glob("*.txt")):
+        for line in read(path)[part]:
+            found.setdefault(line, []).append(path.stem)
+    return found
+
+
+def python_names(lines: Iterable[str]) -> set[str]:
+    """The names in these lines that a program imports, as ``MODULE:NAME``."""
+    return {found[1] for line in lines if (found := re.match(r"python ([\w.]+:\w+)", line))}
+
+
+def broken(lines: dict[str, list[str]], today: set[str]) -> dict[str, str]:
+    """The released ``lines`` that ``today`` does not offer, each with a sentence that says so."""
+    now = dict(_split(line) for line in today)
+    sentences = {}
+    for line in sorted(lines.keys() - today):
+        name, signature = _split(line)
+        origin = f"It was released in {', '.join(lines[line])}"
+        if name not in now:
+            sentences[line] = f"`{line}` is gone. {origin}"
+        elif signature and not signatures.allows(now[name], signature):
+            sentences[line] = f"`{line}` now takes {now[name] or '()'}. {origin}"
+    return sentences
+
+
+def is_excused(line: str, today: set[str]) -> bool:
+    """Whether ``line`` is a known break. A class may change its constructor, but must stay."""
+    name, _ = _split(line)
+    if name in known_breaks.CHANGED:
+        return any(_split(each)[0] == name for each in today)
+    return name in known_breaks.GONE
+
+
+def _split(line: str) -> tuple[str, str]:
+    """A line without its signature, and that signature."""
+    if line.partition(" ")[0] not in SIGNED:
+        return line, ""
+    name, bracket, rest = line.partition("(")
+    return name, bracket + rest

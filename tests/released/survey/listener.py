@@ -1,0 +1,138 @@
+"""A tour of a real listener beside one voter: HTTP, etcd's API, SQL and metrics.
+
+The nodes of a store and a group of workers are here too, because a listener shows them.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from tests.released.survey import ports
+from tests.released.survey.data import TRANSACTION
+from tests.released.survey.session import Port, Session, options
+from tests.waiting import until
+
+COLUMNS = "SELECT table_name, column_name FROM information_schema.columns"
+FUNCTIONS = {"members_at": "1", "config_at": "1", "ring_members_at": "1", "diff": "1, 2"}
+"""The table functions of SQL, with arguments for them."""
+LATE_METRICS = ("trex_ring_zone_loss_share", "trex_partitions_workers", "trex_etcd_ready")
+NODES = ("store-1", "store-2")
+
+
+def lines(checkout: Path) -> set[str]:
+    session = Session(checkout)
+    with session.cluster(1) as cluster:
+        opened = session.ports("trex-listener run", "--http", "--health", "--etcd")
+        writes = ["--http-write"] if session.has("trex-listener run", "--http-write") else []
+        cluster.start_voters()
+        session.start_listener(cluster, *options(opened), *writes)
+        session.trex("config put", "colour green")
+        session.trex("members join", "one --address 127.0.0.1:1 --zone a --attribute rack=r1")
+        session.trex("watch", "--since 0 --count 2")
+        _partitions(session, cluster)
+        for port in opened.values():
+            until(port.is_ready)
+        if web := opened.get("--http"):
+            session.lines.update(ports.api(web))
+            _requests(session, web)
+            _nodes(session, web)
+        _sql(session, cluster)
+        if "--etcd" in opened:
+            session.lines.update(ports.etcd(opened["--etcd"], checkout))
+        for flag, port in opened.items():
+            ports.monitor(session, port, () if flag == "--etcd" else LATE_METRICS)
+        session.lines.update(ports.defined_metrics())
+        session.trex("partitions drain", "jobs worker")
+        session.trex("partitions end-hold", "jobs worker")
+    return session.lines
+
+
+def _partitions(session: Session, cluster: Any) -> None:
+    if not session.has("trex partitions run"):
+        return
+    session.trex("partitions add", "jobs first second")
+    session.trex("partitions remove", "jobs second")
+    session.hold(cluster, "partitions run", "jobs", "--name", "worker")
+    session.trex("partitions")
+    session.trex("partitions show", "jobs")
+    session.trex("partitions owner", "jobs first")
+
+
+def _requests(session: Session, web: Port) -> None:
+    Path("binary").write_bytes(b"\xff")
+    session.trex("config put", "binary --file binary")
+    key, member = "/v1/config/{key}", "/v1/members/{id}"
+    session.request(web, f"PUT {key}", "/v1/config/web", "value")
+    session.request(web, f"DELETE {key}", "/v1/config/web")
+    session.request(web, f"PUT {member}", "/v1/members/web", {"zone": "b"})
+    session.request(web, f"DELETE {member}", "/v1/members/web")
+    session.request(web, "POST /v1/txn", body=TRANSACTION)
+    if granted := session.request(web, "POST /v1/leases", body={"ttl_ms": 600_000}):
+        lease = f"/v1/leases/{granted['lease']}"
+        session.request(web, "POST /v1/leases/{lease}/renew", f"{lease}/renew")
+        session.request(web, "DELETE /v1/leases/{lease}", lease)
+    session.request(web, f"GET {key}", "/v1/config/binary?read=linearizable")
+    session.request(web, f"GET {key}", "/v1/config/nothing")
+    session.request(web, f"GET {member}", "/v1/members/one")
+    for path in ("config", "members", "ring", "rings", "prometheus/targets"):
+        session.request(web, f"GET /v1/{path}")
+    session.request(web, "GET /v1/ring/owner", "/v1/ring/owner?key=apple")
+    session.request(web, "GET /v1/partitions/route", "/v1/partitions/route?group=jobs&key=first")
+    session.request(web, "POST /v1/sql", body={"sql": "SELECT 1"})
+
+
+def _nodes(session: Session, web: Port) -> None:
+    """Two nodes without data, in the first form of the protocol, which all releases speak."""
+    if f"route {web.name} PUT /v1/nodes/{{id}}" not in session.lines:
+        return
+    session.trex("ring create", "store --prefix store- --replicas 2 --min-current 1")
+    reports = {}
+    for node in NODES:
+        lease = session.request(web, "POST /v1/leases", body={"ttl_ms": 600_000})["lease"]
+        held = {"lease": lease, "has_data": False, "disk": node, "zone": node}
+        session.request(web, "PUT /v1/nodes/{id}", f"/v1/nodes/{node}", held)
+        reports[node] = {"lease": lease}
+
+    def have_joined() -> bool:
+        statuses = {_work(web, node, report) for node, report in reports.items()}
+        return statuses == {"current"} and not session.trex(
+            "ring plans", "--ring store", keep=False
+        )
+
+    until(have_joined)
+    session.request(web, "GET /v1/ring/nodes", "/v1/ring/nodes?ring=store&key=apple")
+    session.request(web, "GET /v1/members")
+    session.trex("ring", "--ring store")
+    session.trex("ring health", "--ring store")
+    session.trex("ring owner", "apple --ring store")
+    session.trex("members list")
+    session.trex("ring may-stop", "store-1", code=None)
+    session.trex("ring hold-out", "store-2 --why test")
+    session.trex("ring let-in", "store-2")
+    session.trex("ring set", "--replicas 1 --ring store")
+    session.trex("ring plans", "--ring store")
+
+
+def _work(web: Port, node: str, report: dict) -> str:
+    """Ask for a node's work, put into ``report`` that it is done, and return the node's status."""
+    status, text = web.ask("POST", f"/v1/nodes/{node}/work?wait=50ms", report)
+    assert status == 200, text
+    work = json.loads(text)
+    report |= {"ticket": work["ticket"], "copied": [each["id"] for each in work["copies"]]}
+    return work["status"]
+
+
+def _sql(session: Session, cluster: Any) -> None:
+    store = cluster.directory / "web"
+    until(lambda: any(store.glob("*.sock")))
+    for row in session.trex("sql", f"'{COLUMNS}' --dir {store}") or ():
+        session.lines.add(f"sql {row['table_name']}.{row['column_name']}")
+    for function, arguments in FUNCTIONS.items():
+        query = f"SELECT column_name FROM (DESCRIBE SELECT * FROM {function}({arguments}))"
+        # An older release refuses a function that it does not have.
+        for row in session.trex("sql", f"'{query}' --dir {store}", code=None) or ():
+            session.lines.add(f"sql {function}().{row['column_name']}")
+    # The keys of these rows are the columns that were asked for.
+    session.lines -= {line for line in session.lines if line.startswith("json trex sql ")}

@@ -1,0 +1,98 @@
+"""Everything in the list of a release is still in today's code."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.released import lists, signatures
+from tests.released.__main__ import main
+from tests.releases import LAST, RELEASES, ROOT, WITH_SERVICES
+
+WITHOUT_KEYS = {
+    "trex ring replace",  # these two wait for nodes that copy meanwhile
+    "trex ring run",
+    "trex shards drain",  # it needs a second group, and moves 128 buckets
+    "trex import",  # these two print the columns of a query
+    "trex sql",
+}
+"""The commands with ``--json`` whose keys no tour collects."""
+
+
+@pytest.mark.parametrize("part", lists.PARTS)
+def test_nothing_that_was_released_is_gone(part):
+    released = lists.released(part)
+    assert released
+    today = lists.survey(part, ROOT, lists.python_names(released))
+    broken = lists.broken(released, today)
+    wrong = [sentence for line, sentence in broken.items() if not lists.is_excused(line, today)]
+    wrong += lists.problems(today)
+    assert not wrong, "\n".join(["", *wrong])
+
+
+def test_each_release_has_a_list():
+    listed = {path.stem for path in lists.FOLDER.glob("*.txt")}
+    assert listed >= {*RELEASES, WITH_SERVICES, LAST}
+
+
+def test_the_last_list_has_the_keys_of_each_command():
+    """If this fails for a new release, add the new command to a tour, and write the list again."""
+    lines = set().union(*lists.read(lists.FOLDER / f"{LAST}.txt").values())
+    commands = {
+        line.removeprefix("flag ").removesuffix(" --json")
+        for line in lines
+        if line.startswith("flag ") and line.endswith(" --json")
+    }
+    with_keys = {
+        line.removeprefix("json ").partition(" [")[0].partition(" .")[0]
+        for line in lines
+        if line.startswith("json ")
+    }
+    assert commands - with_keys == WITHOUT_KEYS
+
+
+def test_a_failure_names_the_line_and_its_releases():
+    released = {
+        "flag trex a --b": ["1111111", "2222222"],
+        "json trex a .key": ["1111111"],
+        "python m:f(a)": ["2222222"],
+        "python m:g(a)": ["2222222"],
+    }
+    today = {"json trex a .key", "python m:f(b)", "python m:g(a, b=)", "flag trex c --b"}
+    assert list(lists.broken(released, today).values()) == [
+        "`flag trex a --b` is gone. It was released in 1111111, 2222222",
+        "`python m:f(a)` now takes (b). It was released in 2222222",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("today", "is_allowed"),
+    [
+        ("(a, b=, *, c=)", True),
+        ("(a=, b=, new=, *, other=, c=)", True),
+        ("(a, b=, c=)", True),
+        ("(a, b=)", False),
+        ("(a, b=, *, renamed=)", False),
+        ("(a, new=, b=, *, c=)", False),
+        ("(a, *, b=, c=)", False),
+        ("(a, b, *, c=)", False),
+        ("(a, b=, *, c=, new)", False),
+        ("", False),
+    ],
+)
+def test_a_signature_may_only_allow_more(today, is_allowed):
+    assert signatures.allows(today, "(a, b=, *, c=)") == is_allowed
+
+
+def test_a_class_whose_constructor_may_change_must_stay():
+    assert lists.is_excused("python voters:Voter(old)", {"python voters:Voter(new)"})
+    assert not lists.is_excused("python voters:Voter(old)", {"python voters:Driver(old)"})
+
+
+def test_a_list_is_never_written_again():
+    with pytest.raises(SystemExit, match=f"{LAST}.txt exists"):
+        main([LAST])
+
+
+def test_a_list_is_named_by_its_commit():
+    with pytest.raises(SystemExit, match="not the first seven digits"):
+        main(["HEAD"])
