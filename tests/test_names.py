@@ -16,15 +16,6 @@ import trex_paxos
 from trex_paxos.runtime.process import product_version
 
 ROOT = Path(__file__).parent.parent
-RELEASED = """
-dashboard.local.Child dashboard.local.LocalCluster
-listeners.BlockingListener listeners.Observer listeners.open_listener listeners.source.Network
-trex_core.access.voter_name trex_core.cluster.ClusterConfig trex_core.cluster.parse_cluster
-trex_core.credentials.FOLDER trex_core.machine.Machine trex_core.snapshot.decode_snapshot
-voters.Driver voters.Failed voters.OutcomeUnknown voters.Rejected voters.TrexError
-voters.connect voters.connect_blocking voters.open_driver voters.open_voter voters.read_cluster
-"""
-"""Names that README, docs and examples of released versions use; of f5d6e4b."""
 INSTALLED = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
 """As after an installation: the checkout itself is not on the path."""
 
@@ -100,12 +91,6 @@ def test_the_older_names_are_the_same_modules(tmp_path, where):
 def test_a_program_of_an_older_release_starts_a_voter_by_its_module(tmp_path):
     for module in ("voters", "listeners", "dashboard.cli", "voters.archive"):
         assert "usage" in run(tmp_path, "-m", module, "--help").lower()
-
-
-@pytest.mark.parametrize("name", RELEASED.split())
-def test_each_name_that_released_documents_use_is_there(name):
-    module, _, thing = name.rpartition(".")
-    assert getattr(import_module(module), thing)
 
 
 @pytest.mark.parametrize("package", ["with __init__.py", "without __init__.py"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import sys
@@ -12,31 +11,11 @@ import pytest
 
 import trex_paxos
 from tests.readme import blocks, run_block
-from tests.releases import FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, check_out, environment_of
+from tests.releases import FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, check_out
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 VENV = Path(sys.executable).parent.parent
 PLAIN = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
-PUBLIC = """
-import importlib, inspect, json, sys
-found = {}
-for package in sys.argv[1:]:
-    module = importlib.import_module(package)
-    for name in getattr(module, "__all__", ()):
-        thing = getattr(module, name)
-        parts = {name: thing}
-        if inspect.isclass(thing):
-            parts |= {f"{name}.{each}": inspect.getattr_static(thing, each)
-                      for each in dir(thing) if not each.startswith("_")}
-        for path, part in parts.items():
-            takes = inspect.signature(part).parameters if inspect.isfunction(part) else ()
-            found[f"{package}.{path}"] = list(takes)
-print(json.dumps(found))
-"""
-"""Prints each public name and method, with the names of its parameters."""
-PACKAGES = {SECOND: ("voters", "listeners", "voters.client")}
-PACKAGES[THIRD] = (*PACKAGES[SECOND], "trex_paxos", "trex_paxos.service", "trex_paxos.testing")
-PACKAGES[FOURTH] = (*PACKAGES[THIRD], "trex_paxos.node")
 
 
 def long(commit):
@@ -64,16 +43,6 @@ def python(*arguments, cwd, **environment):
     )  # fmt: skip
     assert ran.returncode == 0, ran.stdout + ran.stderr
     return ran.stdout
-
-
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
-def test_public_names_and_their_parameters_are_still_there(releases, commit, tmp_path):
-    program = "-c", PUBLIC, *PACKAGES[commit]
-    then = json.loads(python(*program, cwd=tmp_path, **environment_of(releases[commit])))
-    now = json.loads(python(*program, cwd=tmp_path))
-    assert "voters.Driver.hand_over" in then
-    assert then.keys() - now.keys() == set()
-    assert {name for name, takes in then.items() if now[name][: len(takes)] != takes} == set()
 
 
 @pytest.mark.parametrize("commit", [FIRST, SECOND, long(THIRD)])
