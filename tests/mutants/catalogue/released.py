@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 CONFIG = "dashboard/cli/commands/config.py"
-GONE = "released/test_lists.py::test_nothing_that_was_released_is_gone"
+GONE = "test_released.py::test_nothing_that_was_released_is_gone"
 
 MUTANTS = (
     one(
