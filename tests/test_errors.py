@@ -147,3 +147,7 @@ async def test_an_unknown_outcome_stays_unknown_in_another_process():
         assert type(copy) is OutcomeUnknown and str(copy) == str(raised.value)
         with pytest.raises(OutcomeUnknown, match="only the process that sent it"):
             await client.resolve(copy)
+
+
+def test_a_program_may_make_an_unknown_outcome_as_in_the_first_release():
+    assert str(OutcomeUnknown("no answer", None)) == "no answer"

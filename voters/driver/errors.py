@@ -158,8 +158,8 @@ class OutcomeUnknown(TrexError):
     ``await driver.resolve(error)`` to wait for its result. ``summary`` is the message without the
     advice for programmers. A pickled copy has no ``token``, and cannot be resolved."""
 
-    def __init__(self, summary: str, token: Ticket | None, advice: str) -> None:
-        super().__init__(f"{summary}; {advice}")
+    def __init__(self, summary: str, token: Ticket | None, advice: str = "") -> None:
+        super().__init__(f"{summary}; {advice}" if advice else summary)
         self.summary = summary
         self.token = token
 

@@ -11,20 +11,18 @@ import pytest
 
 import trex_paxos
 from tests.readme import blocks, run_block
-from tests.releases import FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, check_out
+from tests.releases import FIRST, FOURTH, LAST, RELEASES, ROOT, SECOND, THIRD, check_out
 from trex_paxos.dashboard.local import Child, LocalCluster
 
+pytestmark = pytest.mark.full
+COMMITS = (*RELEASES, LAST)
 VENV = Path(sys.executable).parent.parent
 PLAIN = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
 
 
-def long(commit):
-    return pytest.param(commit, marks=pytest.mark.long)
-
-
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
-    return {commit: check_out(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASES}
+    return {commit: check_out(commit, tmp_path_factory.mktemp(commit)) for commit in COMMITS}
 
 
 @pytest.fixture
@@ -45,7 +43,7 @@ def python(*arguments, cwd, **environment):
     return ran.stdout
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND, long(THIRD)])
+@pytest.mark.parametrize("commit", [FIRST, SECOND, THIRD])
 def test_the_commands_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
@@ -55,9 +53,9 @@ def test_the_commands_of_its_readme(releases, commit, tmp_path):
     assert commit == FIRST or "node-1 is the owner as of slot" in output
 
 
-@pytest.mark.long
-def test_the_commands_and_the_program_of_the_fourth_readme(releases, tmp_path):
-    readme = releases[FOURTH] / "README.md"
+@pytest.mark.parametrize("commit", [FOURTH, LAST])
+def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
+    readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
     (tmp_path / "engine.py").write_text(blocks("python", readme)[0])
     (shown,) = blocks("text", readme)
@@ -74,7 +72,7 @@ def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
         engine.kill()
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND, THIRD, long(FOURTH)])
+@pytest.mark.parametrize("commit", COMMITS)
 def test_the_programs_of_its_api_page(releases, commit, cluster, tmp_path):
     programs = blocks("python", releases[commit] / "docs" / "api.md")
     assert programs
@@ -86,7 +84,7 @@ def test_the_programs_of_its_api_page(releases, commit, cluster, tmp_path):
         assert python("-W", "error", *notebook, script, cwd=tmp_path, **environment)
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND, THIRD, long(FOURTH)])
+@pytest.mark.parametrize("commit", COMMITS)
 def test_its_replicated_stack(releases, commit, tmp_path):
     output = python(releases[commit] / "examples" / "replicated_stack.py", cwd=tmp_path)
     assert "pop: bottom" in output
