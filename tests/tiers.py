@@ -26,9 +26,9 @@ from tests.features import FEATURES
 
 TIMES_FILE = Path(__file__).parent / "times.txt"
 HEADING = "# Seconds of each test that is not quick. `just times` writes this file: see tiers.py."
-QUICK_S_MAX = 0.05
+QUICK_S_MAX = 0.5
 """The longest quick test, in seconds. This keeps ``just test`` near 4 minutes on two cores."""
-SLOW_S_MAX = 15.0
+SLOW_S_MAX = 2.0
 """The longest slow test, in seconds. This keeps the gate near 25 minutes on two cores."""
 ALWAYS_IN_GATE = (
     "tests/simulation/",
