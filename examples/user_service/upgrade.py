@@ -6,6 +6,7 @@
 import sys
 import tempfile
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from users import Users
 
 from trex_paxos import connect_service_blocking, open_driver_blocking
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.voters import BlockingDriver, Rejected
 
 DEADLINE_S = 60
 
@@ -34,6 +36,20 @@ def add_users(users: Users, enough: threading.Event) -> int:
     return count
 
 
+def raise_level(driver: BlockingDriver) -> None:
+    """Do what ``trex upgrade raise`` does. The leader refuses that until it has heard from the
+    voter that was started last."""
+    until_s = time.monotonic() + DEADLINE_S
+    while True:
+        try:
+            driver.raise_level()
+            return
+        except Rejected:
+            if time.monotonic() >= until_s:
+                raise
+            time.sleep(0.1)
+
+
 def main(here: LocalCluster) -> None:
     """Start the first version, upgrade each voter under load, and print the result."""
     for voter in here.voter_ids:
@@ -50,7 +66,7 @@ def main(here: LocalCluster) -> None:
             for voter in here.voter_ids:
                 here.voter(voter).terminate()
                 start(here, voter, "users_2")
-            driver.raise_level()  # what `trex upgrade raise` does
+            raise_level(driver)
         finally:
             enough.set()
         print(f"{1 + adding.result()} users were added, and no request failed")

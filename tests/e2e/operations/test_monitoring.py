@@ -101,7 +101,8 @@ async def test_the_status_is_where_the_rest_is_served(cluster):
     web = Web(cluster.directory / "l" / "http")
     status = (await becomes(web, 200, "/status")).json
     assert status["name"] == "l"
-    assert (await web.ask("/readyz")).status == (await web.ask("/v1/members")).status == 200
+    await becomes(web, 200, "/readyz")
+    assert (await web.ask("/v1/members")).status == 200
 
 
 async def test_a_listener_serves_where_the_cluster_file_says_unless_an_option_says_otherwise(
