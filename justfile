@@ -13,7 +13,7 @@ install:
 demo *args:
     .venv/bin/trex demo {{args}}
 
-# the quick tests, with every feature once; or those of a part, such as `voters`; or the paths named
+# the quick tests; or those of a part, such as `voters`; or the paths named
 test *args:
     #!/usr/bin/env bash
     set -- {{args}}

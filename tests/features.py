@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - the names of tests are long
-"""For each feature, a test with real processes that is in the quick tier however long it takes."""
+"""For each feature, a test with real processes that the gate runs however long it takes."""
 
 # fmt: off
 FEATURES = {

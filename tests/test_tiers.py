@@ -44,9 +44,9 @@ def in_gate(tier_of):
     return {name for name, tier in tier_of.items() if tier in ("quick", "slow")}
 
 
-def test_each_feature_has_a_quick_test(tier_of):
-    quick = {tiers.function_of(name) for name, tier in tier_of.items() if tier == "quick"}
-    assert {feature for feature, test in FEATURES.items() if f"tests/{test}" not in quick} == set()
+def test_the_gate_has_a_test_of_each_feature(tier_of):
+    gate = set(map(tiers.function_of, in_gate(tier_of)))
+    assert {feature for feature, test in FEATURES.items() if f"tests/{test}" not in gate} == set()
 
 
 def test_the_gate_has_the_test_of_each_mutant(tier_of):

@@ -28,6 +28,8 @@ TIMES_FILE = Path(__file__).parent / "times.txt"
 HEADING = "# Seconds of each test that is not quick. `just times` writes this file: see tiers.py."
 QUICK_S_MAX = 0.5
 """The longest quick test, in seconds. This keeps ``just test`` near 4 minutes on two cores."""
+FEATURE_S_MAX = 15.0
+"""The same for a test in ``features.py``. A longer one is slow."""
 SLOW_S_MAX = 2.0
 """The longest slow test, in seconds. This keeps the gate near 25 minutes on two cores."""
 ALWAYS_IN_GATE = (
@@ -42,7 +44,7 @@ ALWAYS_IN_GATE = (
     "tests/test_mutants.py::test_every_edit_fits",
 )
 """The beginnings of the names of tests that the gate runs however long they take. The gate also
-runs the test of each mutant."""
+runs the test of each mutant and of each feature."""
 
 
 def function_of(node_id: str) -> str:
@@ -69,7 +71,9 @@ def functions_of_mutants() -> frozenset[str]:
 
 
 def tier_of(function: str, seconds: float) -> str:
-    if seconds <= QUICK_S_MAX or function.removeprefix("tests/") in FEATURES.values():
+    if function.removeprefix("tests/") in FEATURES.values():
+        return "quick" if seconds <= FEATURE_S_MAX else "slow"
+    if seconds <= QUICK_S_MAX:
         return "quick"
     if seconds <= SLOW_S_MAX or function.startswith(ALWAYS_IN_GATE):
         return "slow"
