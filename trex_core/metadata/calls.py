@@ -78,7 +78,8 @@ class ServiceSchema(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class ShardsAsk(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A query for a group's class and buckets. It returns a ``service.buckets.GroupReport``."""
+    """A query for a group's class and buckets. It returns a
+    ``service.shards.buckets.GroupReport``."""
 
 
 class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
@@ -103,7 +104,8 @@ class BucketPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BucketStep(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """A command that is one step of moving a bucket away from ``epoch`` (``service.buckets``)."""
+    """A command that is one step of moving a bucket away from ``epoch``
+    (``service.shards.buckets``)."""
 
     step: Literal["freeze", "install", "drop", "refuse", "thaw"]
     set_id: str

@@ -35,8 +35,8 @@ class Config(msgspec.Struct, frozen=True):
     that chooses election timeouts between ``election_ticks_min`` and ``election_ticks_max``.
     Recommended: min >= 5 * ``heartbeat_ticks``. ``quorum`` counts promises, pre-votes, accepts and
     heartbeat rounds. None means a majority; with any other system the voters cannot be changed.
-    ``level`` is the feature level recorded in the first slot (``voters.server.feature_levels``); 0:
-    none.
+    ``level`` is the feature level recorded in the first slot
+    (``voters.server.admin.feature_levels``); 0: none.
 
     Raises ``ValueError`` if the fields contradict each other.
     """

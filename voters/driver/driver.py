@@ -100,7 +100,7 @@ LOOK_S: Final = 10.0
 requests or its state is watched. An idle driver that lost its connection asks within this time."""
 LOOK_IDLE_S: Final = 600.0
 """The same for an unused driver. It is long enough that a voter may evict the connection for a new
-one (``IDLE_S_MIN`` of ``runtime.net.frame_server``)."""
+one (``IDLE_S_MIN`` of ``voters.net.frame_server``)."""
 CLOSE_S: Final = 0.5
 """How long a closing driver waits for its session to be closed. Otherwise the session expires."""
 

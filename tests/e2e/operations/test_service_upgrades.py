@@ -73,6 +73,7 @@ async def test_no_booking_is_lost_in_a_crash_a_backup_and_an_upgrade(tmp_path, m
         assert voters.alarms() == []
 
 
+@pytest.mark.full
 async def test_data_of_the_last_release_opens_and_a_mixed_cluster_agrees(
     tmp_path, earlier, shops, monkeypatch
 ):
@@ -106,6 +107,7 @@ async def test_data_of_the_last_release_opens_and_a_mixed_cluster_agrees(
         assert voters.alarms() == []
 
 
+@pytest.mark.full
 async def test_short_and_long_forms_of_an_object_are_equal_after_the_upgrade(
     tmp_path, earlier, shops, monkeypatch
 ):

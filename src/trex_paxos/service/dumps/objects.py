@@ -2,9 +2,9 @@
 
 An object in several places is shown at the first, with ``$id``. The others have ``$ref``.
 
-The state is a table of *rows*: see ``service.objects.table``. A row is the number of its shape,
-followed by its *parts*. A part is a single value, a row in its place, or the *key* of another row:
-its kind, which is negative, and its number.
+The state is a table of *rows*: see ``service.snapshots.objects.table``. A row is the number of its
+shape, followed by its *parts*. A part is a single value, a row in its place, or the *key* of
+another row: its kind, which is negative, and its number.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Moving buckets between groups, by the steps of ``service.buckets``.
+"""Moving buckets between groups, by the steps of ``service.shards.buckets``.
 
 A mover keeps nothing: the groups' tables say what is left to do. So it may be killed at any moment
 and started again, and several may run at once.
