@@ -31,7 +31,7 @@ QUICK_S_MAX = 0.5
 FEATURE_S_MAX = 15.0
 """The same for a test in ``features.py``. A longer one is slow."""
 SLOW_S_MAX = 2.0
-"""The longest slow test, in seconds. This keeps the gate near 25 minutes on two cores."""
+"""The longest slow test, in seconds. The gate should stay near 25 minutes on two cores."""
 ALWAYS_IN_GATE = (
     "tests/simulation/",
     "tests/node/simulation/",
