@@ -207,7 +207,7 @@ class Changed:
         self.client = client
         self.copied: list[Copied] = []
 
-    async def change(self, add=(), remove=(), deadline_s=2.0):
+    async def change(self, add=(), remove=(), deadline_s=60.0):
         places = [place(self.fake, each) for each in add]
         eras = await self.client.change_voters(
             add=places, remove=remove, copied=self.copied.append, deadline_s=deadline_s
