@@ -274,7 +274,12 @@ class ListenerReplica:
         self.asks_voters: Final = isinstance(network, Asked)
         """Whether :attr:`barrier` can be used."""
         self.source: Final = network.stream(self.counters)
-        self._upstream = self.source.upstream if isinstance(self.source, Source) else lambda: 0
+        self._receiver = self.source if isinstance(self.source, Source) else None
+        """The stream, if it comes from real sockets."""
+        if self._receiver is not None:
+            self._receiver.is_monitor = observer is not None
+        self.monitors_until_s = 0.0
+        """Until this time of ``time.monotonic``, the replica is not quiet."""
         archives = network.archives(self.counters, self.revoked)
         self._catching_up = CatchingUp(archives, lambda: self._voters, learner.silence_ms)
         self._slots = SlotWaiters()
@@ -407,7 +412,8 @@ class ListenerReplica:
 
     def listeners_known(self) -> int:
         """How many listeners there are, as far as is known here."""
-        return self._news.listeners(self._sharing.count, self.now_ms())
+        is_quiet = self._receiver is not None and self._receiver.is_quiet
+        return self._news.listeners(self._sharing.count, self.now_ms(), is_quiet=is_quiet)
 
     def join(self, listener: ReplicaCallbacks, *, counts: bool = True) -> None:
         """Register ``listener`` for callbacks. If it ``counts``, it is one of the cluster's."""
@@ -438,6 +444,8 @@ class ListenerReplica:
             # Add half a millisecond, so that the clock has surely reached the requested one.
             wake_ms = self._learning.wake_ms
             until_s = None if wake_ms is None else (wake_ms + 0.5) / 1000
+            if self._receiver is not None:
+                self._receiver.is_settled = self._is_settled()
             await source.wait(until_s)
             with self.exclusive:
                 self._turn()
@@ -448,6 +456,16 @@ class ListenerReplica:
                     self._publish()
             if self.storage is not None:
                 await self._wait_for_store(self.storage)
+
+    def _is_settled(self) -> bool:
+        """Whether the replica can do without details and reports. At its start it must hear the
+        leader soon. After a failed catch-up it needs to know the listeners that can help."""
+        catching = self._learning.state.catching
+        return (
+            self.ready.is_set()
+            and (catching is None or not catching.attempt)
+            and time.monotonic() >= self.monitors_until_s
+        )
 
     async def _wait_for_store(self, storage: Storage) -> None:
         """Wait while the store is too far behind. Meanwhile datagrams queue in the kernel, and
@@ -461,7 +479,7 @@ class ListenerReplica:
         learning, source = self._learning, self.source
         source.done(learning.state.slot)
         enough = learning.state.slot + TURN_SLOTS_MAX
-        learning.use_upstream(self._upstream())
+        learning.use_upstream(0 if self._receiver is None else self._receiver.upstream())
         before = self.kept.applied
         try:
             self._take_catchups(enough)
@@ -519,6 +537,8 @@ class ListenerReplica:
         if message.leading and has_majority and self.may_apply:
             # What a new leader proposes again may have been acknowledged by the one before.
             self._readiness.require(max(message.tip_slot, digest.proposed))
+        if self._receiver is not None and (helper := self._receiver.helper_in(message)):
+            self._learn(HelperHeard(helper.instance, able=True, now_ms=self.now_ms()))
         self.differences.hear(digest.agreed)
         self.on_listeners(digest.listeners)
         if self._observer is not None:

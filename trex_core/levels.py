@@ -11,9 +11,9 @@ service (``@command(level=2)``) is another number.
 
 from typing import Final
 
-LEVEL: Final = 8
+LEVEL: Final = 9
 """The highest feature level this program knows. Version 0.1.0 knows 1, 0.2.0 knows 6, 0.3.0
-knows 7, and 0.4.0 knows 8."""
+knows 7, and 0.4.0 knows 8. Level 9 is not released yet."""
 
 TXN_LEVEL: Final = 2
 """Transactions, locks, elections, and keys on a lease."""
@@ -67,3 +67,7 @@ PARTITIONS_LEVEL: Final = 8
 """A lease holds more keys, so that one worker can own all partitions of a group."""
 ORIGIN_LEVEL: Final = 8
 """A service's snapshot names the versions and the commands of the program that wrote it."""
+
+QUIET_LEVEL: Final = 9
+"""At rest, most listeners get about one tip a second. An older listener would take that silence for
+a missing leader."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from typing import NamedTuple
@@ -10,7 +11,7 @@ from trex_paxos.listeners.children.etcd_launcher import VERSION
 from trex_paxos.listeners.etcd.api import backup, cluster, kv, leases, locks, probes
 from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.api.gate import gated, gated_short_cuts
-from trex_paxos.listeners.etcd.api.members import Members
+from trex_paxos.listeners.etcd.api.members import YOUNG_S, Members
 from trex_paxos.listeners.etcd.rpc import AtOnce, Handlers
 from trex_paxos.listeners.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
 from trex_paxos.listeners.etcd.store.keyspace import REQUEST_S, Keyspace
@@ -62,6 +63,7 @@ async def open_endpoint(
     keyspace = Keyspace(listener, driver, history, name, options.request_s)
     members = Members(name, has_port=options.has_port)
     replica_of(listener).on_listeners = members.hear
+    replica_of(listener).monitors_until_s = time.monotonic() + YOUNG_S  # to hear of all soon
     handlers = kv.handlers(keyspace) | backup.handlers(keyspace)
     async with AsyncExitStack() as stack:
         stack.enter_context(history.following())

@@ -13,7 +13,8 @@ class ClusterNews:
     """The figures of the newest heartbeats and reports."""
 
     def __init__(self) -> None:
-        self.led_s = -math.inf
+        self._led_until_s = -math.inf
+        """Until when the cluster counts as led: in a quiet stream, until the next tip is due."""
         self.commit_wait_ms = 0
         self.roster = Roster()
         """The listeners whose reports arrive here."""
@@ -21,16 +22,24 @@ class ClusterNews:
         """The number of listeners that the leader expects. Without multicast, few of their
         reports arrive here."""
 
+    @property
+    def led_s(self) -> float:
+        """When the cluster was last known to have a leader, by ``time.monotonic``."""
+        return min(self._led_until_s, time.monotonic())
+
     def hear(self, heartbeat: StreamTip) -> None:
         """Take the figures of a voter's heartbeat. A follower tells when it last had a leader."""
         digest = heartbeat.digest
         if heartbeat.leading:
             self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)
-            self.led_s = time.monotonic()
+            self._led_until_s = time.monotonic() + digest.pause_ms / 1000
             self.commit_wait_ms = digest.waits.commit_ms
         elif digest.role == "follower" and digest.quorum_age_ms >= 0:
-            self.led_s = max(self.led_s, time.monotonic() - digest.quorum_age_ms / 1000)
+            heard_s = time.monotonic() - digest.quorum_age_ms / 1000
+            self._led_until_s = max(self._led_until_s, heard_s)
 
-    def listeners(self, own: int, now_ms: int) -> int:
-        """How many listeners there are, with the ``own`` ones that share this replica."""
-        return max(self.roster.expected(now_ms) + own, self._listeners_at_leader)
+    def listeners(self, own: int, now_ms: int, *, is_quiet: bool) -> int:
+        """How many listeners there are, with the ``own`` ones that share this replica. The roster
+        of a quiet listener is out of date."""
+        here = 0 if is_quiet else self.roster.expected(now_ms)
+        return max(here + own, self._listeners_at_leader)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from trex_paxos.core.stream.roster import LISTENERS_MAX
+from trex_paxos.core.stream.tip_schedule import LEADER_TIP_MS
 from trex_paxos.core.wire.messages import StreamTip
 from trex_paxos.listeners.source.mode import LOST_S
 
@@ -20,7 +21,8 @@ REPORTS_MIN: Final = 3
 UNHEARD_S: Final = 5.0
 """They must be missing for so many seconds, because early reports can follow each other closely."""
 TIPS_MIN: Final = 10
-"""So many heartbeats must then arrive, which gives the leader time to read the last report."""
+"""So many heartbeats must then arrive, which gives the leader time to read the last report. A slow
+heartbeat of a quiet stream counts as up to half of them."""
 TURNS_MIN: Final = 2
 """They must have repeated so many reports for each listener that the leader knows."""
 _ROUNDING_S: Final = 0.01
@@ -37,8 +39,17 @@ class ReportEcho:
         self._missing = 0
         """The number of reports since the last echo. The first was sent at ``_first_s``."""
         self._first_s = 0.0
-        self._tips = self._rows = 0
-        """The heartbeats, and the reports in them, since an echo became overdue."""
+        self._tips = 0
+        """The heartbeats since an echo became overdue."""
+        self._rows = {False: 0, True: 0}
+        """The reports in these heartbeats, by ``is_detail``: details take their own turns."""
+        self._is_judged = False
+        """Whether the leader was once found to hear this listener, or not to hear it."""
+
+    @property
+    def awaits_first(self) -> bool:
+        """Whether a report is out, and it is not yet known if the leader hears this listener."""
+        return self._missing > 0 and not self._is_judged
 
     def sent(self, now_s: float) -> None:
         """Record that a report was multicast."""
@@ -59,16 +70,22 @@ class ReportEcho:
             for row in listeners.rows
         )
         is_full = listeners.known >= LISTENERS_MAX  # it ignores further listeners
+        self._is_judged |= is_echoed or is_full
         if is_echoed or is_full or not was_listening:
             self._begin()
         if self._missing < REPORTS_MIN or now_s - self._first_s < UNHEARD_S:
             return False
-        self._tips += 1
-        self._rows += len(listeners.rows)
-        if self._tips < TIPS_MIN or self._rows < TURNS_MIN * listeners.known:
+        is_detail = tip.digest.is_detail
+        if is_detail and self._is_judged:
+            return False  # details arrive only at times, so their turns may be incomplete
+        self._tips += max(1, min(tip.digest.pause_ms // LEADER_TIP_MS, TIPS_MIN // 2))
+        self._rows[is_detail] += len(listeners.rows)
+        if self._tips < TIPS_MIN or self._rows[is_detail] < TURNS_MIN * listeners.known:
             return False
+        self._is_judged = True
         self._begin()
         return True
 
     def _begin(self) -> None:
-        self._missing = self._tips = self._rows = 0
+        self._missing = self._tips = 0
+        self._rows = {False: 0, True: 0}

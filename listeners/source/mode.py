@@ -17,7 +17,7 @@ from typing import Final, Literal
 
 LOST_S: Final = 2.0
 """Seconds without a multicast from the leader after which multicast counts as lost. A leader sends
-at least ten times a second."""
+at least ten times a second. In a quiet stream, the pause that the leader announces is added."""
 STEADY_S: Final = 10.0
 """Seconds for which multicast must arrive before it is chosen again."""
 STEADY_S_MAX: Final = 640.0
@@ -40,6 +40,8 @@ class ModeSelector:
         self.is_unheard = False
         """Whether unicast is chosen because the leader does not hear this listener's multicast."""
         self._unheard_s = now_s
+        self.pause_s = 0.0
+        """The pause between the leader's tips in a quiet stream. The caller sets it."""
         self._is_free = mode == "auto"
         self._steady_s = STEADY_S
         self._again_s: float | None = None
@@ -54,7 +56,7 @@ class ModeSelector:
     @property
     def lost_s(self) -> float:
         """The time at which multicast counts as lost if nothing more arrives."""
-        return self._heard_s + LOST_S
+        return self._heard_s + self.pause_s + LOST_S
 
     def arrives(self, now_s: float) -> bool:
         """Whether multicast is arriving now."""

@@ -12,12 +12,14 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from typing import Final
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.stream.read_batching import ReadBatching
 from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX
 from trex_paxos.listeners.source.network import NotYetSourceError, SourceError
+from trex_paxos.runtime.aio.lazy_timers import LazyTimer, call_about
 from trex_paxos.runtime.aio.stop_iteration import call_for_future
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.sockets import (
@@ -130,7 +132,8 @@ class MulticastGroup:
         """The counters at the last check of :meth:`_stay_joined`."""
         self._trouble = ""
         self._joining: asyncio.Future[None] | None = None
-        self._timer: asyncio.Handle | None = None
+        self._timer: LazyTimer | None = None
+        self._has_sockets = False
         if cluster.stream.mode == "auto" and not IS_LINUX:
             self.joined = False  # only Linux sends from a socket that is bound to a group
         elif cluster.stream.mode != "unicast":
@@ -143,6 +146,7 @@ class MulticastGroup:
             self.repair = Port(
                 _group_socket(stream.group, stream.repair_port), REPAIR, self._counters
             )
+            self._has_sockets = True
             address = stream_address(self._cluster)
             for port in self._ports:
                 join(port.socket, stream.group, address)
@@ -156,14 +160,41 @@ class MulticastGroup:
             self.joined = False
             self._trouble = str(trouble)
             log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": self._trouble})
-        self._timer = self._loop.call_later(JOIN_AGAIN_S, self._stay_joined)
+        self._timer = call_about(JOIN_AGAIN_S, self._stay_joined)
 
     @property
     def _ports(self) -> tuple[Port, ...]:
-        """Both ports; empty unless both are open."""
-        if self.stream is None or self.repair is None:
-            return ()
-        return self.stream, self.repair
+        """The open ports; empty unless both could be opened at the start."""
+        ports = (self.stream, self.repair) if self._has_sockets else ()
+        return tuple(port for port in ports if port is not None)
+
+    def set_quiet(self, is_quiet: bool) -> None:
+        """Close the repair port, so that no report or detail wakes this process, or open it again.
+        Best effort: call it again later."""
+        is_joining = self._joining is not None and not self._joining.done()  # in another thread
+        if is_quiet == (self.repair is None) or is_joining or self._closed:
+            return
+        if not (self._has_sockets and self.joined):
+            return
+        was_reading = self.reading
+        self.pause()
+        if self.repair is None:
+            self.repair = self._open_repair_port()
+        else:
+            self.repair.socket.close()
+            self.repair = None
+        if was_reading:
+            self.resume()
+
+    def _open_repair_port(self) -> Port | None:
+        stream = self._cluster.stream
+        with suppress(OSError), ExitStack() as opened:
+            sock = opened.enter_context(_group_socket(stream.group, stream.repair_port))
+            join(sock, stream.group, self._interface)
+            opened.pop_all()
+            return Port(sock, REPAIR, self._counters)
+        self._counters["receive_errors"] += 1
+        return None
 
     def own_address(self) -> str:
         """The address at which others reach this listener: that of the stream's interface or, if
@@ -221,7 +252,7 @@ class MulticastGroup:
             # In a thread: "auto" may have to wait for the name service.
             self._joining = self._loop.run_in_executor(None, call_for_future, self._join_again)
         self._received, self._send_errors = received, send_errors
-        self._timer = self._loop.call_later(JOIN_AGAIN_S, self._stay_joined)
+        self._timer = call_about(JOIN_AGAIN_S, self._stay_joined)
 
     def _join_again(self) -> None:
         group, why = self._cluster.stream.group, ""

@@ -6,6 +6,10 @@ The receiver also sends this listener's repair requests and reports. Catch-up is
 serving other listeners in ``relay``, verification in ``trust``; ordering and state are in
 ``trex_core.stream.learner`` and ``listener``.
 
+A listener that is up to date becomes *quiet*: it stops receiving the other listeners' reports and
+the voters' details (``trex_core.stream.tip_schedule``). A *monitor*, such as a dashboard, never
+does.
+
 :class:`Sockets` is the real implementation of the interfaces in ``network``.
 """
 
@@ -33,6 +37,7 @@ from trex_paxos.core.stream.proof import tip_of
 from trex_paxos.core.stream.roster import (
     REPORTS_PER_S_MAX,
     helper_address,
+    helper_in,
     incoming,
     outgoing,
     sane,
@@ -46,6 +51,7 @@ from trex_paxos.core.wire.frames import (
     Reassembler,
     decode_stream,
     encode_body,
+    is_from_voter,
 )
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
@@ -75,9 +81,10 @@ from trex_paxos.listeners.source.relay import FOLLOWERS_MAX, Relay, RepairSender
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.unicast import UnicastSubscriber
 from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.runtime.aio.lazy_timers import run_due_timers
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import NAMED_MAX, Fanout
+from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout
 
 TURN_DATAGRAMS_MAX: Final = 128
 """Maximum datagrams read from one socket per turn of the loop, so that other tasks get to run."""
@@ -88,6 +95,8 @@ CARRIED_MAX: Final = 4 * INBOX_DATAGRAMS_MAX
 still forwarded, but dropped here and fetched by catch-up."""
 LED_MS: Final = 1_000
 """A voter that has heard from its leader within this many milliseconds still has a leader."""
+DETAILS_S: Final = 0.5
+"""A monitor that has had no multicast from the leader for this many seconds lacks the details."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
 """Maximum listeners' reports accepted per second; further ones are dropped without decoding."""
 ADDRESSES_MAX: Final = 1024
@@ -233,6 +242,19 @@ def _sane(message: StreamBody) -> bool:
             return sane(message)
 
 
+def _belongs_to(origin: int, message: StreamBody) -> bool:
+    """Whether ``message`` may arrive from ``origin``."""
+    match message:
+        case RepairRequest():
+            return True
+        case ListenerReport():
+            return origin == REPAIR
+        case StreamTip() if message.digest.is_detail:
+            return origin != STREAM
+        case _:
+            return origin != REPAIR
+
+
 class _Newest(NamedTuple):
     """The latest boot and second of uptime in a voter's heartbeats, and the signatures of that
     second's heartbeats."""
@@ -271,6 +293,16 @@ class Source:
         self.addresses: dict[int, tuple[str, int]] = {}
         """The catch-up addresses that listeners have reported, by instance."""
         self.relay: Relay | None = None
+        self.is_monitor = False
+        """Whether the listener always needs reports and details. The listener sets this."""
+        self.is_settled = False
+        """Whether the listener can do without them now. The listener sets this."""
+        self.is_quiet = False
+        """Whether reports and details are left out now."""
+        self._has_details = False
+        """Whether the leader sends details, so that other listeners may be quiet."""
+        self._leader_s = 0.0
+        """When the leader's last tip came by multicast."""
         self._cluster_id = cluster.cluster_id_bytes
         self._keep = keep
         self._reassembler = Reassembler()
@@ -304,7 +336,7 @@ class Source:
             path=lambda: self._following.path,
             up=self._send_up,
             others=self._other_relays,
-            changed=self._group.resume,
+            changed=self._followers_changed,
         )
         self._following = UnicastSubscriber(
             cluster,
@@ -366,17 +398,43 @@ class Source:
             self.relay.close()
         self._group.close()
 
+    def _followers_changed(self) -> None:
+        self._group.resume()
+        self._choose_quiet()
+
+    def _choose_quiet(self) -> None:
+        """Leave out reports and details, unless this listener or one of its followers needs
+        them."""
+        feed = self._following.feed
+        self.is_quiet = (
+            self._has_details
+            and self.is_settled
+            and not self.is_monitor
+            and not (feed is None and self._echo.awaits_first)
+            and self._fanout.is_quiet
+        )
+        self._group.set_quiet(self.is_quiet)
+        if feed is not None:
+            feed.set_quiet(self.is_quiet)
+
     def _drain(self, port: Port) -> None:
+        if port.origin == REPAIR and self._has_details and self._group.stream is not None:
+            self._drain(self._group.stream)  # a tip that a later detail overtakes counts as replay
         followed = self._fanout.followers > 0  # followers get everything, even if this one lags
         most = TURN_DATAGRAMS_MAX
         if not followed:
             most = min(most, INBOX_DATAGRAMS_MAX - len(self._inbox))
         came = port.read(self._loop.time(), most)
-        if port.origin == STREAM:
-            if self._keep is not None:
-                came = [data for data in came if self._is_kept(data)]
-            if followed and self._following.feed is None:
-                self._fanout.carry(self._sealed(came), own=False)
+        is_stream = port.origin == STREAM
+        if self._keep is not None:
+            came = [
+                each
+                for each in came
+                if not (is_stream or is_from_voter(each)) or self._is_kept(each)
+            ]
+        if followed and self._following.feed is None:
+            passed = came if is_stream else [Detail(data) for data in came if is_from_voter(data)]
+            self._fanout.carry(self._sealed(passed), own=False)
         self._hold(port.origin, came)
         if len(self._inbox) >= INBOX_DATAGRAMS_MAX and not followed:
             self._group.pause()
@@ -450,6 +508,8 @@ class Source:
             self._refresh()
         if not self._group.reading and len(self._inbox) < INBOX_DATAGRAMS_MAX // 2:
             self._group.resume()
+        self._choose_quiet()
+        run_due_timers()
         await self._waker.wait(until_s, is_ready=bool(self._inbox or self._believed))
 
     def take(self) -> Heard | None:
@@ -551,11 +611,11 @@ class Source:
         if body is None:
             return None
         message = decode_stream(body)
-        from_listener = isinstance(message, RepairRequest | ListenerReport)
-        if from_listener is not is_repair or not _sane(message):
+        if not (_belongs_to(origin, message) and _sane(message)):
             raise FrameError("body")
+        from_listener = isinstance(message, RepairRequest | ListenerReport)
         again = isinstance(message, StreamRun | StreamPart) and message.repair
-        if not is_repair and whole.sender == 0 and not again:
+        if whole.sender == 0 and not (from_listener or again):
             raise FrameError("sender")  # listeners may only retransmit
         if whole.sender and whole.sender not in self.trust.voters.ids:
             # A voter not known here yet is treated like a listener: its runs need proof by others.
@@ -595,18 +655,46 @@ class Source:
         newest = self._newest.get(sender, _NEVER)
         again = digest.boot == newest.boot and message.words in newest.words
         twice = again and self._following.feed is not None
+        if digest.is_detail and digest.boot == newest.boot and digest.uptime_s < newest.second:
+            return False  # details come to another port, so a later tip may overtake them
         if not twice:
             self._verify_heartbeat(sender, message, body)
         if message.leading and not twice:
-            self._following.crowd = digest.listeners.known
-            if self._echo.is_missing(message, self._loop.time()) and self._following.feed is None:
-                self._following.unheard()
-        if origin == STREAM:
-            led = 0 <= digest.quorum_age_ms < LED_MS
-            self._following.heard(leader=message.leading or not led)
+            self._hear_leader(message)
+        if origin != CARRIED:
+            self._note_multicast(message)
         elif not twice or self._following.has_multicast:  # which is usually the faster way
             self._following.fed()
         return not twice
+
+    def _hear_leader(self, tip: StreamTip) -> None:
+        """Take what the leader's tip says of the stream and of the listeners."""
+        digest = tip.digest
+        self._has_details = digest.pause_ms > 0
+        self._following.expect_pause(digest.pause_ms / 1000)
+        self._following.crowd = digest.listeners.known
+        if self._echo.is_missing(tip, self._loop.time()) and self._following.feed is None:
+            self._following.unheard()
+        if (helper := self.helper_in(tip)) is not None:
+            self._note_address(helper)
+
+    def helper_in(self, tip: StreamTip) -> ListenerReport | None:
+        """The report in ``tip`` from which a quiet listener learns of a listener that can help."""
+        if not (self.is_quiet and tip.leading):
+            return None
+        return helper_in(tip.digest.listeners, self.instance, turn=tip.digest.uptime_s)
+
+    def _note_multicast(self, tip: StreamTip) -> None:
+        """Record that multicast arrives. A firewall may close just one port: so a detail proves
+        nothing alone, and a monitor needs the tips of both ports."""
+        digest, lacks_details = tip.digest, False
+        if tip.leading:
+            before_s, self._leader_s = self._leader_s, self._loop.time()
+            is_slow = digest.pause_ms / 1000 > DETAILS_S
+            lacks_details = self.is_monitor and is_slow and self._leader_s - before_s > DETAILS_S
+        if not (digest.is_detail or lacks_details):
+            led = 0 <= digest.quorum_age_ms < LED_MS
+            self._following.heard(leader=tip.leading or not led)
 
     def _verify_heartbeat(self, sender: int, message: StreamTip, body: bytes) -> None:
         """Verify the signature over a whole heartbeat, and reject replays: a duplicate, or one from
@@ -651,8 +739,10 @@ class Source:
         if feed is not None:
             feed.send((data,))
             self.counters[counter] += 1
-        else:
-            self._group.send(data, REPAIR, counter)
+            return
+        self._group.send(data, REPAIR, counter)
+        if isinstance(message, RepairRequest) and self._has_details:
+            self._group.send(data, STREAM, "repairs_sent_to_quiet")
 
     def _send_up(self, datagrams: Sequence[bytes], _own: bool) -> None:
         """Forward followers' datagrams to the voters, and receive them here too."""

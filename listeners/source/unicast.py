@@ -122,8 +122,14 @@ class UnicastSubscriber:
     def heard(self, *, leader: bool) -> None:
         """Record a multicast from a voter; see :meth:`ModeSelector.heard`."""
         self._mode.heard(self._loop.time(), leader=leader)
-        if self._mode.unicast and self.feed is None and not self._is_unicast():
+        if not self._mode.unicast:
+            self._waker.postpone(self._mode.lost_s)
+        elif self.feed is None and not self._is_unicast():
             self._waker.wake()
+
+    def expect_pause(self, pause_s: float) -> None:
+        """Record the pause that the leader has announced between its tips."""
+        self._mode.pause_s = pause_s
 
     def unheard(self) -> None:
         """Record that the leader does not hear this listener's multicast."""

@@ -104,6 +104,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether every second command concerns named rings."""
     levels: float = 0.0
     """Share of commands of a newer feature level, once a majority of the voters knows it."""
+    quiet_stream: bool = False
+    """Whether voters send their tips by the real schedule, and listeners get no details."""
     silence_ms: int = 1_000
     """After how long a listener takes a silent stream for dead, in tenths of its ticks."""
     retry_ms: int = 50

@@ -57,7 +57,8 @@ class LearnerConfig(msgspec.Struct, frozen=True):
     ``backoff_ms_max`` is T and ``group_size`` the assumed group size of RFC 5401 (too large is
     safe, too small is not). ``repair_wait_ms`` is the wait for a repair, ``silence_ms`` the silence
     after which TCP replaces the stream, and ``retry_ms`` the first pause after a failed catch-up
-    (it doubles). ``upstream`` is the voter or listener that it follows by unicast, or 0."""
+    (it doubles). ``upstream`` is the voter or listener that it follows by unicast, or 0. A quiet
+    stream may be silent for two of the leader's pauses longer."""
 
     name: str
     voters: tuple[int, ...]
@@ -154,6 +155,8 @@ class LearnerState(msgspec.Struct, frozen=True):
     halves with each catch-up."""
     failures: int = 0
     """Requests that have failed since the last answer, although their voters were on the stream."""
+    pause_ms: int = 0
+    """The pause that the leader has announced between its tips; 0 after a slot or a silence."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -322,12 +325,16 @@ class _LearnerTurn:
             leading, boot = message.leading, message.digest.boot
             if leading and message.digest.listeners.known != self.state.crowd:
                 self.set(crowd=message.digest.listeners.known)
+            if leading and message.digest.pause_ms != self.state.pause_ms:
+                self.set(pause_ms=message.digest.pause_ms)
             if self.state.left_out < message.digest.left_out <= message.tip_slot:
                 self.set(left_out=message.digest.left_out)
         elif message.repair:  # a repair does not show which voter leads
             leading = known is not None and known.leading
         else:
             leading = True
+            if self.state.pause_ms:
+                self.set(pause_ms=0)
         heard = Heard(sender, self.now, leading, message.tip_slot, boot)
         if leading:
             others = tuple(
@@ -538,18 +545,16 @@ class _LearnerTurn:
             self.set(gap=None)
         if not state.settled and state.heard and state.slot >= state.tip > 0:
             self.set(settled=True)
+        if state.pause_ms and self.is_silent():
+            self.set(pause_ms=0)  # without a stream, poll the voters as often as ever
         catching = self.state.catching
         if catching is None:
-            if (
-                self.silent_for() >= self.config.silence_ms
-                or self.far_behind()
-                or self.repair_failed()
-            ):
+            if self.is_silent() or self.far_behind() or self.repair_failed():
                 turn_ms = self.turn_ms(self.turns_ms() if state.settled else state.overrun_ms)
                 self.set(overrun_ms=state.overrun_ms // 2)
                 self.tend_catchup(CatchingUp(0, self.now, 0, turn_ms))
         elif catching.helper == 0:
-            if state.slot >= state.tip and self.silent_for() < self.config.silence_ms:
+            if state.slot >= state.tip and not self.is_silent():
                 self.set(catching=None)
             else:
                 self.tend_catchup(catching)
@@ -562,7 +567,7 @@ class _LearnerTurn:
             return
         if self.now >= waiting.turn_ms or self.follows_archive():
             self.ask(self.next_helper(waiting.attempt), waiting.attempt)
-        elif self.config.upstream > VOTER_ID_MAX and self.silent_for() < self.config.silence_ms:
+        elif self.config.upstream > VOTER_ID_MAX and not self.is_silent():
             self.ask(self.config.upstream, waiting.attempt, waiting.turn_ms)
 
     def repair_failed(self) -> bool:
@@ -582,8 +587,12 @@ class _LearnerTurn:
         has_rounds = gap is None or gap.rounds < CROWD_ROUNDS_MAX
         return has_rounds and self.turns_ms() > 0 and not self.far_behind()
 
-    def silent_for(self) -> int:
-        return self.now - self.state.heard_ms
+    def silent_from_ms(self) -> int:
+        """When the stream counts as silent if nothing arrives. One tip may always be lost."""
+        return self.state.heard_ms + self.config.silence_ms + 2 * self.state.pause_ms
+
+    def is_silent(self) -> bool:
+        return self.now >= self.silent_from_ms()
 
     def far_behind(self) -> bool:
         """Whether repairs cannot bring what is missing: it is too much, or too large."""
@@ -670,7 +679,7 @@ class _LearnerTurn:
         state = self.state
         catching = state.catching
         if catching is None:
-            wake = state.heard_ms + self.config.silence_ms
+            wake = self.silent_from_ms()
         elif catching.helper:
             wake = self.now + self.config.silence_ms
         else:

@@ -5,7 +5,8 @@ Listeners periodically multicast a :class:`ListenerReport` to all nodes. As in R
 send about REPORTS_PER_S_MAX reports a second, however many they are. When its report is due, a
 listener counts again and waits longer if the number has grown ("timer reconsideration"). So
 hundreds that start at once cause no flood. Beyond RTCP, a newcomer counts as several listeners
-while it is new, because more are likely to follow.
+while it is new, because more are likely to follow. And a listener draws each interval only once,
+because each further draw would wake its process.
 
 Pure: callers pass the time (any monotonic clock, in milliseconds) and the random numbers. Memory is
 bounded for any input, and the cost of a report does not depend on the number of listeners.
@@ -73,6 +74,8 @@ _SURVEY_MS: Final = 1_000
 _FEW: Final = 256
 """A roster of up to this many listeners may be scanned for each request."""
 _NUMBER_MAX: Final = (1 << 63) - 1
+_LATE: Final = 0.4
+"""An exponent that moves uniform draws towards 1, about as far as RTCP's repeated draws do."""
 _ROW_BYTES: Final = 10
 """An upper bound on the size of an encoded ListenerSeen without its report."""
 _ROWS_TRIED: Final = 32
@@ -107,6 +110,19 @@ def helper_address(text: str) -> tuple[str, int] | None:
     """Parse the catch-up address in a report into address and port; None if it is invalid."""
     place = split_port(text) if len(text) <= HELPS_CHARS_MAX else None
     return place if place is not None and is_address(place[0]) else None
+
+
+def helper_in(listeners: ListenerDigest, own: int, turn: int) -> ListenerReport | None:
+    """A recent report in ``listeners`` of a listener that serves others and is up to date, but not
+    of the instance ``own``. ``turn`` chooses among several."""
+    recent_ms = report_interval_ms(listeners.known, 1.0)
+    able = [
+        report
+        for row in listeners.rows
+        if (report := row.report).helps and report.ready and not report.behind_ms
+        if row.age_ms <= recent_ms and report.instance != own
+    ]
+    return able[turn % len(able)] if able else None
 
 
 def outgoing(report: ListenerReport) -> ListenerReport:
@@ -155,6 +171,8 @@ class Reporter:
     def __init__(self, now_ms: int) -> None:
         self._last_ms = now_ms
         self._promised_ms: int | None = None
+        self._draw: float | None = None
+        """The random number for the current interval; None until the first call of :meth:`due`."""
         self.next_ms = now_ms + report_interval_ms(1, 0.0)
         """No report is due before this time."""
 
@@ -188,13 +206,18 @@ class Reporter:
             return False
         promised_ms = self._promised_ms
         if promised_ms is None or promised_ms > now_ms:
-            due_ms = self._last_ms + report_interval_ms(known, draw)
+            if self._draw is None:
+                self._draw = draw**_LATE
+            due_ms = self._last_ms + report_interval_ms(known, self._draw)
             if due_ms > now_ms:  # the roster has grown, or only the shortest interval is over
                 self.next_ms = due_ms if promised_ms is None else min(due_ms, promised_ms)
                 return False
         self._last_ms = now_ms
         self._promised_ms = None
-        self.next_ms = now_ms + report_interval_ms(known, 0.0)
+        self._draw = draw**_LATE
+        # A long interval is checked half way, because the roster may have shrunk by then.
+        check_ms = max(report_interval_ms(known, 0.0), report_interval_ms(1, 1.0))
+        self.next_ms = now_ms + min(report_interval_ms(known, self._draw), check_ms)
         return True
 
 
@@ -309,8 +332,9 @@ class Roster:
         """Ordered by the time of the latest report, oldest first."""
         self._newcomers_ms: deque[int] = deque(maxlen=LISTENERS_MAX // _NEW_COUNTS)
         """The times of the new listeners' first reports."""
-        self._turns: deque[_KnownListener] = deque()
-        """The order in which entries appear in digests; some may be gone."""
+        self._turns: dict[bool, deque[_KnownListener]] = {False: deque(), True: deque()}
+        """The order in which entries appear in digests; some may be gone. Details have their own
+        order, so that the tips for all listeners still cover every entry."""
         self._surveyed_ms: int | None = None
         self._counts = ListenerDigest()
         self._relays: tuple[str, ...] | None = None
@@ -336,9 +360,10 @@ class Roster:
                 return False
             entry = _KnownListener()
             self._newcomers_ms.append(now_ms)
-            self._turns.append(entry)
-            if len(self._turns) > 2 * LISTENERS_MAX:
-                self._turns = deque(each for each in self._turns if not each.gone)
+            for is_detail, turns in self._turns.items():
+                turns.append(entry)
+                if len(turns) > 2 * LISTENERS_MAX:
+                    self._turns[is_detail] = deque(each for each in turns if not each.gone)
         self._entries[key] = entry
         self._levels[report.level_known, report.service_level_known] += 1
         entry.take(report, now_ms, self._mean_ms(now_ms))
@@ -434,14 +459,15 @@ class Roster:
         """A copy of the progress of all known listeners, the silent ones included."""
         return AppliedSlots(entry.report for entry in self._entries.values())
 
-    def digest(self, now_ms: int, bytes_max: int) -> ListenerDigest:
+    def digest(self, now_ms: int, bytes_max: int, *, is_detail: bool = False) -> ListenerDigest:
         """A digest with the counts (at most a second old) and as many of the next rows as fit into
-        ``bytes_max`` encoded bytes in total. Successive digests cover every listener."""
+        ``bytes_max`` encoded bytes in total. Successive digests with the same ``is_detail`` cover
+        every listener."""
         self._survey(now_ms)
         counts = self._counts
         left = bytes_max - DIGEST_BYTES
         rows: list[ListenerSeen] = []
-        turns = self._turns
+        turns = self._turns[is_detail]
         for _ in range(min(_ROWS_TRIED, len(turns))):
             entry = turns[0]
             if not entry.gone:

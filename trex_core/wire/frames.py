@@ -72,12 +72,18 @@ TAG_BYTES: Final = 16
 NONCE_BYTES: Final = 12
 """Length of the nonce, which is the datagram's number. It is never reused with one sub-key."""
 _TAG_AT: Final = HEADER_BYTES - TAG_BYTES
+_SENDER: Final = slice(20, 22)
 
 Cipher: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
 """An AES-GCM function, as ``crypto`` provides it: (nonce of NONCE_BYTES, data, associated data) to
 data. Encrypted data ends with its tag of TAG_BYTES."""
 
 assert HEADER_BYTES == 80, "the frame's layout is documented above"
+
+
+def is_from_voter(data: bytes) -> bool:
+    """Whether the header of a datagram names a voter as its sender. Nothing is verified."""
+    return any(data[_SENDER])
 
 
 class Channel:

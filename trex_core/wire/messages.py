@@ -769,11 +769,16 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     service: ServiceFigures | None = None
     """In some tips of a leader with a service. Successive ones rotate through all methods."""
     waits: Waits = Waits()
+    pause_ms: Number = 0
+    """The pause between its tips for all listeners (``stream.tip_schedule``). 0: all its tips are
+    for all listeners."""
+    is_detail: bool = False
+    """Whether this tip is only for monitors."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
     """The stream's heartbeat. The leader (``leading``) sends it at least every 100 ms, other voters
-    every second.
+    every second. At rest, most of these are only for monitors (``stream.tip_schedule``).
 
     ``ballot`` is the leader's ballot (NO_BALLOT if unknown). ``signature`` is voter ``signer``'s
     signature of the tip with ``ballot``, for older versions; newer ones read
@@ -811,7 +816,8 @@ class RepairRequest(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=Fal
 
 
 StreamMessage: TypeAlias = StreamRun | StreamTip | RepairRequest | ListenerReport
-"""Voters send the first two to the stream's port; listeners the others to the repair port."""
+"""Voters send the first two to the stream's port; listeners the others to the repair port. In a
+quiet stream, details go to the repair port, and repair requests to both ports."""
 StreamBody: TypeAlias = StreamMessage | StreamPart
 """What a datagram of the stream holds. A listener's receiver joins parts into runs."""
 
@@ -915,7 +921,7 @@ CARRIED_MAX: Final = 32
 """Maximum number of datagrams in one :class:`Carried`."""
 
 
-class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
+class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False, omit_defaults=True):
     """Stream datagrams relayed over TCP, encrypted exactly as they were multicast. Voters'
     datagrams travel down to a subscriber, listeners' datagrams up from it. An empty message is a
     keepalive."""
@@ -924,6 +930,10 @@ class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
         tuple[Annotated[bytes, msgspec.Meta(max_length=RECEIVED_BYTES_MAX)], ...],
         msgspec.Meta(max_length=CARRIED_MAX),
     ]
+    are_details: bool = False
+    """On the way down: whether the datagrams are only for monitors (``stream.tip_schedule``)."""
+    is_quiet: bool = False
+    """On the way up: whether the subscriber wants no details from now on."""
 
 
 class AcceptedRequest(msgspec.Struct, frozen=True, array_like=True, tag=69):

@@ -28,9 +28,9 @@ from trex_paxos.core.wire.frames import FrameError, Identity, decode_stream
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import NAMED_MAX, Fanout, FollowerFeed, open_feed
+from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout, FollowerFeed, open_feed
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, waiting
+from trex_paxos.voters.net.archive_channel import DETAIL, RENEWAL, RENEWED_S, Places, waiting
 
 FOLLOWERS_MAX: Final = 64
 """Maximum number of followers, not counting other archives. Each costs about 20 µs of CPU time per
@@ -128,7 +128,11 @@ class StreamRelay:
     def _forward_own(self) -> None:
         """Forward the datagrams of this archive's voter."""
         assert self._pair is not None
-        self.fanout.carry(list(waiting(self._pair, BURST_MAX)), own=True)
+        datagrams = [
+            Detail(data.removeprefix(DETAIL)) if data.startswith(DETAIL) else data
+            for data in waiting(self._pair, BURST_MAX)
+        ]
+        self.fanout.carry(datagrams, own=True)
 
     async def _follow(self, voter: int, places: Places) -> None:
         """Forward the datagrams of ``voter`` while this archive has followers."""

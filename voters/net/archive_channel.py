@@ -20,6 +20,8 @@ from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
 RENEWAL: Final = b"+"
 """Sent by the archive while it has followers. Not a stream datagram."""
+DETAIL: Final = b"?"
+"""Sent by the voter in front of a datagram that is only for monitors."""
 RENEWED_S: Final = 1.0
 """Seconds between two renewals."""
 FOLLOWED_S: Final = 3.0

@@ -1,8 +1,9 @@
 """A voter's side of the stream: sending to listeners, and receiving their requests and reports.
 
 Each sealed datagram is multicast to ``stream.group:port``. Listeners multicast their repair
-requests and reports to ``stream.group:port + 1``. Both kinds also pass through the voter's archive
-(``archive_channel``), for followers without multicast.
+requests and reports to ``stream.group:port + 1``. Details go to that port too, because only
+monitors listen there (``core.stream.tip_schedule``). All kinds also pass through the voter's
+archive (``archive_channel``), for followers without multicast.
 
 ``stream.mode`` selects whether multicast is used. With "auto", a voter on a machine without
 multicast starts anyway, and retries periodically.
@@ -29,6 +30,7 @@ from trex_paxos.core.wire.frames import (
     FrameError,
     Identity,
     decode_stream,
+    is_from_voter,
 )
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
@@ -38,6 +40,7 @@ from trex_paxos.core.wire.messages import (
     message_tag,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
+from trex_paxos.runtime.net.fanout import Detail
 from trex_paxos.runtime.net.sockets import (
     ANY_INTERFACE,
     JOIN_AGAIN_S,
@@ -51,7 +54,7 @@ from trex_paxos.runtime.net.sockets import (
 from trex_paxos.runtime.portable import ask_buffer
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.archive_channel import RENEWAL, ArchiveChannel, waiting
+from trex_paxos.voters.net.archive_channel import DETAIL, RENEWAL, ArchiveChannel, waiting
 from trex_paxos.voters.net.frame_server import Count, NotYetStartError
 
 SOCKET_BUFFER_BYTES: Final = 4 << 20
@@ -162,13 +165,14 @@ class StreamSockets:
         self._sealer = Sealer(Channel.STREAM, identity, keys.first, salt, marks)
         self._opener = StreamOpener(identity.cluster_id, keys, marks)
         self._stream_address = (cluster.stream.group, cluster.stream.port)
+        self._repair_address = (cluster.stream.group, cluster.stream.repair_port)
         self._opened = ExitStack()
         self._multicast: socket.socket | None = None
         self._repairs: socket.socket | None = None
         self._interface = ""
         self._pair: ArchiveChannel | None = None
         self._repairs_taken = 0
-        """Number of datagrams received on the repair port."""
+        """Number of listeners' datagrams received on the repair port."""
         self._send_failed = False
         """Whether sending to the group has failed since the last check."""
         self._why_not_joined = ""
@@ -211,18 +215,21 @@ class StreamSockets:
 
     def publish(self, body: bytes) -> None:
         """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
-        group, and to the archive if it has followers."""
+        group, and to the archive if it has followers. A :class:`Detail` reaches only monitors."""
         assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
         (data,) = self._sealer.datagrams(body)
+        is_detail = isinstance(body, Detail)
         if self._pair is not None and self._pair.followed(self._loop.time()):
             try:
-                self._pair.socket.send(data)
+                self._pair.socket.send(DETAIL + data if is_detail else data)
             except OSError:
                 self._count("stream.archive_behind")
         if self._multicast is None:
             return
         try:
-            self._multicast.sendto(data, self._stream_address)
+            self._multicast.sendto(
+                data, self._repair_address if is_detail else self._stream_address
+            )
         except BlockingIOError:
             self._count("stream.send_buffer_full")
         except OSError:
@@ -265,8 +272,9 @@ class StreamSockets:
         try:
             if self._repairs is not None:
                 for data in waiting(self._repairs, datagrams_max // 2):
-                    self._repairs_taken += 1
-                    yield data
+                    if not is_from_voter(data):
+                        self._repairs_taken += 1
+                        yield data
             if pair is not None:
                 for data in waiting(pair.socket, datagrams_max // 2):
                     if data == RENEWAL:

@@ -23,7 +23,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun
-from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
+from trex_paxos.core.levels import QUIET_LEVEL
+from trex_paxos.core.paxos.state import Config, Follower, Leader, State, voters_now
 from trex_paxos.core.stream.parts import held_parts
 from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, PartPiece, Piece, RepairCache
 from trex_paxos.core.stream.roster import (
@@ -32,6 +33,7 @@ from trex_paxos.core.stream.roster import (
     REPORTS_PER_S_MAX,
     Roster,
 )
+from trex_paxos.core.stream.tip_schedule import Standing, TipSchedule
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Signer
@@ -47,6 +49,7 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     VoterDigest,
 )
+from trex_paxos.runtime.net.fanout import Detail
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.leadership import Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
@@ -77,12 +80,6 @@ REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX + NODE_REPORTS_PER_S
 """Maximum number of listeners' reports processed in one second. Further ones are dropped."""
 DIFFERING_MAX: Final = 16
 """Maximum number of listeners that a status names as differing from the voters."""
-LEADER_TIP_MS: Final = 80
-"""Interval between the leader's tips, in milliseconds (guaranteed: 100)."""
-VOTER_TIP_MS: Final = 900
-"""Interval between the tips of any other voter (guaranteed: 1000)."""
-CHANGE_TIP_MS: Final = 100
-"""A voter whose role has changed sends a tip at once, but no sooner than this after its last."""
 ELECTION_TRANSITIONS: Final = 3
 """The role changes of a voter that wins an election: it polls, stands and leads."""
 LISTENER_ROW_BYTES: Final = 160
@@ -191,6 +188,13 @@ class Publisher:
 
     # --- sending ----------------------------------------------------------------------------
 
+    @property
+    def tip_slot(self) -> int:
+        """The slot that a tip would name now."""
+        if self._part is not None and self._part.slot >= self._cache.first:
+            return self._part.slot - 1  # else listeners would request parts that are yet to come
+        return self._cache.last
+
     def tip(
         self,
         ballot: Ballot,
@@ -202,9 +206,7 @@ class Publisher:
         fills the space that ``digest`` leaves, which is shortened if necessary."""
         self.announce = False
         mark = self._signer.mark
-        last = self._cache.last
-        if self._part is not None and self._part.slot >= self._cache.first:
-            last = self._part.slot - 1  # else listeners would request parts that are yet to come
+        last = self.tip_slot
         digest = replace(digest, left_out=self._left_out)
         if mark:
             signature = self._tip_signature(marked(mark), last)
@@ -230,7 +232,8 @@ class Publisher:
             body = encode_body(replace(tip, digest=digest))
         signed = body[:-WORDS_BYTES]
         body_signature = self._signer.words(signed)
-        self._send(b"".join((signed, body[-WORDS_BYTES:-SIGNATURE_BYTES], body_signature)))
+        body = b"".join((signed, body[-WORDS_BYTES:-SIGNATURE_BYTES], body_signature))
+        self._send(Detail(body) if digest.is_detail else body)
 
     def request(self, request: RepairRequest, now_s: float) -> None:
         """Queue a repair request addressed to this voter for :meth:`pump`. Listeners can learn of a
@@ -357,34 +360,45 @@ class StreamScheduler:
         self._wake = wake
         self._loop = asyncio.get_running_loop()
         self._pump_timer: asyncio.TimerHandle | None = None
-        self._next_tip_s = 0.0
-        self._last_tip_s = 0.0
+        self._tips = TipSchedule()
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._may_differ = False
         """Whether a listener in the roster may differ from the voters."""
 
-    def publish(self, state: State, leadership: Leadership | None, now_s: float) -> None:
+    def publish(
+        self, state: State, leadership: Leadership | None, now_s: float, level: int
+    ) -> None:
         """Do the stream's part of one turn: read from listeners, send slots and repairs, and send
-        a tip if one is due."""
+        a tip if one is due. ``level`` is the cluster's feature level."""
         publisher = self._publisher
         if self._transport.repairs_ready:
             self._read_listeners(state, now_s)
         if publisher.waiting and publisher.pump(now_s) and self._pump_timer is None:
             self._pump_timer = self._loop.call_later(PUMP_AGAIN_S, self._pump_again)
-        quiet = self.streamed_tick is not None and state.tick - self.streamed_tick >= QUIET_TICKS
-        if now_s >= self._next_tip_s or publisher.announce or quiet:
-            self.streamed_tick = None
-            leading = isinstance(state.role, Leader)
-            self._last_tip_s = now_s
-            self._next_tip_s = now_s + (LEADER_TIP_MS if leading else VOTER_TIP_MS) / 1000
-            now_ms = int(now_s * 1000)
-            commit_us = leadership.commit_figures_us if leadership is not None else (0, 0)
-            publisher.tip(
-                state.leader,
-                leading,
-                self._report.digest(state, now_s, commit_us),
-                lambda bytes_max: self._roster.digest(now_ms, bytes_max),
-            )
+        streamed_tick = self.streamed_tick
+        has_burst_ended = streamed_tick is not None and state.tick - streamed_tick >= QUIET_TICKS
+        if publisher.announce or has_burst_ended:
+            self._tips.hurry()
+        if now_s * 1000 >= self._tips.due_ms:
+            self._send_tip(state, leadership, now_s, level)
+
+    def _send_tip(
+        self, state: State, leadership: Leadership | None, now_s: float, level: int
+    ) -> None:
+        self.streamed_tick = None
+        now_ms = int(now_s * 1000)
+        leading = isinstance(state.role, Leader)
+        leader = state.leader if isinstance(state.role, Leader | Follower) else NO_BALLOT
+        standing = Standing(leading, leader, self._publisher.tip_slot)
+        is_detail = not self._tips.take(now_ms, standing, is_quiet=level >= QUIET_LEVEL)
+        commit_us = leadership.commit_figures_us if leadership is not None else (0, 0)
+        digest = self._report.digest(state, now_s, commit_us)
+        self._publisher.tip(
+            state.leader,
+            leading,
+            replace(digest, pause_ms=self._tips.pause_ms, is_detail=is_detail),
+            lambda bytes_max: self._roster.digest(now_ms, bytes_max, is_detail=is_detail),
+        )
 
     def note_differing(self, now_s: float) -> None:
         """Name the running listeners that differ from the voters in the status."""
@@ -396,7 +410,7 @@ class StreamScheduler:
 
     def role_changed(self) -> None:
         """Send the next tip early, so that listeners learn of the change soon."""
-        self._next_tip_s = min(self._next_tip_s, self._last_tip_s + CHANGE_TIP_MS / 1000)
+        self._tips.role_changed()
 
     def close(self) -> None:
         """Cancel the timer."""

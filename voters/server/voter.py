@@ -583,7 +583,7 @@ class Voter(OwnClients):
         if self._roles.changes:
             self._roles.flush(self.state)
             self._stream.role_changed()  # so that a tip goes out soon
-        self._stream.publish(self.state, self._leadership, now_s)
+        self._stream.publish(self.state, self._leadership, now_s, self.replica.level)
         if self._turns.report.begins(now_s):
             self._report_vitals(now_s)
 

@@ -6,6 +6,7 @@ import itertools
 import random
 from collections import Counter
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -206,6 +207,19 @@ def test_whatever_a_voter_answers_another_is_asked(answer: str) -> None:
         one.take(TimeIs(now))
         assert len(one.catchup) == len(asked) + 1, "asks again when it said it would"
         asked.append(one.catchup[-1].helper)
+
+
+def test_a_quiet_stream_may_be_silent_for_two_pauses_longer_but_not_after_a_slot():
+    one = Driven()
+    slow = msgspec.structs.replace(DIGEST, pause_ms=960)
+    for now_ms in (0, 960):
+        one.take(StreamIn(1, msgspec.structs.replace(tip(0), digest=slow), now_ms))
+    assert one.wake_ms == 960 + CONFIG.silence_ms + 2 * 960
+    one.take(StreamIn(1, run(1, 1), 1_000))
+    assert one.wake_ms == 1_000 + CONFIG.silence_ms
+    one.take(StreamIn(1, msgspec.structs.replace(tip(1), digest=slow), 1_500))
+    one.take(TimeIs(one.wake_ms))
+    assert one.catchup and one.state.pause_ms == 0
 
 
 def test_a_silent_stream_is_replaced_by_tcp() -> None:

@@ -24,6 +24,7 @@ from trex_paxos.core.stream.roster import (
     Reporter,
     Roster,
     helper_address,
+    helper_in,
     incoming,
     mean_interval_ms,
     outgoing,
@@ -31,7 +32,7 @@ from trex_paxos.core.stream.roster import (
     sane,
 )
 from trex_paxos.core.wire.frames import encode_body
-from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerReport
+from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerDigest, ListenerReport, ListenerSeen
 
 
 class Reports:
@@ -114,10 +115,44 @@ def test_a_lone_listener_is_heard_soon():
 
 def test_a_report_that_is_due_waits_on_when_many_more_are_known_by_then():
     reporter = Reporter(0)
-    assert not reporter.due(2_000, 1000, 0.5)
-    assert reporter.next_ms == 20_000
-    assert not reporter.due(19_999, 1, 0.0), "not looked at again before"
-    assert reporter.due(20_000, 1000, 0.5)
+    assert not reporter.due(2_000, 1000, 1.0)
+    assert reporter.next_ms == 30_000
+    assert not reporter.due(29_999, 1, 0.0), "not looked at again before"
+    assert reporter.due(30_000, 1000, 0.5)
+
+
+def test_among_few_listeners_each_wake_up_is_a_report():
+    reporter, chance = Reporter(0), random.Random(1)
+    assert reporter.due(3_000, 100, 0.5)
+    for _ in range(200):
+        assert reporter.due(reporter.next_ms, 100, chance.random())
+    assert 200 * 2_300 < reporter.next_ms - 3_000 < 200 * 2_600
+
+
+def test_details_take_their_own_turns_so_that_the_other_tips_still_cover_every_listener():
+    roster = Roster()
+    for number in range(12):
+        roster.heard(report(f"listener-{number:02}", number), 0)
+    names = set()
+    for _ in range(12):
+        names |= {row.report.name for row in roster.digest(0, 100).rows}
+        for _ in range(11):
+            assert len(roster.digest(0, 100, is_detail=True).rows) == 1
+    assert len(names) == 12
+
+
+def test_a_quiet_listener_learns_only_of_helpers_that_can_help():
+    able = replace(report("able", 100), helps="10.0.0.1:1", ready=True, behind_ms=0)
+    others = [
+        ListenerSeen(0, replace(able, instance=101, helps="")),
+        ListenerSeen(0, replace(able, instance=102, ready=False)),
+        ListenerSeen(0, replace(able, instance=103, behind_ms=5)),
+        ListenerSeen(4_000, replace(able, instance=104)),
+        ListenerSeen(0, replace(able, instance=105)),
+    ]
+    assert helper_in(ListenerDigest(rows=tuple(others)), own=105, turn=0) is None
+    digest = ListenerDigest(rows=(*others, ListenerSeen(0, able)))
+    assert {helper_in(digest, 105, turn) for turn in range(6)} == {able}
 
 
 def test_who_waits_hears_it_soon_and_all_together_keep_their_rate():
@@ -131,8 +166,8 @@ def test_who_waits_hears_it_soon_and_all_together_keep_their_rate():
     assert all(reporter.next_ms <= 100 + within_s * 1000 for reporter in reporters)
     reporter = Reporter(0)
     reporter.soon(100, 50, 0.5)
-    assert not reporter.due(599, 50, 0.0) and reporter.due(600, 50, 1.0)
-    assert not reporter.due(1_599, 50, 0.0) and reporter.due(1_600, 50, 0.0), "then as ever"
+    assert not reporter.due(599, 50, 0.0) and reporter.due(600, 50, 0.0)
+    assert not reporter.due(1_599, 50, 0.0) and reporter.due(1_600, 50, 1.0), "then as ever"
     reporter.soon(1_700, 50, 1.0)
     assert not reporter.due(2_600, 50, 0.5)
     assert reporter.next_ms == 2_700, "and not at 3,600"

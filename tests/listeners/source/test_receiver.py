@@ -232,7 +232,7 @@ async def test_each_bad_datagram_is_dropped_and_counted_by_reason(heard):
             *backbone.sealed(voter, b"\xc1"),
             *backbone.sealed(voter, b"\x91" * 1100),
             framed((1, 2, 3)),
-            framed(RepairRequest("x", 1, 1, 1)),
+            framed(StreamTip(BALLOT, True, 1, bytes(32), replace(DIGEST, is_detail=True))),
             changed(first=0),
             changed(first=-(2**60)),
             changed(values=()),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.simulator.crowd.network import HOP_MS, Meter, Port
+from trex_paxos.core.stream.tip_schedule import LEADER_TIP_MS, VOTER_TIP_MS
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES
 from trex_paxos.core.wire.frames import HEADER_BYTES, TAG_BYTES, decode_stream
@@ -21,12 +22,7 @@ from trex_paxos.voters.archive import server, stream_relay
 from trex_paxos.voters.archive.answers import SNAPSHOT_CHUNK_BYTES
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
 from trex_paxos.voters.net import frame_server
-from trex_paxos.voters.server.publisher import (
-    LEADER_TIP_MS,
-    PUMP_AGAIN_S,
-    VOTER_TIP_MS,
-    Publisher,
-)
+from trex_paxos.voters.server.publisher import PUMP_AGAIN_S, Publisher
 
 LEADER = 1
 SEALED_BYTES = HEADER_BYTES + TAG_BYTES

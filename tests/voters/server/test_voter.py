@@ -52,6 +52,7 @@ from trex_paxos.core.paxos.state import (
     Send,
 )
 from trex_paxos.core.sessions import LEADER
+from trex_paxos.core.stream import tip_schedule
 from trex_paxos.core.stream.roster import BEHIND_MS
 from trex_paxos.core.wire.frames import (
     Identity,
@@ -1244,26 +1245,29 @@ async def test_status_tells_what_the_voter_thinks(here):
 
 
 class Overheard:
-    """The stream as whoever joined the group hears it: the newest tip of each voter."""
+    """The stream as a monitor hears it: the newest tip of each voter."""
 
     def __init__(self, cluster):
         self.cluster = cluster
         self.tips = {}
         self.count = Counter()
-        self._sock = multicast_receiver(cluster.stream, cluster.stream.port, 1 << 20)
+        ports = cluster.stream.port, cluster.stream.repair_port
+        self._socks = [multicast_receiver(cluster.stream, port, 1 << 20) for port in ports]
         self._heard = asyncio.Event()
         self._opener = stream_opener(cluster)
 
     def __enter__(self):
-        asyncio.get_running_loop().add_reader(self._sock, self._read)
+        for sock in self._socks:
+            asyncio.get_running_loop().add_reader(sock, self._read, sock)
         return self
 
     def __exit__(self, *exc):
-        asyncio.get_running_loop().remove_reader(self._sock)
-        self._sock.close()
+        for sock in self._socks:
+            asyncio.get_running_loop().remove_reader(sock)
+            sock.close()
 
-    def _read(self):
-        held = self._opener.open(self._sock.recv(2048))
+    def _read(self, sock):
+        held = self._opener.open(sock.recv(2048))
         message = decode_stream(held.body)
         if isinstance(message, StreamTip):
             self.tips[held.sender] = message
@@ -1393,8 +1397,8 @@ async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_
 
 async def test_a_changed_role_is_told_at_once_and_seldom(here, monkeypatch):
     """All other tips are put off for ever: what is heard is told because of the change."""
-    monkeypatch.setattr(publisher, "VOTER_TIP_MS", 10**9)
-    monkeypatch.setattr(publisher, "LEADER_TIP_MS", 10**9)
+    monkeypatch.setattr(tip_schedule, "VOTER_TIP_MS", 10**9)
+    monkeypatch.setattr(tip_schedule, "LEADER_TIP_MS", 10**9)
     monkeypatch.setattr(publisher, "QUIET_TICKS", 10**9)
     with Overheard(here.cluster) as stream:
         await here.start()

@@ -14,12 +14,19 @@ class Waker:
         self.woken = False
         """Whether the next wait ends at once."""
         self._waiter: asyncio.Future[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
 
     def wake(self) -> None:
         """End the current or the next :meth:`wait`."""
         self.woken = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+
+    def postpone(self, until_s: float) -> None:
+        """Replace the deadline of the current :meth:`wait`, if it has one."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = self._loop.call_at(until_s, self.wake)
 
     async def wait(self, until_s: float | None, *, is_ready: bool = False) -> None:
         """Wait for :meth:`wake`, or until ``until_s`` on the loop's clock. If already woken or
@@ -28,11 +35,12 @@ class Waker:
             await asyncio.sleep(0)
         else:
             self._waiter = self._loop.create_future()
-            timer = None if until_s is None else self._loop.call_at(until_s, self.wake)
+            self._timer = None if until_s is None else self._loop.call_at(until_s, self.wake)
             try:
                 await self._waiter
             finally:
                 self._waiter = None
-                if timer is not None:
-                    timer.cancel()
+                if self._timer is not None:
+                    self._timer.cancel()
+                    self._timer = None
         self.woken = False

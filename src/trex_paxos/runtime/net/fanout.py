@@ -2,7 +2,8 @@
 
 A follower connects to a catch-up port and sends :class:`Follow`. From then on it receives the same
 sealed datagrams that voters multicast, and sends its datagrams for voters over the same connection.
-Nodes on the way need not open the datagrams, and need not be trusted.
+Nodes on the way need not open the datagrams, and need not be trusted. A follower may say that it is
+*quiet*, and then gets no :class:`Detail`.
 
 :class:`Fanout` is the server side, used by archives and relaying listeners. :func:`open_feed` and
 :class:`FollowerFeed` are the follower's side. A subscription is a lease: it expires when the
@@ -19,6 +20,7 @@ import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Final
 
 from trex_paxos.core.cluster import ConfigError
@@ -53,6 +55,9 @@ FOLLOW_LEASE_S: Final = 10.0
 """Seconds without a complete message after which a follower's subscription expires."""
 SILENCE_S: Final = 3.0
 """Seconds without a datagram after which a feed counts as broken. Each voter sends every second."""
+IDLE_S: Final = 1.25
+"""A quiet follower that got nothing for this many seconds gets a detail after all. So its feed
+stays alive while only the leader's datagrams are missing."""
 FOLLOWER_BYTES_MAX: Final = 1 << 18
 """Maximum bytes buffered for one follower; further datagrams for it are dropped."""
 STUCK_S: Final = 10.0
@@ -78,6 +83,12 @@ assert CARRIED_MAX * (RECEIVED_BYTES_MAX + 16) < _BODY_BYTES_MAX, "a Carried fit
 assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives renews in time"
 
 
+class Detail(bytes):
+    """A voter's datagram, or its body, that only monitors need (``core.stream.tip_schedule``)."""
+
+    __slots__ = ()
+
+
 class AskedOtherError(ConnectionError, BaseTrexError):
     """The node accepts no more followers, or none at the moment. ``addresses`` ("host:port") are
     listeners to try instead."""
@@ -87,10 +98,16 @@ class AskedOtherError(ConnectionError, BaseTrexError):
         self.addresses: Final = answer.addresses
 
 
-def _carried(identity: Identity, datagrams: Sequence[bytes]) -> Iterator[bytes]:
+def _carried(
+    identity: Identity,
+    datagrams: Sequence[bytes],
+    *,
+    are_details: bool = False,
+    is_quiet: bool = False,
+) -> Iterator[bytes]:
     """Frames that hold ``datagrams``; if there are none, one empty frame that renews the lease."""
     for at in range(0, max(1, len(datagrams)), CARRIED_MAX):
-        some = Carried(tuple(datagrams[at : at + CARRIED_MAX]))
+        some = Carried(tuple(map(bytes, datagrams[at : at + CARRIED_MAX])), are_details, is_quiet)
         yield frame(identity, Channel.CATCHUP, encode_body(some))
 
 
@@ -115,6 +132,9 @@ class _Follower:
     def __init__(self, transport: asyncio.WriteTransport, follow: Follow, now_s: float) -> None:
         self.follow = follow
         self.helps = follow.helps if helper_address(follow.helps) else ""
+        self.is_quiet = False
+        """Whether the follower has asked for no details."""
+        self.written_s = now_s
         self._transport = transport
         self._stuck_s: float | None = None
         """Since when its buffer has been full."""
@@ -125,7 +145,7 @@ class _Follower:
         if self._transport.is_closing():
             return ""
         if self._transport.get_write_buffer_size() + len(data) <= FOLLOWER_BYTES_MAX:
-            self._stuck_s = None
+            self._stuck_s, self.written_s = None, now_s
             self._transport.write(data)
             return ""
         if self._stuck_s is None:
@@ -146,7 +166,7 @@ class Fanout:
     ``path()`` returns the route by which this node gets the stream; while that is None, followers
     are refused. ``up`` receives the followers' datagrams for voters, and whether the sender is an
     archive. ``others()`` returns listeners that relay, for :func:`referral`. ``changed`` is called
-    when a follower has joined or left.
+    when a follower has joined or left, or has changed whether it is quiet.
     """
 
     def __init__(
@@ -179,6 +199,11 @@ class Fanout:
     def archives(self) -> int:
         """The number of archives that follow this node."""
         return self._count_of(own=True)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no follower wants details."""
+        return all(each.is_quiet for each in self._followers)
 
     def relays(self) -> tuple[str, ...]:
         """Addresses of listeners to suggest to a refused follower."""
@@ -247,6 +272,9 @@ class Fanout:
                         return
                     now_s = self._loop.time()
                     lease.reschedule(now_s + FOLLOW_LEASE_S)
+                    if message.is_quiet != follower.is_quiet:
+                        follower.is_quiet = message.is_quiet
+                        self._notify()
                     sent = message.datagrams
                     wanted = max(1, len(sent))
                     taken = follower.up.take(wanted, now_s)
@@ -260,9 +288,20 @@ class Fanout:
         """Send ``datagrams`` to all followers without waiting. Archives get them only if they are
         this node's ``own``."""
         to = [each for each in self._followers if own or not each.follow.own]
-        if to and datagrams:
-            for data in _carried(self._identity, datagrams):
-                self._write(to, data)
+        if not to:
+            return
+        for kind, same in groupby(datagrams, type):
+            if kind is Detail:
+                self._carry_details(to, list(same))
+            else:
+                for data in _carried(self._identity, list(same)):
+                    self._write(to, data)
+
+    def _carry_details(self, to: Sequence[_Follower], details: Sequence[bytes]) -> None:
+        idle_since_s = self._loop.time() - IDLE_S
+        wanting = [each for each in to if not each.is_quiet or each.written_s < idle_since_s]
+        for data in _carried(self._identity, details, are_details=True) if wanting else ():
+            self._write(wanting, data)
 
     def moved(self) -> None:
         """Send the changed ``path()`` to all followers, or dismiss them if it is None."""
@@ -303,6 +342,7 @@ class FollowerFeed:
         self._buffer = FrameBuffer(identity.cluster_id, Channel.CATCHUP, _BODY_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
         self._sent_s = self._loop.time()
+        self._is_quiet = False
         self._first: tuple[bytes, ...] = ()
         """Datagrams that arrived together with the first answer."""
 
@@ -345,8 +385,8 @@ class FollowerFeed:
         try:
             for whole in self._buffer.feed(data):
                 match decode_catchup(whole.body):
-                    case Carried(datagrams=datagrams):
-                        found += datagrams
+                    case Carried(datagrams=datagrams, are_details=are_details):
+                        found += map(Detail, datagrams) if are_details else datagrams
                     case FollowAccepted(path=path):
                         self.path = path
                     case AskOther() as answer:
@@ -359,12 +399,18 @@ class FollowerFeed:
             ) from error
         return tuple(found)
 
+    def set_quiet(self, is_quiet: bool) -> None:
+        """Tell the other end whether to leave out details. A new feed gets them."""
+        if is_quiet != self._is_quiet:
+            self._is_quiet = is_quiet
+            self.send(())
+
     def send(self, datagrams: Sequence[bytes]) -> None:
         """Send datagrams towards the voters. Never waits: if the buffer is full, they are
         dropped."""
         self._sent_s = self._loop.time()
         transport = self._writer.transport
-        for data in _carried(self._identity, datagrams):
+        for data in _carried(self._identity, datagrams, is_quiet=self._is_quiet):
             full = transport.get_write_buffer_size() + len(data) > FOLLOWER_BYTES_MAX
             if not full and not transport.is_closing():
                 transport.write(data)

@@ -9,10 +9,59 @@ PROOF = "trex_core/stream/proof.py"
 READ_BATCHING = "trex_core/stream/read_batching.py"
 REPAIR_CACHE = "trex_core/stream/repair_cache.py"
 ROSTER = "trex_core/stream/roster.py"
+TIP_SCHEDULE = "trex_core/stream/tip_schedule.py"
 TURNS = "trex_core/stream/turns.py"
 TOKEN_BUCKET = "trex_core/stream/token_bucket.py"
 
 MUTANTS = (
+    one(
+        "tips-never-speed-up",
+        "after a commit, tips come as often as ever",
+        TIP_SCHEDULE,
+        "            self.pause_ms = interval_ms\n",
+        "            self.pause_ms = self.pause_ms or interval_ms\n",
+        "simulation/test_quiet_stream.py::test_a_loss_at_the_end_of_a_burst_is_repaired_as_soon_as_ever",
+    ),
+    one(
+        "tips-never-slow-down",
+        "at rest a listener gets about one tip a second",
+        TIP_SCHEDULE,
+        "min(2 * self.pause_ms, longest_ms)",
+        "min(self.pause_ms, longest_ms)",
+        "simulation/test_quiet_stream.py::test_a_listener_at_rest_gets_about_one_tip_a_second",
+    ),
+    one(
+        "news-is-a-detail",
+        "all listeners hear of a new slot, role or ballot in the next tip",
+        TIP_SCHEDULE,
+        "if standing != self._told or",
+        "if self._told is None or",
+        "core/stream/test_tip_schedule.py::test_news_is_in_the_next_tip_for_all_and_the_pause_begins_again",
+    ),
+    one(
+        "quiet-below-its-level",
+        "older listeners get every tip",
+        TIP_SCHEDULE,
+        "        if not is_quiet:\n",
+        "        if False:\n",
+        "core/stream/test_tip_schedule.py::test_below_the_level_each_tip_is_for_all_and_names_no_pause",
+    ),
+    one(
+        "a-pause-is-silence",
+        "one lost tip of a quiet stream sends no listener to the voters",
+        LEARNER,
+        " + 2 * self.state.pause_ms",
+        "",
+        "simulation/test_quiet_stream.py::test_one_lost_tip_at_rest_is_no_silence",
+    ),
+    one(
+        "silence-stays-quiet",
+        "a listener that is cut off asks the voters each second",
+        LEARNER,
+        "        if state.pause_ms and self.is_silent():\n",
+        "        if False:\n",
+        "simulation/test_quiet_stream.py::test_silence_is_noticed_within_three_pauses_and_the_voters_are_then_asked_each_second",
+    ),
     one(
         "run-of-another-chain",
         "what is delivered continues the chain",
@@ -65,16 +114,16 @@ MUTANTS = (
         "silence-is-patience",
         "a silent stream is replaced by TCP",
         LEARNER,
-        "self.silent_for() >= self.config.silence_ms\n                or ",
-        "",
+        "if self.is_silent() or self.far_behind()",
+        "if self.far_behind()",
         "core/stream/test_learner.py::test_a_silent_stream_is_replaced_by_tcp",
     ),
     one(
         "far-behind-repairs-datagram-by-datagram",
         "who is far behind catches up over TCP",
         LEARNER,
-        "                or self.far_behind()\n",
-        "",
+        " or self.far_behind() or",
+        " or",
         "core/stream/test_learner.py::test_far_behind_or_cold_goes_to_tcp_in_chunks_and_back_to_the_stream",
     ),
     one(

@@ -1,0 +1,80 @@
+"""When a voter sends a tip, the heartbeat of the stream, and who receives that tip.
+
+Each voter sends tips at a constant rate, by which a dashboard sees an election or a dead voter.
+Other listeners need a tip only to notice a lost datagram, or that the stream has ended. So from
+QUIET_LEVEL on, most tips of a cluster at rest are *details*, which only *monitors* receive.
+
+The tips for all listeners follow the variable heartbeat of PGM (RFC 3208). After a change they come
+at the constant rate. Then the pause between them doubles, up to a limit.
+
+Pure: the caller passes the time, in milliseconds of any monotonic clock.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
+
+LEADER_TIP_MS: Final = 80
+"""Interval between the leader's tips, in milliseconds (guaranteed: 100)."""
+VOTER_TIP_MS: Final = 900
+"""Interval between the tips of any other voter (guaranteed: 1000)."""
+CHANGE_TIP_MS: Final = 100
+"""A voter whose role has changed sends a tip at once, but no sooner than this after its last."""
+LEADER_PAUSE_MS_MAX: Final = 960
+"""The longest pause between two tips that the leader sends to all listeners."""
+FOLLOWER_PAUSE_MS_MAX: Final = 16 * VOTER_TIP_MS
+"""The longest pause between two tips that a follower sends to all listeners."""
+
+
+class Standing(NamedTuple):
+    """What all listeners must learn of a voter as soon as it changes. ``leader`` is the ballot
+    under which the voter leads or follows; NO_BALLOT during an election."""
+
+    is_leading: bool
+    leader: Ballot
+    slot: int
+
+
+class TipSchedule:
+    """The schedule of one voter's tips. Call :meth:`take` for each tip."""
+
+    def __init__(self) -> None:
+        self.due_ms = 0
+        """When the next tip is due."""
+        self.pause_ms = 0
+        """The current pause between two tips for all listeners; 0 while the stream is not quiet."""
+        self._last_ms = 0
+        self._for_all_ms = 0
+        """When the next tip for all listeners is due."""
+        self._told: Standing | None = None
+        """The standing in the last tip for all listeners."""
+
+    def role_changed(self) -> None:
+        """Make the next tip due early."""
+        self.due_ms = min(self.due_ms, self._last_ms + CHANGE_TIP_MS)
+
+    def hurry(self) -> None:
+        """Make a tip for all listeners due now, and begin again with the shortest pause."""
+        self.due_ms, self._told = 0, None
+
+    def take(self, now_ms: int, standing: Standing, *, is_quiet: bool) -> bool:
+        """Record a tip that is sent now. Returns True if the tip is for all listeners, and False if
+        it is a detail. ``is_quiet`` says whether the cluster has reached QUIET_LEVEL."""
+        interval_ms = LEADER_TIP_MS if standing.is_leading else VOTER_TIP_MS
+        self._last_ms, self.due_ms = now_ms, now_ms + interval_ms
+        if not is_quiet:
+            self.pause_ms, self._told = 0, None
+            return True
+        # Without a leader, only the other voters show that the stream still arrives.
+        if standing != self._told or standing.leader == NO_BALLOT:
+            self.pause_ms = interval_ms
+        elif now_ms >= self._for_all_ms:
+            longest_ms = LEADER_PAUSE_MS_MAX if standing.is_leading else FOLLOWER_PAUSE_MS_MAX
+            self.pause_ms = min(2 * self.pause_ms, longest_ms)
+        else:
+            self.due_ms = min(self.due_ms, self._for_all_ms)
+            return False
+        self._told, self._for_all_ms = standing, now_ms + self.pause_ms
+        return True
