@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import errno
 import os
-import queue
 import secrets
 import threading
 import time
@@ -52,6 +51,7 @@ from trex_paxos.core.wire.frames import (
     Identity,
 )
 from trex_paxos.core.wire.messages import NO_BALLOT
+from trex_paxos.runtime.aio.green_threads import SimpleQueue
 from trex_paxos.runtime.portable import Wakeup
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 from trex_paxos.voters.storage.segments import (
@@ -242,7 +242,7 @@ class Journal:
         self._handed = 0
         self._done = 0
         self._failure: JournalFailedError | None = None
-        self._jobs: queue.SimpleQueue[_SyncJob | None] = queue.SimpleQueue()
+        self._jobs: SimpleQueue[_SyncJob | None] = SimpleQueue()
         self._sync_us: deque[tuple[float, int]] = deque(maxlen=SYNC_SAMPLES)
         """When each of the newest syncs ended, and how long it took."""
         self._quick_syncs_needed = QUICK_SYNCS
@@ -255,7 +255,7 @@ class Journal:
         self._kept: tuple[_Kept, ...] = ()
         self._next_fd = -1
         self._next_error: OSError | None = None
-        self._chores: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._chores: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._threads: list[threading.Thread] = []
 
     @classmethod

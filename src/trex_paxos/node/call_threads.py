@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
+from queue import Empty
 from typing import Final, TypeAlias
+
+from trex_paxos.runtime.aio.green_threads import SimpleQueue
 
 IDLE_S: Final = 5.0
 """A thread ends after this many seconds without a call."""

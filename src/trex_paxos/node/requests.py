@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
+from queue import Empty
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import anyio
@@ -31,6 +31,7 @@ from trex_paxos.core.node.writing import Write
 from trex_paxos.node.call_threads import CallThreads
 from trex_paxos.node.peers import MisuseError, Peer, answer_of, peer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NotAcknowledged, NotCurrent, RingPosition
+from trex_paxos.runtime.aio.green_threads import SimpleQueue
 from trex_paxos.voters.client.failure_note import error_text
 
 CALL_S: Final = 30.0

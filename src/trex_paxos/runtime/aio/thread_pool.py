@@ -13,11 +13,11 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from queue import SimpleQueue
 from typing import Final, Generic, TypeVar, TypeVarTuple, cast
 
 import anyio
 
+from trex_paxos.runtime.aio.green_threads import SimpleQueue
 from trex_paxos.runtime.portable import IS_LINUX
 
 TELL_ATTEMPTS: Final = 400

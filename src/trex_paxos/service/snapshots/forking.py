@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import posix
 import sys
 from collections import deque
 from collections.abc import Iterator
@@ -30,13 +31,13 @@ class _MemoryCounts(ctypes.Structure):
 
 
 def fork() -> int:
-    """As ``os.fork``."""
+    """As ``os.fork``, which gevent replaces with one that works only in the main thread."""
     if _GRPC not in sys.modules:
-        return os.fork()
+        return posix.fork()
     library = ctypes.PyDLL(None, use_errno=True)  # its calls keep the GIL
     bare_fork = getattr(library, "_Fork", None)  # glibc has it since 2.34
     if bare_fork is None:
-        return os.fork()
+        return posix.fork()
     pid = _fork_by(bare_fork)
     if pid == 0:
         _take_locks_of_malloc()

@@ -14,6 +14,7 @@ import fcntl
 import gc
 import os
 import pickle
+import posix  # gevent replaces os.waitpid
 import re
 import resource
 import select
@@ -216,7 +217,7 @@ class Child(Channel):
 
 def _is_running(pid: int) -> bool:
     try:
-        return os.waitpid(pid, os.WNOHANG) == (0, 0)
+        return posix.waitpid(pid, os.WNOHANG) == (0, 0)
     except ChildProcessError:  # the program reaps all children, or ignores SIGCHLD
         return False
 
@@ -228,7 +229,7 @@ def _end(end: socket.socket, descriptors: list[int], pids: list[int], parent: in
     for pid in filter(_is_running, pids if os.getpid() == parent else ()):
         with suppress(ProcessLookupError, ChildProcessError):
             os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
+            posix.waitpid(pid, 0)
 
 
 def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, lifeline: int) -> int:
