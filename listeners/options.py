@@ -14,6 +14,8 @@ from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.messages import ListenerReport, StreamTip
 from trex_paxos.listeners.changes import CHANGES_BYTES_MAX, CHANGES_KEPT_MAX
 
+HISTORY_BYTES: Final = 2 << 30
+"""How much history a new store keeps by default, in bytes."""
 HISTORY_BYTES_MIN: Final = 1 << 20
 MEMORY_BYTES_MIN: Final = 64 << 20
 """The least that ``history`` and ``memory`` can be, as sizes."""
@@ -66,7 +68,8 @@ class ListenerOptions(msgspec.Struct, frozen=True):
     - Without ``reports``, it sends no reports, so voters and other listeners do not know it. This
       is for a process that runs beside a listener that does report.
     - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", an approximate
-      number of the newest slots, or a size on the disk such as "2GiB".
+      number of the newest slots, or a size on the disk such as "2GiB". With "auto" it is 2 GiB.
+      But a store that may have been meant to keep more, as one of 0.4.0, keeps all and warns.
     - ``memory`` limits DuckDB's memory for the store and its queries: a size such as "1GiB", or a
       number of bytes. With "auto" it is 256 MiB, and more while the state or a transaction is
       large.
@@ -78,7 +81,7 @@ class ListenerOptions(msgspec.Struct, frozen=True):
     learner: LearnerConfig = LearnerConfig("", ())
     helps: bool = True
     reports: bool = True
-    history: int | str = "all"
+    history: int | str = "auto"
     memory: int | str = "auto"
     stores: bool = True
 
@@ -87,11 +90,13 @@ DEFAULT_OPTIONS: Final = ListenerOptions()
 
 
 class StoreLimits(NamedTuple):
-    """``history`` and ``memory`` as ``Store.open`` takes them. None: the user has set no limit."""
+    """``history`` and ``memory`` as ``Store.open`` takes them. None: the user has set no limit.
+    ``is_default`` says that the user has not even asked for all history."""
 
     history_slots: int | None
     history_bytes: int | None
     memory_bytes: int | None
+    is_default: bool = False
 
 
 def store_limits(options: ListenerOptions) -> StoreLimits:
@@ -101,7 +106,7 @@ def store_limits(options: ListenerOptions) -> StoreLimits:
         slots = 0
     elif history.isdecimal():
         slots = int(history)
-    elif history != "all":
+    elif history not in ("all", "auto"):
         history_bytes = _size_bytes(history)
         if history_bytes < HISTORY_BYTES_MIN:
             raise ConfigError(
@@ -116,7 +121,7 @@ def store_limits(options: ListenerOptions) -> StoreLimits:
                 f'memory is "auto" or a size of at least {MEMORY_BYTES_MIN >> 20}MiB such as 1GiB, '
                 f"not {options.memory!r}"
             )
-    return StoreLimits(slots, history_bytes, memory_bytes)
+    return StoreLimits(slots, history_bytes, memory_bytes, is_default=history == "auto")
 
 
 def _size_bytes(text: str) -> int:

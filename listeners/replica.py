@@ -887,6 +887,8 @@ async def open_listener_replica(
                     memory_bytes=limits.memory_bytes,
                     fills=isinstance(network, Remembering),
                     replaces_damaged=True,
+                    is_default=limits.is_default,
+                    journal=cluster.journal,
                 ),
                 directory / STORE_FILE,
                 cluster.cluster_id_bytes,

@@ -644,8 +644,9 @@ BACK_UP_FIRST: Final = (
     "backup of each."
 )
 FREE_SPACE: Final = (
-    "Free some space on that disk, but delete no file of TRex. What runs there then continues by "
-    "itself."
+    "Free some space on that disk, but delete no file of a voter. If a listener keeps its "
+    "store.duckdb there, restart that listener with a lower --history. What runs there then "
+    "continues by itself."
 )
 RENEW: Final = (
     "Renew it with `trex cert renew` and copy its folder to that machine. A running process reads "

@@ -53,7 +53,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: {cpu: 100m, memory: 256Mi}
+            requests: {cpu: 100m, memory: 512Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trex}
             - {name: tmp, mountPath: /tmp}
@@ -62,7 +62,7 @@ spec:
             - {name: listener, mountPath: /etc/trex/credentials/listener}
             - {name: etcd, mountPath: /etc/trex/credentials/etcd}
       volumes:
-        # What a listener stores can be deleted: it fetches all of it again.
+        # What a listener stores can be deleted: it fetches the state again, but only the newest history.
         - name: data
           emptyDir: {}
         - name: tmp

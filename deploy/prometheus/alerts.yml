@@ -168,6 +168,14 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} is behind or cannot store
           description: 'Its `/readyz` says why.'
+      - alert: TrexListenerDiskLow
+        expr: trex_store_free_bytes - trex_store_reserve_bytes < 0.15 * trex_store_size_bytes + 128 * 2^20
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of listener {{ $labels.instance }} is nearly full
+          description: Its store.duckdb will drop old history or stop storing, to leave a voter its space. Free some space, or restart the listener with a lower `--history`.
       - alert: TrexListenerDiffers
         expr: max by (listener) (trex_listener_diverged_slot) > 0
         labels:

@@ -406,3 +406,28 @@ tests:
             exp_annotations:
               summary: A function of group hangs does not stop
               description: Its partition cannot move. `trex doctor` names the worker, and the command that ends its hold.
+  - name: the disk of a store fills up
+    interval: 1m
+    input_series:
+      - series: trex_store_free_bytes{job="trex-listeners", instance="full"}
+        values: 1400000000x20
+      - series: trex_store_free_bytes{job="trex-listeners", instance="roomy"}
+        values: 9000000000x20
+      - series: trex_store_reserve_bytes{job="trex-listeners", instance="full"}
+        values: 1200000000x20
+      - series: trex_store_reserve_bytes{job="trex-listeners", instance="roomy"}
+        values: 1200000000x20
+      - series: trex_store_size_bytes{job="trex-listeners", instance="full"}
+        values: 2000000000x20
+      - series: trex_store_size_bytes{job="trex-listeners", instance="roomy"}
+        values: 2000000000x20
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: TrexListenerDiskLow
+      - eval_time: 11m
+        alertname: TrexListenerDiskLow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-listeners, instance: full}
+            exp_annotations:
+              summary: The disk of listener full is nearly full
+              description: Its store.duckdb will drop old history or stop storing, to leave a voter its space. Free some space, or restart the listener with a lower `--history`.

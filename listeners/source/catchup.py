@@ -14,6 +14,7 @@ import random
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -100,7 +101,7 @@ def values_good(values: tuple[bytes, ...]) -> bool:
 
 class _Download:
     """A partly downloaded snapshot: its bytes and their digest. The bytes are in an unnamed file
-    in ``directory``, or without one in memory: there may be no folder to write to."""
+    in ``directory``. They are in memory if there is no directory, or if its disk refuses them."""
 
     def __init__(self, offer: SnapshotOffer, directory: Path | None) -> None:
         self.offer = offer
@@ -108,10 +109,18 @@ class _Download:
         self.digest = hashlib.blake2b(digest_size=32)
         self.file: IO[bytes] = io.BytesIO()
         if directory is not None:
-            self.file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - kept open
+            with suppress(OSError):
+                self.file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115
 
     def add(self, data: bytes) -> None:
-        self.file.write(data)
+        written = 0
+        with suppress(OSError):
+            written = self.file.write(data)
+        if written < len(data):
+            earlier = self.read()[: self.offset]
+            self.file.close()
+            self.file = io.BytesIO()
+            self.file.writelines((earlier, data))
         self.digest.update(data)
         self.offset += len(data)
 

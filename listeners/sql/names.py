@@ -20,9 +20,10 @@ SCHEMAS: Final = _names("store system main internal information_schema pg_catalo
 
 TABLES: Final = _names("""
     ballots commits config elections history leased leases listener locks members ring voters
-    partitions
+    history_gaps partitions
     ring_health ring_members ring_nodes ring_plans ring_ranges ring_shares ring_zone_loss rings
-    claims cursor filling identity named_ranges ring_copies sessions
+    bridges claims cursor earlier_history filling identity named_ranges retention ring_copies
+    sessions
     commits_before_6 history_before_6
 
     character_sets check_constraints columns constraint_column_usage constraint_table_usage

@@ -100,7 +100,7 @@ _log: Final = logging.getLogger("trex.listener")
 FILLING_FORMAT: Final = 1 << 16
 """The format number of a store is at least this while ``commits`` and ``history`` are being
 filled."""
-_FILLED_LATER: Final = frozenset(("commits", "history"))
+_FILLED_LATER: Final = frozenset(("commits", "history", "earlier_history"))
 
 
 # --- errors ---------------------------------------------------------------------------------

@@ -40,6 +40,7 @@ from trex_paxos.listeners.sql.queries import (
     SqlUnavailableError,
     _log,
 )
+from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
@@ -198,7 +199,7 @@ async def serve_sql(
                     if not started:
                         started = True
                         task_status.started(path)
-                await anyio.sleep(SOCKET_AGAIN_S)
+                await sleep_about(SOCKET_AGAIN_S)
         finally:
             remove_own(path, mine)
             encoders.close()

@@ -8,7 +8,8 @@ query waits for the missing slots. The archives also serve it with the lowest pr
 
 The state that it has reached is saved periodically in HISTORY_FILE. A restart continues from there,
 or from the beginning of the log if the file is lost. If the log no longer reaches back far enough,
-history begins at the voters' oldest snapshot.
+history goes on at the voters' oldest snapshot: the slots before it cannot be replayed without the
+state that they changed.
 """
 
 from __future__ import annotations
@@ -30,9 +31,11 @@ from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
+from trex_paxos.listeners.changes import difference
 from trex_paxos.listeners.machines import metadata_in
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.network import Archives, Newest
+from trex_paxos.listeners.store.history import Bridge
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
@@ -138,9 +141,11 @@ class Backfill:
         past = await self._nearer(past)
         begin = past.slot + 1
         since, slots, size_bytes = past, list[AppliedSlot](), 0
+        last_filled, bridge = past, None
         while self._writer.filled is not None:
             answer = await self._ask(past.slot + 1)
             if isinstance(answer, Stored):
+                bridge = await self._thread.run(_bridge, last_filled, answer)
                 past = since = answer
                 begin, slots, size_bytes = past.slot + 1, [], 0
                 if begin > (self._writer.filled or 0) + 1:
@@ -156,7 +161,8 @@ class Backfill:
                 continue
             if not await self._writer.fitted():
                 break
-            await self._writer.fill(begin, since, slots)
+            await self._writer.fill(begin, since, slots, bridge)
+            last_filled, bridge = past, None
             # While a query waits, the next slots are fetched and applied as these are stored,
             # unless these may be the last that are missing.
             if not self._writer.hurried or past.slot >= self._writer.jumped_to:
@@ -271,6 +277,13 @@ class Backfill:
     def _forget(self) -> None:
         with suppress(OSError):  # then the next start finds it unusable
             self._file.unlink(missing_ok=True)
+
+
+def _bridge(before: Stored, after: Stored) -> Bridge | None:
+    """The changes across the gap between two states; None if history has nothing before it."""
+    if not before.slot:
+        return None
+    return Bridge(before.slot, difference(before.metadata, after.metadata))
 
 
 def _stored_in(data: bytes, machine: str) -> Stored:

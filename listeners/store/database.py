@@ -10,16 +10,18 @@ The store guarantees:
 3. A restart needs no other node: :meth:`Store.load` returns the state at the stored slot.
 4. A jump by snapshot (:meth:`Store.reset`) is one transaction too. ``commits`` and ``history`` then
    lack the skipped slots. ``backfill`` adds them in order (:meth:`Store.fill`), and later slots are
-   not added before that. So the two tables never have a hole. Without a backfill, or if the log no
-   longer reaches back, they restart after the gap, at ``listener.history_from_slot``. Only
-   ``voters`` keeps its rows; it may lack the voters of the gap.
+   not added before that. So the two tables have no hole from ``listener.history_from_slot`` on.
+   Without a backfill, or if the log no longer reaches back, they keep their rows and go on after a
+   recorded gap (``history``). ``voters`` may lack the voters of the gap.
 5. A disk that is full, read-only or unavailable stops nothing: the listener continues in memory,
    queries read what was stored, and ``writer`` resumes when the disk accepts data.
 6. A running listener's store is only a copy. If it is damaged, ``file`` sets it aside.
+7. Rows of history are deleted only by their limit, or to leave a voter its space (``space``).
 """
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -31,6 +33,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.chain import genesis_of
+from trex_paxos.core.cluster import JournalConfig
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata.commands import row_bytes
@@ -39,6 +42,7 @@ from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Kind, Seat, encode_value
 from trex_paxos.listeners.machines import is_more_than_metadata
+from trex_paxos.listeners.options import HISTORY_BYTES
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
 from trex_paxos.listeners.store.budget import RANGE_BYTES, state_bytes
 from trex_paxos.listeners.store.file import (
@@ -55,6 +59,14 @@ from trex_paxos.listeners.store.file import (
     level_steps,
     translating_errors,
     voters_changed,
+)
+from trex_paxos.listeners.store.history import (
+    Bridge,
+    Held,
+    forget,
+    leave_gap,
+    read_held,
+    stale_gaps,
 )
 from trex_paxos.listeners.store.load import Stored, load_cursor, load_state, load_voter_ids
 from trex_paxos.listeners.store.plans import PlanRows, concerns_plans
@@ -77,6 +89,7 @@ from trex_paxos.listeners.store.schema import (
     SET_FILLED,
     SET_FORMAT,
     SET_GENESIS,
+    SET_HAS_DEFAULT,
     SET_HISTORY,
     SET_MACHINE,
     STATE_TABLES,
@@ -87,20 +100,18 @@ from trex_paxos.listeners.store.schema import (
     Statements,
     config_table,
     deletes,
-    forgotten,
     inserts,
     is_leased,
     leases_table,
-    log_tables,
     logged,
     members_table,
-    oldest_that_fits,
     row_json,
     session_json,
     state_after,
-    state_on_disk,
     voter_json,
 )
+from trex_paxos.listeners.store.space import Disk, Space, state_on_disk_bytes
+from trex_paxos.runtime.logs import log_event
 
 MEMORY_ATTEMPTS: Final = 4
 """Number of attempts at a transaction that runs out of memory. User queries are interrupted between
@@ -113,14 +124,13 @@ RECENT_BYTES_MAX: Final = 8 << 20
 SURPLUS_SLOTS: Final = 1024
 """If history is limited to a number of slots, the oldest rows are removed once the surplus is an
 eighth of that number, and at least this many slots."""
-MEASURE_BYTES_MIN: Final = 1 << 20
-"""If history is limited to a size, it is measured whenever a thirty-second of that size has been
-written, and at least this many bytes."""
 GARBAGE_RATIO: Final = 4
 """The state is written afresh once its deleted rows are this many times its size. A deleted row
 stays in the file until all rows of its row group are deleted."""
 GARBAGE_BYTES_MIN: Final = 16 << 20
 """Fewer bytes of deleted rows are never worth that."""
+
+_log = logging.getLogger("trex.listener")
 
 
 class StoreBatch(msgspec.Struct, frozen=True):
@@ -154,6 +164,8 @@ class Store:
         history_bytes: int | None,
         *,
         fills: bool,
+        is_default: bool = False,
+        journal: JournalConfig | None = None,
     ) -> None:
         self.path: Final = file.path
         self.relieve: Callable[[], None] = lambda: None
@@ -165,15 +177,18 @@ class Store:
         self._chain = b""
         self._history_slots: Final = history_slots
         self._history_bytes: Final = history_bytes
-        self._measure_at_bytes = 0
-        """The file's ``written_bytes`` at which history is measured next."""
+        self._is_default: Final = is_default
+        self._has_default: bool | None = None
+        """As in ``internal.retention``; None if the file lacks that table."""
+        self._space: Final = Space(file, journal)
         self._garbage_bytes = 0
         """About the size of the rows deleted from the state since it was written whole."""
         self.keeps_history: Final = history_slots != 0
         """Whether any rows of ``commits`` and ``history`` are wanted."""
         self.fills: Final = fills and self.keeps_history
         """Whether a backfill calls :meth:`fill`."""
-        self._history_from_slot = 1
+        self.held = Held()
+        """Which slots ``commits`` and ``history`` hold."""
         self._filled: int | None = None
         self.begun = False
         """While slots are missing: whether :attr:`history_from_slot` is final."""
@@ -212,6 +227,8 @@ class Store:
         history_bytes: int | None = None,
         fills: bool = False,
         replaces_damaged: bool = False,
+        is_default: bool = False,
+        journal: JournalConfig | None = None,
     ) -> Store:
         """Open or create the store at ``path``, for listener ``name`` of the cluster
         ``cluster_id``.
@@ -223,6 +240,10 @@ class Store:
         of the file (None: no limit). ``fills`` means that a backfill calls :meth:`fill` for the
         slots that a jump skips. With ``replaces_damaged``, a damaged file is set aside and is no
         error. That is wrong if no cluster is left to fill a new one.
+
+        ``is_default`` says that the user has set no limit on history. The store then keeps
+        HISTORY_BYTES, unless it may have been meant to keep more. ``journal`` has the settings of
+        a voter that may share the disk.
 
         Raises :class:`StoreError` if the file belongs to another cluster or listener, has a newer
         format, is in use, is damaged, or is not a store. If the disk is full, read-only or
@@ -237,13 +258,28 @@ class Store:
             threads,
             replaces_damaged=replaces_damaged,
         )
-        store = cls(file, voters, history_slots, history_bytes, fills=fills)
+        store = cls(
+            file,
+            voters,
+            history_slots,
+            history_bytes,
+            fills=fills,
+            is_default=is_default,
+            journal=journal,
+        )
         with file.claiming():
             with suppress(StoreDiskError):
                 store._open()
                 store._define()
             if file.refusal is not None and file.refusal.by_hand:
                 raise file.refusal
+        if is_default and store.slot and store._space.history_bytes is None:
+            why = (
+                f"{path} keeps all history, as it did before, and so grows without a bound. Set "
+                "--history (in a program: ListenerOptions.history) to a size such as 2GiB, or to "
+                "all if you want that"
+            )
+            log_event(_log, logging.WARNING, "listener.history.unlimited", {"why": why})
         return store
 
     @property
@@ -259,7 +295,21 @@ class Store:
     @property
     def history_from_slot(self) -> int:
         """``commits`` and ``history`` are complete from this slot on, up to :attr:`filled`."""
-        return self._history_from_slot
+        return self.held.complete_from
+
+    @property
+    def size_bytes(self) -> int:
+        """As :attr:`StoreFile.size_bytes`."""
+        return self._file.size_bytes
+
+    def disk(self) -> Disk | None:
+        """As :meth:`Space.disk`."""
+        return self._space.disk()
+
+    @property
+    def is_untidy(self) -> bool:
+        """Whether :meth:`tidy` has work to do, even if no slot is written."""
+        return self._space.is_shrinking and not self._file.needs_opening()
 
     @property
     def wanted_from(self) -> int:
@@ -296,6 +346,7 @@ class Store:
         for at, entry in enumerate(batch.slots, first):
             if entry.slot != at:
                 raise ValueError(f"slot {at} must be stored next, not {entry.slot}")
+        self._make_room()
         if self._filled is not None and not self.fills:
             gone = list(
                 self._skip_history(self._slot, format_number(self._file.format, self._eras))
@@ -340,20 +391,18 @@ class Store:
         cursor = (slot, chain, batch.metadata.slot, applied, max(batch.tip, applied))
         statements.append(_move_cursor(cursor, batch.metadata, self._slot))
         oldest = self._oldest(slot)
-        if self._filled is None:
-            oldest = max(oldest, self._oldest_that_fits())
         forgets = self._filled is None and self._is_surplus(oldest)
-        if forgets:
-            statements.append(Statement(SET_HISTORY, (oldest,)))
-            if self._history_from_slot <= self._slot:
-                statements.extend(forgotten(oldest, batch.metadata.level))
+        if forgets and (self.keeps_history or self.held.oldest_slot <= self._slot):
+            statements.extend(forget(self.held, oldest, batch.metadata.level))
+        elif forgets:
+            statements.append(Statement(SET_HISTORY, (oldest,)))  # there are no rows to delete
         self._commit(statements, slot, self._filled)
         self._slot, self._chain, self._rings, self._session_names = slot, chain, rings, names
         self._genesis, self._eras, self._garbage_bytes = genesis, eras, garbage_bytes
         self._file.format = format_of(batch.metadata)
         self.machine = batch.machine
         if forgets:
-            self._history_from_slot = oldest
+            self.held = read_held(self._file) if self.held.has_gaps else Held(oldest, oldest)
         if self._filled is not None:
             self._remember(batch.slots)
         if self.fills and last is not None:
@@ -395,11 +444,12 @@ class Store:
         """Replace the stored state with that of a snapshot at ``slot``, in one transaction. Without
         ``eras``, the voters are those of ``genesis``.
 
-        Without a backfill, ``commits`` and ``history`` are empty afterwards and begin at ``slot +
-        1``. Raises ``ValueError`` if ``slot`` is below the stored slot.
+        Without a backfill, ``commits`` and ``history`` go on at ``slot + 1``, after a gap.
+        Raises ``ValueError`` if ``slot`` is below the stored slot.
         """
         if slot < self._slot:
             raise ValueError(f"slot {self._slot} is stored already; a snapshot at {slot} is older")
+        self._make_room()
         rings = StoredRings.of(metadata)
         formed = None if genesis == NOT_FORMED else genesis
         eras = eras_after(eras, formed, slot + 1, ())
@@ -431,10 +481,13 @@ class Store:
         self._recent.clear()
         self._recent_bytes = 0
 
-    def fill(self, begin: int, past: Stored, slots: Sequence[AppliedSlot]) -> bool:
+    def fill(
+        self, begin: int, past: Stored, slots: Sequence[AppliedSlot], bridge: Bridge | None = None
+    ) -> bool:
         """Add those of ``slots`` that are missing to ``commits`` and ``history``. ``slots`` follow
         the state ``past``. ``begin`` is the oldest slot that is available: if the tables end before
-        it, they restart there. Returns False if ``slots`` do not continue the tables.
+        it, they go on there after a gap, which ``bridge`` may cross. Returns False if ``slots`` do
+        not continue the tables.
 
         Requires that ``past.slot`` is stored. Errors are those of :meth:`write`.
         """
@@ -451,12 +504,10 @@ class Store:
         if self._recent and self._recent[0].slot <= last + 1:
             added.extend(slot for slot in self._recent if slot.slot > last)
             last = self._slot
+        self._make_room()
         statements = Statements()
         if begin > self._filled + 1:
-            statements.extend(_restart_history(begin, self._file.level))
-        elif self._is_surplus(oldest := self._oldest_that_fits()):
-            statements.append(Statement(SET_HISTORY, (oldest,)))
-            statements.extend(forgotten(oldest, self._file.level))
+            statements.defer(partial(self._go_on_at, begin, self._filled, bridge))
         statements.defer(partial(logged, added, self._file.level))
         statements.extend(self._record_earlier_voters(past, slots))
         filled = last if last < self._slot else None
@@ -468,6 +519,44 @@ class Store:
         self._commit(statements, self._slot, filled)
         self._read_history()
         return True
+
+    def tidy(self) -> None:
+        """Remove the history that is beyond the limits, and do one step of making the file smaller.
+        Nothing depends on that, so a failure only ends the attempt. Raises
+        :class:`StoreMovedError`."""
+        file, space = self._file, self._space
+        if file.needs_opening():
+            return  # the next transaction opens the file
+        try:
+            with translating_errors(self.path):
+                oldest = space.oldest_that_fits()
+                if self._filled is None and self._is_surplus(self.wanted_from):
+                    oldest = max(oldest, self.wanted_from)
+                if oldest > self.held.oldest_slot:
+                    statements = list(forget(self.held, oldest, file.level))
+                    self._commit(statements, self._slot, self._filled)
+                    self._read_history()
+                if space.is_shrinking:
+                    self._shrink()
+        except StoreMovedError:
+            raise
+        except (StoreError, *OUT_OF_MEMORY) as error:
+            space.stop_shrinking()
+            log_event(_log, logging.WARNING, "listener.store.untidy", {"why": str(error)})
+            if file.needs_opening():
+                self._commit((), self._slot, self._filled)  # this opens it for the queries
+
+    def _shrink(self) -> None:
+        """Do one step of giving unused space back to the file system."""
+        self._file.checkpoint()
+        if statements := self._space.next_move():
+            self._commit(statements, self._slot, self._filled)
+            self._file.checkpoint()
+
+    def _make_room(self) -> None:
+        """Prepare a transaction. Raises :class:`StoreDiskError` if the store must not grow."""
+        self.tidy()
+        self._space.check_reserve(is_bounded=not self.keeps_history)
 
     def connect(self) -> AbstractContextManager[Connection]:
         """See :meth:`StoreFile.connect`. Any thread may call this."""
@@ -508,6 +597,9 @@ class Store:
         try:
             views = (view for step in level_steps(self._file.level) for view in step.views)
             statements = [Statement(sql, ()) for sql in (*MACROS, *views)]
+            if self._has_default is not None and not self._is_default:
+                is_small = self._history_bytes is not None and self._history_bytes <= HISTORY_BYTES
+                statements.append(Statement(SET_HAS_DEFAULT, (is_small or not self.keeps_history,)))
             if self._filled is not None and self.fills:
                 statements.extend(
                     self._skip_history(self._slot, format_number(self._file.format, self._eras))
@@ -516,6 +608,7 @@ class Store:
             if eras is not None and not eras.now.slot and (self._in_files or not self._voter_ids):
                 statements.extend(self._record_voters(eras))  # the files may have changed
             with translating_errors(self.path):
+                statements.extend(stale_gaps(self._file, self.held))
                 self._file.transact(statements)
             self._read_history()
         except StoreDiskError:
@@ -526,6 +619,7 @@ class Store:
         cursor = load_cursor(self._file)
         slot = cursor.slot
         self._read_history()
+        self._read_limit()
         if slot == self._slot:
             return
         self.jumped_to = slot
@@ -539,8 +633,7 @@ class Store:
             return
         stored = load_state(self._file, cursor)
         self._file.state_bytes = state_bytes(stored.metadata)
-        ((on_disk_bytes,),) = self._file.rows(state_on_disk(self._file.level))
-        self._garbage_bytes = max(0, on_disk_bytes - self._file.state_bytes)
+        self._garbage_bytes = max(0, state_on_disk_bytes(self._file) - self._file.state_bytes)
         self._voter_ids = load_voter_ids(self._file)
         self._genesis = None if stored.genesis == NOT_FORMED else stored.genesis
         self._eras, self.machine = stored.eras, stored.machine
@@ -550,42 +643,50 @@ class Store:
         self._loaded = stored
         self._stored = stored if self.fills else None
 
+    def _read_limit(self) -> None:
+        """Choose the limit on the size of history. A store of an older version loses no row that
+        it would have kept: it gets no default limit, and drops nothing for a full disk."""
+        self._has_default = None
+        if self._file.has_table("retention"):
+            ((self._has_default,),) = self._file.rows("SELECT has_default FROM internal.retention")
+        space = self._space
+        space.history_bytes = self._history_bytes
+        if self._is_default and self._has_default:
+            space.history_bytes = HISTORY_BYTES
+        space.may_drop = self._has_default is not None and space.history_bytes is not None
+
     # --- writing
 
     def _skip_history(self, slot: int, number: int) -> Iterator[Statement]:
-        """Statements before a jump to ``slot``: mark the skipped slots for the backfill, or restart
-        history after them. ``number`` is the format number of a complete file."""
+        """Statements before a jump to ``slot``: mark the skipped slots for the backfill, or as a
+        gap. ``number`` is the format number of a complete file."""
         if self.fills:
             yield from (Statement(sql, ()) for sql in BEGIN_FILLING)
             yield Statement(SET_FORMAT, (number + FILLING_FORMAT,))
         else:
-            yield from _restart_history(slot + 1, level_of_format(number))
+            last = self._slot if self._filled is None else self._filled
+            yield from self._go_on_at(slot + 1, last, None, level_of_format(number))
             yield from _mark_complete(number)
+
+    def _go_on_at(
+        self, begin: int, last: int, bridge: Bridge | None, level: int | None = None
+    ) -> Iterator[Statement]:
+        """Statements that continue ``commits`` and ``history``, which end at slot ``last``, at slot
+        ``begin``. ``level`` is that of the file by then, if it changes."""
+        if self._oldest(begin - 1) > last or self.wanted_from > last:
+            yield from forget(self.held, begin, level or self._file.level)
+        elif begin > last + 1:
+            yield from leave_gap(self.held, last, begin, bridge)
 
     def _oldest(self, slot: int) -> int:
         """The first slot whose rows are wanted when ``slot`` is stored."""
         return 1 if self._history_slots is None else max(1, slot - self._history_slots + 1)
 
-    def _oldest_that_fits(self) -> int:
-        """The first slot whose rows fit ``history_bytes``; 1 if all do, or if it is not time to
-        measure."""
-        file, limit_bytes = self._file, self._history_bytes
-        if limit_bytes is None or file.written_bytes < self._measure_at_bytes:
-            return 1
-        # The transaction that follows deals with any trouble, and the next one measures.
-        with suppress(StoreError, *OUT_OF_MEMORY), translating_errors(self.path):
-            if not file.needs_opening():
-                found = file.rows(oldest_that_fits(file.level), limit_bytes)
-                step_bytes = max(MEASURE_BYTES_MIN, limit_bytes // 32)
-                self._measure_at_bytes = file.written_bytes + step_bytes
-                return max((slot for (slot,) in found if slot is not None), default=1)
-        return 1
-
     def _is_surplus(self, oldest: int) -> bool:
         """Whether the rows of slots below ``oldest`` are worth removing."""
-        surplus = oldest - self._history_from_slot
+        surplus = oldest - self.held.oldest_slot
         if self._history_slots is None:
-            return surplus > 0
+            return False
         return surplus > 0 and (
             self._history_slots == 0 or surplus >= max(SURPLUS_SLOTS, self._history_slots // 8)
         )
@@ -600,9 +701,14 @@ class Store:
 
     def _read_history(self) -> None:
         """Read which slots ``commits`` and ``history`` hold."""
-        ((self._history_from_slot,),) = self._file.rows(
-            "SELECT history_from_slot FROM internal.cursor"
-        )
+        before, self.held = self.held, read_held(self._file)
+        if self.held.missing_slots > before.missing_slots:
+            why = (
+                f"commits and history lack {self.held.missing_slots:,} slots before slot "
+                f"{self.held.complete_from}, because the voters no longer had them when this "
+                "listener asked. The older rows are kept. The table history_gaps lists the gaps"
+            )
+            log_event(_log, logging.WARNING, "listener.history.gap", {"why": why})
         ((number,),) = self._file.rows("SELECT format FROM internal.identity")
         if number >= FILLING_FORMAT:  # other threads read ``filled`` meanwhile
             ((self._filled, self.begun),) = self._file.rows(
@@ -785,12 +891,6 @@ def _voters_after(
     values = (encode_value(entry.value),)
     genesis = genesis_of(values, genesis)
     return genesis, eras_after(eras, genesis, entry.slot, values)
-
-
-def _restart_history(slot: int, level: int) -> Iterator[Statement]:
-    """Statements that empty ``commits`` and ``history`` and restart them at ``slot``."""
-    yield from (Statement(table.clear, ()) for table in log_tables(level))
-    yield Statement(SET_HISTORY, (slot,))
 
 
 def _mark_complete(number: int) -> Iterator[Statement]:

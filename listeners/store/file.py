@@ -58,10 +58,9 @@ while ``commits`` and ``history`` wait for a backfill, because only a program wi
 use such a file."""
 STORAGE_VERSION: Final = "v1.5.0"
 """DuckDB's file format: the newest that every version allowed by ``pyproject.toml`` can read."""
-ROW_GROUP_ROWS: Final = 2048
-"""Rows in one row group, the minimum that DuckDB allows. A checkpoint holds the whole last group of
-each table in memory. With the default of 122,880 rows, a ``history`` of 4 KiB values would take
-a gigabyte."""
+ROW_GROUP_ROWS: Final = 122_880
+"""The most rows in one row group. DuckDB keeps about 18 kB of memory for each row group, so they
+must be large. Large values make no huge groups, because each checkpoint begins a new one."""
 LET_GO_S: Final = 2.0
 """How long reopening the file waits for users' connections to be closed, in seconds."""
 OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
@@ -160,6 +159,11 @@ class StoreFile:
     def level(self) -> int:
         """The feature level of the file."""
         return level_of_format(self.format)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the file and its write-ahead log. Any thread may read this."""
+        return _size_of(self.path) + _size_of(self._wal)
 
     @property
     def is_lent(self) -> bool:
@@ -292,6 +296,23 @@ class StoreFile:
     def rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         """The result of a SELECT on the store's own connection. Raises DuckDB's errors."""
         return self._writer.execute(sql, parameters).fetchall()
+
+    def has_table(self, name: str) -> bool:
+        """Whether the schema ``internal`` has the table ``name``. Raises DuckDB's errors."""
+        found = "FROM duckdb_tables() WHERE schema_name = 'internal' AND table_name = $1"
+        return bool(self.rows(found, name))
+
+    def checkpoint(self) -> None:
+        """Write a checkpoint, which frees the blocks of deleted rows. A running query may still
+        need these blocks, so this waits up to LET_GO_S for queries to end. Raises DuckDB's
+        errors."""
+        with self._gate:
+            self._gate.wait_for(lambda: self._lent == 0, LET_GO_S)
+            try:
+                self._writer.execute("CHECKPOINT store")
+            except BaseException:
+                self._failed = True
+                raise
 
     def transact(self, statements: Iterable[Statement]) -> None:
         """Run ``statements`` in one transaction. Raises DuckDB's errors, and
@@ -610,7 +631,7 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
 # --- errors -----------------------------------------------------------------------------------
 
 MOVE_AWAY: Final = (
-    "Move this file away and start the listener again: it fetches everything from the cluster."
+    "Move this file away and start the listener again: it fetches the state from the cluster."
 )
 _IN_USE: Final = "is in use by another process. Stop that process first."
 _REFUSALS: Final = tuple(
@@ -662,8 +683,8 @@ _OPEN_HERE: Final = ("Unique file handle conflict", "already attached")
 
 def _report_damage(why: str, aside: Path, what: str) -> None:
     lost = (
-        f"{what}. The listener fetches the state from the cluster again, and history as far back "
-        "as the voters' logs reach. Older history that was only there is lost"
+        f"{what}. The listener fetches the state from the cluster again, and the history that the "
+        "voters still serve. Older history that was only there is lost"
     )
     fields: dict[str, object] = {"why": why, "moved_to": str(aside), "lost": lost}
     log_event(_log, logging.WARNING, "listener.store.damaged", fields)

@@ -38,6 +38,8 @@ Tables::
               level 6 on also writer and caller
     listener  one row: name, applied, stored, tip, lag (slots behind the tip), history_from_slot;
               applied and tip are as of the last transaction
+    history_gaps  first_slot, last_slot: slots before history_from_slot that ``commits`` and
+              ``history`` lack, although they have earlier ones (see ``history``)
     voters    one row for each voter after each change of the voters: id, host, peer_port,
               client_port, archive_port, key (its public key; NULL: it is in keys.toml),
               first_slot, last_slot (NULL: no end is known). Changes are announced in advance, so
@@ -61,8 +63,8 @@ Time travel, by walking back from the present through ``history``::
 
 All times are UTC, and so are ``now()`` and ``current_date``, whatever the machine's time zone.
 
-A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``; any other
-is an error.
+A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``, or a
+slot before a gap that has a bridge. Any other is an error.
 
 Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
 So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits it
@@ -289,6 +291,8 @@ _HISTORY: Final = _Table(
     _column("new", "JSON"),
     _column("op", "VARCHAR"),
 )
+BRIDGES: Final = _Table("internal.bridges", *_HISTORY.columns)
+"""The changes across each gap of ``history``, at the last slot of the gap."""
 VOTERS: Final = _Table(
     "main.voters",
     _column("id", "BIGINT"),
@@ -329,7 +333,17 @@ CREATE: Final = (
     *(table.create for table in (*STATE_TABLES, *LOG_TABLES)),
     """CREATE VIEW main.listener AS SELECT name, applied, slot AS stored, tip,
     greatest(tip - slot, 0) AS lag, history_from_slot FROM internal.identity, internal.cursor""",
+    "CREATE TABLE internal.retention AS SELECT true AS has_default",
 )
+"""``internal.retention`` exists only in stores that were created with a default limit on history.
+``has_default`` is false while the last limit that the user has set may keep more than that."""
+GAP_TABLES: Final = (
+    """CREATE TABLE IF NOT EXISTS internal.earlier_history (first_slot BIGINT, last_slot BIGINT,
+    gap_end BIGINT, is_reachable BOOLEAN)""",
+    BRIDGES.create.replace("TABLE", "TABLE IF NOT EXISTS", 1),
+)
+"""Statements that create the tables of ``history``'s gaps. A stretch ``is_reachable`` for time
+travel if all gaps after it have a bridge."""
 ADD_VOTERS: Final = ("ALTER TABLE internal.cursor ADD COLUMN eras BLOB", VOTERS.create)
 """Statements that add what a store of the first release lacks. A new store runs them too."""
 VOTERS_CHANGED: Final = "UPDATE internal.identity SET format = format + 1 WHERE format % 65536 = 1"
@@ -353,6 +367,7 @@ LEAVE_VOTERS: Final = """UPDATE main.voters SET last_slot = greatest(first_slot,
 SET_ERAS: Final = "UPDATE internal.cursor SET eras = $1"
 SET_FORMAT: Final = "UPDATE internal.identity SET format = $1"
 SET_HISTORY: Final = "UPDATE internal.cursor SET history_from_slot = $1"
+SET_HAS_DEFAULT: Final = "UPDATE internal.retention SET has_default = $1"
 BEGIN_FILLING: Final = (
     """CREATE TABLE IF NOT EXISTS internal.filling AS
     SELECT slot, false AS begun FROM internal.cursor""",
@@ -372,46 +387,10 @@ HAS_MACHINE: Final = (
 )
 
 
-def _segments(tables: Iterable[_Table]) -> str:
-    """A query for the segments of ``tables``, each with the blocks of the file that it uses."""
-    return " UNION ALL ".join(
-        f"SELECT '{table.name}' AS name, row_group_id, column_name, stats::VARCHAR AS stats,"  # noqa: S608
-        " list_append(additional_block_ids, block_id) AS blocks"
-        f" FROM pragma_storage_info('{table.name}')"
-        for table in tables
-    )
-
-
-_BLOCK_BYTES: Final = (
-    "(SELECT block_size FROM pragma_database_size() WHERE database_name = 'store')"
-)
-
-
-def state_on_disk(level: int) -> str:
-    """A query for the bytes that the state takes in the file, with its deleted rows."""
-    tables = (*STATE_TABLES, NAMED_RANGES) if level >= RINGS_LEVEL else STATE_TABLES
-    return f"""SELECT count(DISTINCT block) * {_BLOCK_BYTES}
-    FROM (SELECT unnest(blocks) AS block FROM ({_segments(tables)})) WHERE block >= 0"""  # noqa: S608
-
-
-def oldest_that_fits(level: int) -> str:
-    """A query for the slot from which on ``commits`` and ``history`` take at most $1 bytes of the
-    file; no row if all of them do. A block is free once the newest row group in it is deleted. This
-    reads no rows, and does not count what is only in the write-ahead log."""
-    return rf"""WITH segments AS (
-        SELECT blocks, max(TRY_CAST(regexp_extract(stats, '(?i)max\W+(\d+)', 1) AS BIGINT))
-            FILTER (column_name = 'slot') OVER (PARTITION BY name, row_group_id) AS last_slot
-        FROM ({_segments(log_tables(level))})
-    ), blocks AS (
-        SELECT max(last_slot) AS last_slot
-        FROM (SELECT last_slot, unnest(blocks) AS block FROM segments)
-        WHERE block >= 0 GROUP BY block
-    )
-    SELECT last_slot + 1 FROM blocks ORDER BY last_slot DESC
-    LIMIT 1 OFFSET $1 // {_BLOCK_BYTES}"""  # noqa: S608
-
-
 # --- time travel ------------------------------------------------------------------------------
+
+_CHANGES: Final = """(SELECT slot, kind, key, old, new FROM main.history
+    UNION ALL SELECT slot, kind, key, old, new FROM internal.bridges)"""
 
 
 def _at(name: str, table: _Table, kind: str) -> str:
@@ -421,36 +400,52 @@ def _at(name: str, table: _Table, kind: str) -> str:
     return f"""CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE
     WITH moment AS (SELECT slot FROM internal.known_slot(at_slot)),
     changed AS (
-        SELECT key, arg_min_null(old, slot) AS old FROM main.history
+        SELECT key, arg_min_null(old, slot) AS old FROM {_CHANGES}
         WHERE kind = '{kind}' AND slot > (SELECT slot FROM moment) GROUP BY key
     )
     SELECT {table.empty} FROM moment WHERE slot IS NULL UNION ALL {table.past}"""  # noqa: S608
 
 
 MACROS: Final = (
+    *GAP_TABLES,
+    """CREATE OR REPLACE VIEW main.history_gaps AS
+    SELECT last_slot + 1 AS first_slot, gap_end AS last_slot FROM internal.earlier_history
+    ORDER BY gap_end""",
     # The argument is bound where no column is in scope, so that a name in it is an error.
     """CREATE OR REPLACE MACRO internal.known_slot(asked) AS TABLE
     SELECT CASE
         WHEN asked_slot IS NULL THEN error('the slot is NULL; give the number of a slot')
-        WHEN asked_slot < history_from_slot - 1 THEN error(
-            'history begins at slot ' || history_from_slot || ' here. Ask for slot '
-            || history_from_slot - 1 || ' or a later one, not ' || asked_slot)
+        WHEN gap IS NOT NULL THEN error(
+            'slot ' || asked_slot || ' is in a gap of history: slots ' || gap[1] || ' to '
+            || gap[2] || ' had left the log of the voters before this listener got them. '
+            || 'Ask another listener, or for a slot outside history_gaps')
+        WHEN asked_slot < first_slot - 1 THEN error(
+            'history begins at slot ' || first_slot || ' here. Ask for slot '
+            || first_slot - 1 || ' or a later one, not ' || asked_slot)
         WHEN asked_slot > slot THEN error(
             'stored is slot ' || slot || ' so far, not ' || asked_slot)
         ELSE asked_slot END AS slot
-    FROM (SELECT CAST(asked AS BIGINT) AS asked_slot), internal.cursor""",
+    FROM (
+        SELECT asked_slot, slot, coalesce(earlier_slot, history_from_slot) AS first_slot,
+            list_filter(gaps, lambda one: asked_slot >= one[1] AND asked_slot < one[2])[1] AS gap
+        FROM (SELECT CAST(asked AS BIGINT) AS asked_slot), internal.cursor, (
+            SELECT min(first_slot) FILTER (is_reachable) AS earlier_slot,
+                list([last_slot + 1, gap_end]) AS gaps
+            FROM internal.earlier_history
+        )
+    )""",
     _at("members_at", MEMBERS, "member"),
     _at("config_at", CONFIG, "config"),
     """CREATE OR REPLACE MACRO internal.content(line) AS
     json_merge_patch(
         line, '{"slot": null, "updated_slot": null, "created": null, "version": null}')""",
-    """CREATE OR REPLACE MACRO main.diff(slot_a, slot_b) AS TABLE
+    f"""CREATE OR REPLACE MACRO main.diff(slot_a, slot_b) AS TABLE
     WITH moment_a AS (SELECT slot FROM internal.known_slot(slot_a)),
     moment_b AS (SELECT slot FROM internal.known_slot(slot_b)),
     moments AS (SELECT moment_a.slot AS a, moment_b.slot AS b FROM moment_a, moment_b),
     changed AS (
         SELECT kind, key, arg_min_null(old, slot) AS earlier, arg_max_null(new, slot) AS later
-        FROM main.history
+        FROM {_CHANGES}
         WHERE slot > (SELECT least(a, b) FROM moments)
             AND slot <= (SELECT greatest(a, b) FROM moments)
         GROUP BY kind, key
@@ -459,7 +454,7 @@ MACROS: Final = (
     FROM moments WHERE a IS NULL OR b IS NULL
     UNION ALL SELECT kind, key, if(a <= b, earlier, later), if(a <= b, later, earlier)
     FROM changed, moments WHERE internal.content(earlier) IS DISTINCT FROM internal.content(later)
-    ORDER BY kind, key""",
+    ORDER BY kind, key""",  # noqa: S608
     """CREATE OR REPLACE VIEW main.ballots AS
     SELECT ballot, any_value(voter) AS voter, min(slot) AS first_slot, max(slot) AS last_slot,
         count(*) AS slots, min(time) AS first_time, max(time) AS last_time
@@ -908,17 +903,19 @@ def logged(slots: Sequence[AppliedSlot], level: int) -> Iterator[Statement]:
     commits, history = log_tables(level)[-2:]
     yield from inserts(commits, map(_commit_json, slots))
     yield from inserts(
-        history, (_history_json(slot, change) for slot in slots for change in slot.changes)
+        history,
+        (
+            change_json(slot.slot, change, slot.writer, slot.caller)
+            for slot in slots
+            for change in slot.changes
+        ),
     )
 
 
-def forgotten(oldest: int, level: int) -> Iterator[Statement]:
-    """Remove the slots before ``oldest`` from ``commits`` and ``history``."""
-    for table in log_tables(level):
-        yield Statement(f"DELETE FROM {table.name} WHERE slot < $1", (oldest,))  # noqa: S608
-
-
-def _history_json(slot: AppliedSlot, change: Change) -> bytes:
+def change_json(
+    slot: int, change: Change, writer: str | None = None, caller: str | None = None
+) -> bytes:
+    """A line of ``history``."""
     old = _shown(change.old) if change.old is not None else None
     new = _shown(change.new) if change.new is not None else None
     if old is None:
@@ -927,8 +924,7 @@ def _history_json(slot: AppliedSlot, change: Change) -> bytes:
         op = "delete"
     else:
         op = "update"
-    names = slot.writer, slot.caller
-    return _json.encode(_HistoryRow(slot.slot, change.kind, change.key, old, new, op, *names))
+    return _json.encode(_HistoryRow(slot, change.kind, change.key, old, new, op, writer, caller))
 
 
 def members_table(level: int) -> _Table:

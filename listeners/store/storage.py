@@ -10,6 +10,7 @@ from typing import Final
 
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.monitoring.vitals import StoreVitals
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.listeners.machines import followed_by
 from trex_paxos.listeners.sql.queries import Queries
@@ -41,6 +42,17 @@ class Storage:
     def may_skip(self) -> bool:
         """Whether slots can be skipped without losing history that the user wants."""
         return self.backfill is not None or not self.store.keeps_history
+
+    def vitals(self) -> StoreVitals:
+        """The figures of the store and its disk, for the metrics."""
+        store, disk = self.store, self.store.disk()
+        return StoreVitals(
+            size_bytes=store.size_bytes,
+            free_bytes=None if disk is None else disk.free_bytes,
+            reserve_bytes=None if disk is None else disk.reserve_bytes,
+            oldest_slot=store.held.oldest_slot,
+            missing_slots=store.held.missing_slots,
+        )
 
     def add(
         self, replica: MachineReplica[MetadataMachine], data: bytes, changes: tuple[Change, ...]

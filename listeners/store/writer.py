@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,9 +14,11 @@ from msgspec.structs import replace
 
 from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.file import StoreDiskError, StoreError, StoreMovedError
+from trex_paxos.listeners.store.history import Bridge
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.logs import log_event
 
 BATCH_SLOTS_MAX: Final = 2048
@@ -36,16 +37,17 @@ SPARE_BYTES: Final = 1 << 20
 transaction, before the transaction is retried."""
 STALLED_S: Final = 30.0
 """Seconds without any progress of the store after which its backlog is dropped."""
+COMMIT_S: Final = 5.0
+"""Seconds for which an applied slot may wait for its transaction. A transaction takes some tens of
+milliseconds however small it is. No reader waits for this time: see :meth:`StoreWriter.flush`."""
+COMMIT_SLOTS: Final = 1024
+"""A backlog of this many slots is stored at once: a large transaction is cheap per slot."""
+COMMIT_BYTES: Final = 1 << 20
+"""As COMMIT_SLOTS, in bytes of values."""
 NOTE_S: Final = 1.0
 """A tip that came without slots is written after this many seconds."""
 REST_RATIO: Final = 5.0
-"""Pause after a small transaction, as a multiple of its duration. There is no pause while a caller
-waits for a slot. So even a slow stream of slots costs at most a sixth of a core."""
-REST_S_MAX: Final = 0.1
-"""The longest such pause, in seconds. It bounds how late a slot appears in SQL if no caller waits
-for it."""
-REST_SLOTS_MAX: Final = 256
-"""A backlog of this many slots ends the pause: a large transaction is cheap per slot."""
+"""Pause after a refused transaction, as a multiple of its duration."""
 
 
 _log = logging.getLogger("trex.listener")
@@ -61,8 +63,8 @@ class _Older(NamedTuple):
 
 class StoreWriter:
     """The task that stores a listener's applied slots. It runs one transaction at a time in one
-    thread. Each takes all slots that arrived during the previous one, so batches grow with the
-    backlog.
+    thread: every COMMIT_S, or sooner if the backlog is large or a caller waits. Each takes all
+    slots that arrived since the previous one, so batches grow with the backlog.
 
     :meth:`add` never waits. The listener awaits :meth:`wait_for_capacity` before it applies more.
     While the disk refuses writes, the backlog grows to its limit, and then the listener replaces it
@@ -86,8 +88,9 @@ class StoreWriter:
         self._note: StoreBatch | None = None
         self._tip = store.slot
         self._waiters = 0
-        self._resting = False
-        self._wake = anyio.Event()
+        self._since_s = 0.0
+        """When the oldest of the pending slots arrived or, without any, the pending tip."""
+        self._wake = Waker()
         self._moved = anyio.Event()
         self._failure: StoreError | None = None
         self.refusal: StoreDiskError | None = None
@@ -103,12 +106,6 @@ class StoreWriter:
     def stored(self) -> int:
         """The stored slot."""
         return self._store.slot
-
-    @property
-    def coming(self) -> int:
-        """The slot of a whole state that is about to be stored; 0: there is none, or the disk
-        refuses."""
-        return 0 if self._whole is None or self.refusal is not None else self._whole.slot
 
     @property
     def wanted_from(self) -> int:
@@ -138,36 +135,39 @@ class StoreWriter:
     def add(self, batch: StoreBatch) -> None:
         """Queue an applied batch. A batch without slots only carries a new tip, which is written
         with the next slots, or within NOTE_S."""
+        if not batch.slots and batch.tip <= self._tip:
+            return
+        is_first = not self._pending if batch.slots else self._note is None
         if batch.slots:
             self._pending.append(batch)
             self._pending_slots += len(batch.slots)
             self._pending_bytes += _value_bytes(batch)
-        elif batch.tip <= self._tip:
-            return
         self._tip = max(self._tip, batch.tip)
         self._note = batch
-        if not self._resting or self._pending_slots >= REST_SLOTS_MAX:
-            self._wake.set()
+        if is_first:
+            self._since_s = anyio.current_time()
+        if is_first or self._is_urgent:
+            self._wake.wake()
 
     async def run(self) -> None:
         """Store until cancelled; a transaction under way is finished first. Raises
         :class:`StoreError` when one fails for another reason than the disk."""
         try:
             while True:
-                is_new = await self._work()
+                await self._wait_for_work()
                 began = time.monotonic()
                 try:
-                    if is_new:
+                    if self._is_due():
                         await self._store_next()
+                    elif self._store.is_untidy:
+                        await self._thread.run(self._store.tidy)
                     if self._older is not None:
                         await self._store_older(self._older)
                 except StoreDiskError as error:
                     self._refused(error)
                     await anyio.sleep(max(RETRY_S, REST_RATIO * (time.monotonic() - began)))
-                    continue
                 except StoreMovedError:
                     continue  # the next batch is chosen by the file's new slot
-                await self._rest(time.monotonic() - began)
         except StoreError as error:
             self._failure = error
             raise
@@ -191,12 +191,20 @@ class StoreWriter:
 
     async def wait_stored(self, slot: int) -> None:
         """Wait until ``slot`` is stored. Raises :class:`StoreError` if the store failed."""
-        if self._store.slot >= slot:
+        await self._hurry_while(lambda: self._store.slot < slot)
+
+    async def flush(self, slot: int) -> None:
+        """Have ``slot``, which is applied, stored now, and wait for that unless the disk refuses.
+        Raises :class:`StoreError` if the store failed."""
+        await self._hurry_while(lambda: self._store.slot < slot and self.refusal is None)
+
+    async def _hurry_while(self, is_waiting: Callable[[], bool]) -> None:
+        if not is_waiting():
             return
         self._waiters += 1
-        self._wake.set()
+        self._wake.wake()
         try:
-            while self._store.slot < slot:
+            while is_waiting():
                 await self._change()
         finally:
             self._waiters -= 1
@@ -227,13 +235,15 @@ class StoreWriter:
         while self._store.filled is None:
             await self._change()
 
-    async def fill(self, begin: int, past: Stored, slots: Sequence[AppliedSlot]) -> None:
+    async def fill(
+        self, begin: int, past: Stored, slots: Sequence[AppliedSlot], bridge: Bridge | None = None
+    ) -> None:
         """Queue :meth:`Store.fill` as a separate transaction, after the slots that are waiting. It
         stays queued while the disk refuses writes. Call :meth:`fitted` before the next fill."""
         await self.wait_stored(past.slot)
         assert self._older is None, "one fill at a time"
-        self._older = _Older(partial(self._store.fill, begin, past, slots), slots)
-        self._wake.set()
+        self._older = _Older(partial(self._store.fill, begin, past, slots, bridge), slots)
+        self._wake.wake()
 
     async def fitted(self) -> bool:
         """Wait for the queued :meth:`fill`, if there is one. Returns False, once, if its slots did
@@ -251,25 +261,43 @@ class StoreWriter:
         self._note = None
         self._tip = max(self._tip, tip, whole.slot)
         self._whole, self._lacks_whole = whole, False
-        self._wake.set()
+        self._wake.wake()
 
-    async def _work(self) -> bool:
-        """Wait for slots, or for NOTE_S if only a tip is pending. Returns False if only the
-        backfill has work."""
-        while self._whole is None and (self._lacks_whole or not self._pending):
-            if self._older is not None:
-                return False
-            noted = self._note is None or self._lacks_whole
-            with anyio.move_on_after(math.inf if noted else NOTE_S) as timeout:
-                self._wake = anyio.Event()
-                await self._wake.wait()
-            if timeout.cancelled_caught and self._note is not None:
-                return True
-        return True
+    @property
+    def _is_urgent(self) -> bool:
+        """Whether the pending slots must not wait for COMMIT_S."""
+        return (
+            self._waiters > 0
+            or self._older is not None
+            or self.refusal is not None
+            or self._pending_slots >= COMMIT_SLOTS
+            or self._pending_bytes >= COMMIT_BYTES
+        )
+
+    def _due_s(self) -> float | None:
+        """When the next transaction for new slots is due, by the loop's clock; None: never."""
+        if self._whole is not None:
+            return 0.0
+        if self._lacks_whole:
+            return None
+        if self._pending:
+            return 0.0 if self._is_urgent else self._since_s + COMMIT_S
+        return None if self._note is None else self._since_s + NOTE_S
+
+    def _is_due(self) -> bool:
+        due_s = self._due_s()
+        return due_s is not None and anyio.current_time() >= due_s
+
+    async def _wait_for_work(self) -> None:
+        """Wait until new slots are due, or the backfill or the store has work."""
+        while not (self._is_due() or self._older is not None or self._store.is_untidy):
+            await self._wake.wait(self._due_s())
 
     async def _store_next(self) -> None:
         """One transaction: the whole state if there is one, else the next batch."""
         whole, note = self._whole, self._note
+        began_s = anyio.current_time()
+        newest = self._pending[-1].slots[-1].slot if self._pending else 0
         if whole is not None:
             transaction = partial(self._store.reset, *whole, tip=self._tip)
             size_bytes = whole.metadata.row_bytes
@@ -288,6 +316,8 @@ class StoreWriter:
         if self._note is note:
             self._note = None
         self._drop_stored()
+        if whole is None and self._store.slot >= newest:
+            self._since_s = began_s  # all that is pending now came during the transaction
         self._succeeded()
 
     async def _store_older(self, older: _Older) -> None:
@@ -335,17 +365,6 @@ class StoreWriter:
         if self.refusal is not None:
             self._store.try_disk(size_bytes)
         return transaction()
-
-    async def _rest(self, took_s: float) -> None:
-        """Pause so that small batches combine into a larger one, unless a caller waits."""
-        self._resting = True
-        with anyio.move_on_after(min(REST_RATIO * took_s, REST_S_MAX)):
-            while (
-                not self._waiters and self._older is None and self._pending_slots < REST_SLOTS_MAX
-            ):
-                self._wake = anyio.Event()
-                await self._wake.wait()
-        self._resting = False
 
     async def _change(self) -> None:
         moved = self._moved

@@ -387,6 +387,36 @@ LISTENER: Final = (
         lambda v, _: v.store_error is not None,
     ),
     Metric(
+        "trex_store_size_bytes",
+        "gauge",
+        "Size of its store on the disk",
+        lambda v, _: v.store and v.store.size_bytes,
+    ),
+    Metric(
+        "trex_store_free_bytes",
+        "gauge",
+        "Free space on the disk of its store",
+        lambda v, _: v.store and v.store.free_bytes,
+    ),
+    Metric(
+        "trex_store_reserve_bytes",
+        "gauge",
+        "Free space that its store leaves for a voter, by dropping history or by not storing",
+        lambda v, _: v.store and v.store.reserve_bytes,
+    ),
+    Metric(
+        "trex_history_oldest_slot",
+        "gauge",
+        "Oldest slot in `commits` and `history`",
+        lambda v, _: v.store and v.store.oldest_slot,
+    ),
+    Metric(
+        "trex_history_missing_slots",
+        "gauge",
+        "Slots in the gaps of its history",
+        lambda v, _: v.store and v.store.missing_slots,
+    ),
+    Metric(
         "trex_sql_stuck_queries",
         "gauge",
         "SQL queries that still run a second after they were interrupted",

@@ -20,9 +20,11 @@ from trex_paxos.core.wire.messages import ServiceFigures, Status
 VITALS: Final = b"="
 """The prefix of a report among the lines sent to a child process. Older versions ignore it."""
 REPORT_S: Final = 0.25
-"""Interval between the reports of a voter or listener, in seconds."""
+"""Interval between the reports of a voter or a busy listener, in seconds."""
 SILENT_MS: Final = 1_000
-"""A node that has not reported for longer than this is stopped or overloaded."""
+"""A voter that has not reported for longer than this is stopped or overloaded."""
+LISTENER_SILENT_MS: Final = 2_000
+"""The same for a listener. At rest it reports only when a tip wakes it, about once a second."""
 DEAD_MS: Final = 30_000
 """A node that has not reported for longer than this will not recover and needs a restart."""
 QUORUM_MS: Final = 2_000
@@ -246,6 +248,19 @@ class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
     overdue: int
 
 
+class StoreVitals(msgspec.Struct, frozen=True, kw_only=True):
+    """A listener's store, and the disk that it is on."""
+
+    size_bytes: int
+    free_bytes: int | None
+    """None if the disk does not tell."""
+    reserve_bytes: int | None
+    """How many of the free bytes the store leaves to others."""
+    oldest_slot: int
+    missing_slots: int
+    """The slots in the gaps of its history."""
+
+
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """A listener's health report. ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored``
     is -1 without a store. ``heard_ms`` is the time since it last heard from a voter (-1: never).
@@ -287,6 +302,7 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """Some of the groups of workers, those with problems first."""
     port_certificate_until_s: int = 0
     """When the certificate that its HTTP port presents expires; 0: it has none."""
+    store: StoreVitals | None = None
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals
@@ -307,7 +323,8 @@ def checks(vitals: Vitals | None, now_s: float) -> tuple[Check, ...]:
     silent_ms = _since_ms(vitals, now_s)
     why = f"it has not reported for {silent_ms / 1000:.1f} s: it is stopped or overloaded"
     own = _voter(vitals, silent_ms) if isinstance(vitals, VoterVitals) else _listener(vitals)
-    return Check("reports", why if silent_ms > SILENT_MS else ""), *own
+    silent_ms_max = SILENT_MS if isinstance(vitals, VoterVitals) else LISTENER_SILENT_MS
+    return Check("reports", why if silent_ms > silent_ms_max else ""), *own
 
 
 def is_ready(vitals: Vitals | None, now_s: float) -> bool:

@@ -311,7 +311,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self.run_worker(
                 self._load_schema(listener), group="schema", exclusive=True, exit_on_error=False
             )
-        self._slider.show(self._oldest - 1, listener.stored or 0, view.now_ms)
+        self._slider.show(self._oldest - 1, _newest_slot(listener), view.now_ms)
         if not self._answered and not self._error:
             self._draw_words()
 
@@ -375,7 +375,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self._draw_status()
 
     async def _answer(self, listener: Listener, sql: str) -> None:
-        now = listener.stored or 0
+        now = _newest_slot(listener)
         slot = self._slider.slot
         asked = _Asked(sql, now if slot is None else min(slot, now), now)
         try:
@@ -494,7 +494,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         if listener is not None and listener.stored is None:
             return (((" this listener keeps no store: there is nothing to ask", "warn"),),)
         lines: list[Line] = []
-        if listener is not None and not listener.stored:
+        if listener is not None and not _newest_slot(listener):
             lines += [
                 ((" nothing is stored yet: no slot was heard of since the start", "warn"),),
                 (),
@@ -604,6 +604,13 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self.app.copy_to_clipboard(text)
             part = "the first " if beyond else ""
             self.notify(f"copied {part}{plural(len(text), 'character')}", timeout=2)
+
+
+def _newest_slot(listener: Listener) -> int:
+    """The slot that a query would see now: it has the applied slots stored first, if it can."""
+    if listener.stored is None:
+        return 0
+    return listener.stored if listener.status.store_error else listener.applied
 
 
 async def _schema_of(listener: Listener) -> Schema:

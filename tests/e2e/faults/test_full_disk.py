@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
+from functools import partial
 
 import pytest
 
-from tests.e2e.harness import LocalCluster, all_config, config_of, put
+from tests.e2e.harness import LocalCluster, all_config, config_of, put, stored_rows
+from trex_paxos.listeners import open_listener
 from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown
 
@@ -70,3 +73,48 @@ async def test_full_disks_refuse_writes_in_words_and_go_on_when_there_is_room(sm
             found = await all_config(driver)
             assert {key: slot for key, (_, slot) in found.items()} == acknowledged
         assert all(cluster.voter(voter).running for voter in cluster.voter_ids)
+
+
+async def test_a_default_listener_never_takes_the_space_of_the_voter_beside_it(small_disk):
+    with LocalCluster(small_disk, 1, journal=JOURNAL | {"snapshot_slots": 64}) as cluster:
+        cluster.start_voters()
+        listener = cluster.start_listener("l")
+        listener.wait_for_line("listener.started", 90)
+        async with open_driver(config_of(cluster), cluster.credentials(), deadline_s=90) as driver:
+            for count in range(3 * DISK_BYTES // 2 // 60_000):  # history is twice as large
+                slot = await put(driver, f"key/{count % 10}", os.urandom(30_000).hex())
+                if count % 50 == 0:  # so that the listener misses nothing
+                    await stored_rows(cluster, "SELECT 1", slot)
+        assert await stored_rows(cluster, "SELECT max(slot) FROM history", slot) == [(slot,)]
+        assert "listener.history.dropped" in listener.output
+        assert "listener.store.refused" not in listener.output
+        assert "voter.disk.full" not in cluster.voter(1).output
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+async def test_a_listener_starts_on_a_full_disk_and_serves_from_memory(
+    small_disk, tmp_path, is_new
+):
+    short = {"segment_bytes": 1 << 16, "retain_bytes": 0, "snapshot_slots": 16, "snapshots_kept": 1}
+    with LocalCluster(tmp_path / "c", 1, journal=short) as cluster:
+        cluster.start_voters()
+        config, folder = config_of(cluster), cluster.credentials("listener")
+        opened = partial(open_listener, config, folder, name="l", directory=small_disk / "l")
+        async with open_driver(config, cluster.credentials(), deadline_s=90) as driver:
+            await put(driver, "first", "write")
+            if not is_new:
+                async with opened() as listener:
+                    await listener.wait_ready(90)
+            for count in range(100):
+                slot = await put(driver, f"key/{count}", "v" * 5000)
+            await driver.snapshot_now(1)
+            filler = fill(small_disk, 0)
+            async with opened() as listener:
+                await listener.wait_applied(slot, 90)
+                assert len(listener.state.config) == 101
+                assert listener.counters["resets"] == 1
+                filler.unlink()
+                count = await listener.sql(
+                    "SELECT count(*) FROM config", at_least=slot, deadline_s=60
+                )
+                assert list(map(tuple, count.rows)) == [(101,)]

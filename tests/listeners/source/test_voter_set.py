@@ -559,7 +559,8 @@ def test_a_store_of_format_1_is_taken_whole_and_gets_the_table(old):
     assert len(before["main.commits"]) == 122 and before["main.members"]
     store = Store.open(old, CLUSTER_ID, "one", voters=FILES)
     with store.connect() as connection:
-        assert content(connection) == before
+        no_gaps = {"internal.bridges": [], "internal.earlier_history": []}
+        assert content(connection) == before | no_gaps
     assert rows(store, WHO) == [(n, "127.0.0.1", 1, None) for n in (1, 2, 3)]
     held = store.load()
     assert (held.slot, held.genesis, held.eras.now.voters) == (122, GENESIS, (1, 2, 3))

@@ -13,6 +13,7 @@ import pytest
 
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
 from tests.listeners.store.reading import some
+from tests.listeners.store.test_database import rows
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.eras import first_eras
 from trex_paxos.core.metadata.commands import LevelRaise
@@ -228,7 +229,7 @@ async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
 
 
 async def test_where_no_log_reaches_back_history_begins_at_the_oldest_snapshot(tmp_path):
-    """And what was there before the gap goes, so that there is no hole."""
+    """What was there before the gap stays, and time travel reaches it."""
     log = Log()
     store = open_store(tmp_path / "a", fills=True)
     store.write(log.feed.batch(log.slots))
@@ -246,6 +247,10 @@ async def test_where_no_log_reaches_back_history_begins_at_the_oldest_snapshot(t
             await writer.wait_filled()
     assert store.history_from_slot == 251
     other = open_store(tmp_path / "b")
+    other.write(StoreBatch(tuple(log.slots[:52]), *log.states[52][3:5], 52))
+    members = rows(other, "FROM members ORDER BY id")
+    assert members and rows(store, "FROM members_at(52) ORDER BY id") == members
+    assert rows(store, "FROM history_gaps") == [(53, 250)]
     other.reset(*log.states[250])
     for last in (350, 450):
         other.write(
@@ -355,7 +360,7 @@ def test_who_does_not_fill_begins_after_what_is_missing(tmp_path):
     store.write(log.more(3))
     assert (store.filled, store.history_from_slot) == (None, 13)
     assert content(store)["internal.identity"][0][0] == number
-    assert [row[0] for row in content(store)["main.commits"]] == [13, 14, 15]
+    assert [row[0] for row in content(store)["main.commits"]] == [1, 2, 13, 14, 15]
     store.close()
 
 
@@ -398,11 +403,11 @@ def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, m
     log = Log()
     store = open_store(tmp_path, fills=True)
     log.more(98)
-    seen, rows = [], store._file.rows
+    seen, read = [], store._file.rows
 
-    def looked_at(sql):
+    def looked_at(sql, *parameters):
         seen.append((store.slot, store.filled))
-        return rows(sql)
+        return read(sql, *parameters)
 
     monkeypatch.setattr(store._file, "rows", looked_at)
     store.reset(*log.states[100])

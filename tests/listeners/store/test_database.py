@@ -238,14 +238,14 @@ def test_reset_replaces_everything_and_history_claims_nothing_below(path):
     jump = [feed.some() for _ in range(200)]
     store.reset(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata, tip=feed.slot + 3)
     assert store.history_from_slot == jump[-1].slot + 1
-    assert rows(store, "SELECT count(*) FROM commits") == [(0,)]
-    assert rows(store, "SELECT count(*) FROM history") == [(0,)]
+    assert rows(store, "SELECT count(*) FROM commits") == [(52,)]
+    assert rows(store, "FROM history_gaps") == [(53, 252)]
     assert rows(store, "SELECT stored, tip, lag, history_from_slot FROM listener") == [
         (252, 255, 3, 253)
     ]
     after = [feed.some() for _ in range(30)]
     store.write(feed.batch(after))
-    assert rows(store, "SELECT min(slot), max(slot), count(*) FROM commits") == [(253, 282, 30)]
+    assert rows(store, "SELECT min(slot), max(slot), count(*) FROM commits") == [(1, 282, 82)]
     assert_holds(store, feed)
     again = open_store(path)
     assert again.history_from_slot == 253
@@ -890,8 +890,7 @@ async def test_a_listener_far_ahead_of_its_store_is_told_to_wait(path, monkeypat
 
 
 async def test_small_transactions_rest_but_not_while_somebody_waits(path, monkeypatch):
-    monkeypatch.setattr(trex_paxos.listeners.store.writer, "REST_RATIO", 1e9)
-    monkeypatch.setattr(trex_paxos.listeners.store.writer, "REST_S_MAX", 3600.0)
+    monkeypatch.setattr(trex_paxos.listeners.store.writer, "COMMIT_S", 3600.0)
     feed, store = Feed(), open_store(path)
     writer = StoreWriter(store)
     async with anyio.create_task_group() as tasks:
@@ -905,9 +904,7 @@ async def test_small_transactions_rest_but_not_while_somebody_waits(path, monkey
         with anyio.fail_after(90):
             await writer.wait_stored(5)
         writer.add(
-            feed.batch(
-                [feed.noop() for _ in range(trex_paxos.listeners.store.writer.REST_SLOTS_MAX)]
-            )
+            feed.batch([feed.noop() for _ in range(trex_paxos.listeners.store.writer.COMMIT_SLOTS)])
         )
         with anyio.fail_after(90):
             while writer.backlog_slots:

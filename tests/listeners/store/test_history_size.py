@@ -93,6 +93,7 @@ def test_the_limit_holds_while_history_is_being_filled(tmp_path):
     ("given", "limits"),
     [
         ({}, (None, None, None)),
+        ({"history": "all"}, (None, None, None)),
         ({"history": "none"}, (0, None, None)),
         ({"history": 500}, (500, None, None)),
         ({"history": "2GiB"}, (None, 2 << 30, None)),
@@ -102,7 +103,7 @@ def test_the_limit_holds_while_history_is_being_filled(tmp_path):
     ],
 )
 def test_sizes_are_read(given, limits):
-    assert store_limits(ListenerOptions(**given)) == limits
+    assert store_limits(ListenerOptions(**given)) == (*limits, "history" not in given)
 
 
 @pytest.mark.parametrize("option", ["history", "memory"])

@@ -57,9 +57,9 @@ def test_the_earlier_rows_are_removed_like_any_others(tmp_path, monkeypatch, way
         else:
             store.reset(7, replica.chain, GENESIS, later.sessions, later.metadata)
         store.write(batch(replica, sent(2, 5)))
-        kept = [(6,), (7,), (8,)] if way == "limit" else [(8,)]
+        kept = [(6,), (7,), (8,)] if way == "limit" else [(3,), (4,), (8,)]
         assert rows(store, "SELECT slot FROM history") == kept
-        assert rows(store, "SELECT min(slot) FROM commits") == [(store.history_from_slot,)]
+        assert rows(store, "SELECT min(slot) FROM commits") == [(store.held.oldest_slot,)]
 
 
 def test_the_raise_needs_no_memory_for_the_rows_that_are_there(tmp_path):

@@ -90,7 +90,7 @@ _ROWS = {
             _REPLACED,
             "TrialAborted",
         ),
-        ("leaves-zombies", "snapshots/processes.py", "os.waitpid(pid, 0)", "pass", _REPLACED),
+        ("leaves-zombies", "snapshots/processes.py", "posix.waitpid(pid, 0)", "pass", _REPLACED),
     ),
     "what a copy hook loses is named": (
         ("trusts-hooks", "snapshots/verify/record.py", "self._with_hooks += alike", "pass", _LOSS),

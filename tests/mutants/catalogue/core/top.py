@@ -215,7 +215,7 @@ MUTANTS = (
         "ready-though-silent",
         "who does not report is not ready",
         VITALS,
-        'why if silent_ms > SILENT_MS else ""',
+        'why if silent_ms > silent_ms_max else ""',
         'why if silent_ms > DEAD_MS else ""',
         "core/monitoring/test_vitals.py::test_who_is_ready",
     ),

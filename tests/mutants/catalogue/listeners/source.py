@@ -49,7 +49,7 @@ MUTANTS = (
         "listener-passes-as-a-voter",
         "what a listener multicasts is a repair or nothing",
         RECEIVER,
-        "        if not is_repair and whole.sender == 0 and not again:\n",
+        "        if whole.sender == 0 and not (from_listener or again):\n",
         "        if is_repair and whole.sender == 0 and not message:\n",
         "listeners/source/test_relay.py::test_what_a_listener_multicasts_is_a_repair_or_nothing",
     ),

@@ -7,9 +7,51 @@ BACKFILL = "listeners/store/backfill.py"
 DATABASE = "listeners/store/database.py"
 FILE = "listeners/store/file.py"
 SCHEMA = "listeners/store/schema.py"
+HISTORY = "listeners/store/history.py"
+SPACE = "listeners/store/space.py"
 WRITER = "listeners/store/writer.py"
 
 MUTANTS = (
+    one(
+        "a-gap-erases-history",
+        "history is deleted only by its limit",
+        DATABASE,
+        "        if self._oldest(begin - 1) > last or self.wanted_from > last:\n",
+        "        if True:\n",
+        "listeners/store/test_gaps.py::test_old_rows_stay_and_time_travel_crosses_the_gaps",
+    ),
+    one(
+        "time-travel-crosses-any-gap",
+        "time travel gives no state from before a gap that has no bridge",
+        HISTORY,
+        "SET is_reachable = false",
+        "SET is_reachable = true",
+        "listeners/store/test_gaps.py::test_time_travel_refuses_to_cross_a_gap_without_a_bridge",
+    ),
+    one(
+        "every-store-gets-the-default",
+        "an existing store loses no row by the upgrade",
+        DATABASE,
+        "        if self._is_default and self._has_default:\n",
+        "        if self._is_default:\n",
+        "listeners/store/test_space.py::test_a_store_that_may_be_meant_to_keep_more_keeps_all_and_warns",
+    ),
+    one(
+        "a-store-takes-the-reserve",
+        "a store leaves a voter its space",
+        SPACE,
+        "        if disk.free_bytes < needed_bytes:\n",
+        "        if False:\n",
+        "listeners/store/test_space.py::test_a_store_that_must_lose_nothing_stops_at_the_reserve",
+    ),
+    one(
+        "a-move-deletes-its-copies",
+        "making the file smaller loses no row",
+        SPACE,
+        " AND rowid <= $1",
+        " AND $1 >= 0",
+        "listeners/store/test_space.py::test_a_lowered_limit_gives_the_space_back_without_a_write",
+    ),
     one(
         "first-snapshot-offered-is-taken",
         "history begins at a snapshot only if no voter's log reaches back",
@@ -87,8 +129,8 @@ MUTANTS = (
         "history-with-a-hole",
         "after a jump history claims nothing below",
         DATABASE,
-        "    yield from (Statement(table.clear, ()) for table in log_tables(level))\n",
-        "    yield from ()\n",
+        "            yield from self._go_on_at(slot + 1, last, None, level_of_format(number))\n",
+        "            pass\n",
         "listeners/store/test_database.py::test_reset_replaces_everything_and_history_claims_nothing_below",
     ),
     one(
@@ -127,7 +169,7 @@ MUTANTS = (
         "hole-before-the-oldest-snapshot",
         "where the log no longer reaches back, no older rows stay before the gap",
         DATABASE,
-        "            statements.extend(_restart_history(begin, self._file.level))\n",
+        "            statements.defer(partial(self._go_on_at, begin, self._filled, bridge))\n",
         "            pass\n",
         "listeners/store/test_backfill.py::test_where_no_log_reaches_back_history_begins_at_the_oldest_snapshot",
     ),
@@ -200,7 +242,7 @@ MUTANTS = (
         "store-forgets-its-garbage",
         "deleted rows are counted after a restart too",
         DATABASE,
-        "max(0, on_disk_bytes - self._file.state_bytes)",
+        "max(0, state_on_disk_bytes(self._file) - self._file.state_bytes)",
         "0",
         "listeners/store/test_database.py::test_deleted_rows_do_not_pile_up",
     ),
@@ -208,8 +250,8 @@ MUTANTS = (
         "store-fills-beyond-its-size",
         "history keeps to its size while it is being filled",
         DATABASE,
-        "(oldest := self._oldest_that_fits())",
-        "(oldest := 1)",
+        "        self._make_room()\n        statements = Statements()\n",
+        "        statements = Statements()\n",
         "listeners/store/test_history_size.py::test_the_limit_holds_while_history_is_being_filled",
     ),
     one(

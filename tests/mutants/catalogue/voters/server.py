@@ -596,8 +596,8 @@ MUTANTS = (
         "parts-look-lost",
         "a tip does not run ahead of the parts",
         PUBLISHER,
-        "last = self._part.slot - 1",
-        "last = self._part.slot",
+        "return self._part.slot - 1",
+        "return self._part.slot",
         "voters/server/test_publisher.py::test_a_tip_amid_parts_does_not_make_them_look_lost",
     ),
     one(

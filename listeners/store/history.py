@@ -1,0 +1,106 @@
+"""Which slots ``commits`` and ``history`` hold: the statements that remove rows or record a gap.
+
+The two tables are complete from ``history_from_slot`` on. A listener that was away for longer than
+the voters keep their log cannot get the slots that it missed. It keeps the rows that it had, and
+records them as an *earlier stretch*, which ends at a *gap*.
+
+Time travel walks back from the present, so it needs the difference between the states at both ends
+of a gap. That difference is stored as the gap's *bridge*, if both states were known.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata.commands import Change
+from trex_paxos.listeners.store.file import StoreFile
+from trex_paxos.listeners.store.schema import (
+    BRIDGES,
+    GAP_TABLES,
+    Statement,
+    change_json,
+    inserts,
+    log_tables,
+)
+
+_SET_FIRST: Final = "UPDATE internal.cursor SET history_from_slot = $1"
+_RAISE_FIRST: Final = (
+    "UPDATE internal.cursor SET history_from_slot = greatest(history_from_slot, $1)"
+)
+_FORGET_STRETCHES: Final = (
+    "DELETE FROM internal.earlier_history WHERE last_slot < $1",
+    "UPDATE internal.earlier_history SET first_slot = $1 WHERE first_slot < $1",
+)
+_FORGET_BRIDGES: Final = (
+    "DELETE FROM internal.bridges WHERE slot NOT IN (SELECT gap_end FROM internal.earlier_history)"
+)
+
+
+class Bridge(NamedTuple):
+    """The ``changes`` from the state at ``slot`` to the state at the end of the gap after it."""
+
+    slot: int
+    changes: tuple[Change, ...]
+
+
+class Held(NamedTuple):
+    """What the tables hold. They have no row before ``oldest_slot``, and no gap from
+    ``complete_from`` on. ``missing_slots`` is the number of slots in the gaps between the two."""
+
+    oldest_slot: int = 1
+    complete_from: int = 1
+    missing_slots: int = 0
+
+    @property
+    def has_gaps(self) -> bool:
+        """Whether there is an earlier stretch."""
+        return self.missing_slots > 0
+
+
+def read_held(file: StoreFile) -> Held:
+    """What the tables of ``file`` hold. Raises DuckDB's errors."""
+    ((complete_from,),) = file.rows("SELECT history_from_slot FROM internal.cursor")
+    oldest_slot, missing_slots = None, None
+    if file.has_table("earlier_history"):
+        ((oldest_slot, missing_slots),) = file.rows(
+            "SELECT min(first_slot), sum(gap_end - last_slot) FROM internal.earlier_history"
+        )
+    return Held(oldest_slot or complete_from, complete_from, missing_slots or 0)
+
+
+def stale_gaps(file: StoreFile, held: Held) -> Iterator[Statement]:
+    """Statements that forget the earlier stretches if an older version has deleted their rows.
+    Such a version knows no gaps, and deletes all that is before ``history_from_slot``."""
+    any_earlier = "FROM main.commits WHERE slot < $1 LIMIT 1"
+    if held.has_gaps and not file.rows(any_earlier, held.complete_from):
+        yield from forget(held, held.complete_from, file.level)
+
+
+def forget(held: Held, oldest: int, level: int) -> Iterator[Statement]:
+    """Statements that remove the slots before ``oldest``."""
+    yield Statement(_RAISE_FIRST, (oldest,))
+    for table in log_tables(level):
+        yield Statement(f"DELETE FROM {table.name} WHERE slot < $1", (oldest,))  # noqa: S608
+    if held.has_gaps:
+        yield from (Statement(sql, (oldest,)) for sql in _FORGET_STRETCHES)
+        yield Statement(_FORGET_BRIDGES, ())
+
+
+def leave_gap(held: Held, last: int, begin: int, bridge: Bridge | None) -> Iterator[Statement]:
+    """Statements that continue the tables at slot ``begin``, although they end at slot ``last``.
+    ``bridge`` is used if it starts at ``last``."""
+    yield Statement(_SET_FIRST, (begin,))
+    if last < held.oldest_slot:
+        return  # there are no rows to keep
+    is_bridged = bridge is not None and bridge.slot == last
+    yield from (Statement(sql, ()) for sql in GAP_TABLES)
+    yield Statement(
+        "INSERT INTO internal.earlier_history VALUES ($1, $2, $3, $4)",
+        (held.complete_from, last, begin - 1, is_bridged),
+    )
+    if bridge is not None and is_bridged:
+        yield Statement(BRIDGES.prepare, ())
+        yield from inserts(BRIDGES, (change_json(begin - 1, each) for each in bridge.changes))
+    else:
+        yield Statement("UPDATE internal.earlier_history SET is_reachable = false", ())
