@@ -796,7 +796,7 @@ def _groups(evidence: Evidence) -> Iterator[Finding]:
             group_words.CHECK, "note", "cluster", f"not checked: {evidence.groups_unread}"
         )
     if evidence.groups:
-        partitions = plural(sum(len(group.partitions) for group in evidence.groups), "partition")
+        partitions = plural(sum(group.total for group in evidence.groups), "partition")
         words = f"{partitions} in {plural(len(evidence.groups), 'group')}, each with an owner"
         yield Finding(group_words.CHECK, "ok", "cluster", words)
 

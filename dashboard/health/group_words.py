@@ -49,9 +49,8 @@ def waited(partition: PartitionInfo, now_ms: int) -> str:
 
 def _unowned(group: GroupInfo, unowned: Sequence[PartitionInfo], now_ms: int) -> Finding:
     oldest = _oldest(unowned)
-    short = (
-        f"{count(len(unowned))} of {plural(len(group.partitions), 'partition')} without an owner"
-    )
+    without = count(len(unowned) + group.unlisted)
+    short = f"{without} of {plural(group.total, 'partition')} without an owner"
     words = f"{short} for {waited(oldest, now_ms)}"
     advice = f"{_show(group)} says which worker should take them."
     if not any(each.is_running for each in group.workers):

@@ -69,6 +69,7 @@ from trex_paxos.runtime.net.sockets import (
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_file
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.client import connect
+from trex_paxos.voters.client.partitions.groups import read_groups
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.driver import Driver, grant_held_by
 from trex_paxos.voters.driver.errors import TrexError
@@ -308,7 +309,7 @@ async def _groups(
         return (), ""
     try:
         async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
-            return await client.partitions.list(), ""
+            return await read_groups(client, is_overview=True), ""
     except TrexError as error:
         return (), str(error) if is_failure(error) else ""
 

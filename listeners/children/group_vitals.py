@@ -20,6 +20,7 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import REPORT_S, GroupVitals
 from trex_paxos.listeners.children.ring_vitals import REST_TIMES
 from trex_paxos.listeners.listener import Listener
+from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 
 GROUPS_MAX: Final = 64
 """The most groups that get series of their own."""
@@ -44,7 +45,7 @@ class GroupFigures:
                     self.newest, spent_s = await anyio.to_thread.run_sync(
                         self._timed, state, abandon_on_cancel=True
                     )
-            await anyio.sleep(max(REPORT_S, REST_TIMES * spent_s))
+            await sleep_at_least(max(REPORT_S, REST_TIMES * spent_s))
 
     def _timed(self, state: MetadataState) -> tuple[tuple[GroupVitals, ...], float]:
         began_s = time.thread_time()
@@ -55,6 +56,7 @@ class GroupFigures:
 def _vitals(group: GroupInfo) -> GroupVitals:
     """The figures of ``group``."""
     counts = Counter(each.state for each in group.partitions)
+    counts["unowned"] += group.unlisted
     unowned_ms = (each.since_ms for each in group.partitions if each.state == "unowned")
     return GroupVitals(
         name=group.name,

@@ -94,7 +94,7 @@ group are those that are not simply owned, up to 8 of each kind:
             self._keys = tuple(self._rows)
         self._groups, self._now_ms = view.groups, view.now_ms
         self._table.show(self._keys, self._cells)
-        partitions = plural(sum(len(group.partitions) for group in view.groups), "partition")
+        partitions = plural(sum(group.total for group in view.groups), "partition")
         words = f"{partitions} in {plural(len(view.groups), 'group')}"
         self._summary.put((((cut(words if view.groups else NO_GROUPS, self.size.width), "dim"),),))
         self._detail.put(self._detail_lines(view))
@@ -150,11 +150,11 @@ def _rows_of(group: GroupInfo) -> Iterator[tuple[_Key, _Row]]:
         if (state := troubled.get(each.name, each.state)) in by_state:
             by_state[state].append(each)
     waiting = [each for each in group.partitions if each.owner is None]
-    total = len(group.partitions)
+    owned = len(group.partitions) - len(waiting)
     yield (
         (group.name, None),
         _Row(
-            f"{count(total - len(waiting))} of {count(total)} owned",
+            f"{count(owned)} of {count(group.total)} owned",
             next((level for state, level in _STATES.items() if by_state[state]), "ok"),
             f"{count(sum(each.is_running for each in group.workers))} running",
             min(waiting, key=lambda each: each.since_ms, default=None),

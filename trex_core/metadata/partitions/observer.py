@@ -27,14 +27,15 @@ class GroupObserver:
         self._known: dict[str, _Known] = {}
 
     def look(self, state: MetadataState, now_ms: int) -> tuple[GroupInfo, ...]:
-        """The groups of ``state``, by name. One that has not changed is not decoded again."""
+        """Overviews of the groups of ``state``, by name. One that has not changed is not decoded
+        again."""
         before, self._known = self._known, {}
         for name, keys in groupby(_keys_in(state), group_of):
             entries = [state.config[key] for key in keys] if name else []
             known = before.get(name)
             if known is not None and known.entries == entries:
                 self._known[name] = known
-            elif (info := info_of(name, entries)) is not None:
+            elif (info := info_of(name, entries, is_overview=True)) is not None:
                 timed = info if known is None else _timed(info, known.info, now_ms)
                 self._known[name] = _Known(entries, timed)
         return tuple(self._known[name].info for name in sorted(self._known))
@@ -51,12 +52,15 @@ def _keys_in(state: MetadataState) -> Iterator[str]:
 
 def _timed(info: GroupInfo, before: GroupInfo, now_ms: int) -> GroupInfo:
     """``info``, in which each partition without an owner has the time when that was first seen."""
-    waiting = {each.name: each for each in before.partitions if each.owner is None}
+    listed = {each.name: each for each in before.partitions}
+    untouched = (each for each in before.partitions if not (each.owner or each.assigned))
+    unlisted = min(untouched, key=lambda each: each.since_ms) if before.unlisted else None
 
     def timed(partition: PartitionInfo) -> PartitionInfo:
         if partition.owner is not None:
             return partition
-        if old := waiting.get(partition.name):
+        old = listed.get(partition.name, unlisted)
+        if old is not None and old.owner is None:
             return replace(partition, since_ms=old.since_ms, is_since_exact=old.is_since_exact)
         return replace(partition, since_ms=now_ms, is_since_exact=True)
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal, TypeAlias
+from itertools import islice
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -26,6 +27,9 @@ from trex_paxos.core.metadata.partitions.layout import (
 
 PartitionState: TypeAlias = Literal["owned", "moving", "kept", "unowned"]
 WorkerState: TypeAlias = Literal["working", "leaving", "drained", "away", "gone"]
+
+UNTOUCHED_LISTED: Final = 64
+"""How many partitions that are neither owned nor assigned an overview of a group lists."""
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -73,12 +77,21 @@ class WorkerInfo(msgspec.Struct, frozen=True):
 
 class GroupInfo(msgspec.Struct, frozen=True):
     """A group. ``count`` is 0 if its partitions have names. A name that was removed is listed until
-    its owner has released it."""
+    its owner has released it.
+
+    ``unlisted`` counts further partitions, all "unowned", that TRex's own overviews leave out of
+    ``partitions``. It is 0 in the results of ``client.partitions``."""
 
     name: str
     count: int
     partitions: tuple[PartitionInfo, ...]
     workers: tuple[WorkerInfo, ...]
+    unlisted: int = 0
+
+    @property
+    def total(self) -> int:
+        """The number of partitions, listed or not."""
+        return len(self.partitions) + self.unlisted
 
 
 def partition_of(key: str | bytes, count: int) -> int:
@@ -136,8 +149,12 @@ def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
     }
 
 
-def info_of(group: str, entries: Sequence[ConfigEntry]) -> GroupInfo | None:
-    """The group whose keys are ``entries``; None if they are no group."""
+def info_of(
+    group: str, entries: Sequence[ConfigEntry], *, is_overview: bool = False
+) -> GroupInfo | None:
+    """The group whose keys are ``entries``; None if they are no group. One small key can make a
+    group of thousands of partitions. An overview costs only as much as the keys do, because it
+    lists few of the partitions that no key names."""
     keys = Keys(group)
     by_key = {entry.key: entry for entry in entries}
     record = record_of(by_key.get(keys.group), Group)
@@ -145,10 +162,11 @@ def info_of(group: str, entries: Sequence[ConfigEntry]) -> GroupInfo | None:
         return None
     changed = record_of(by_key.get(keys.changed), Mark)
     reading = _Reading(keys, record, entries, changed.time_ms if changed else record.created_ms)
-    partitions = tuple(map(reading.partition, reading.partition_names()))
+    names = reading.overview_names() if is_overview else reading.partition_names()
+    partitions = tuple(map(reading.partition, names))
     owned = Counter(each.owner for each in partitions)
     workers = tuple(reading.worker(name, owned[name]) for name in reading.worker_names())
-    return GroupInfo(group, record.count, partitions, workers)
+    return GroupInfo(group, record.count, partitions, workers, max(0, record.count - len(names)))
 
 
 class _Reading:
@@ -177,6 +195,19 @@ class _Reading:
 
     def partition_names(self) -> Sequence[str]:
         return numbered(self._count) if self._count else sorted({*self._names, *self._owners})
+
+    def overview_names(self) -> Sequence[str]:
+        touched = self._owners.keys() | self._assigned_to.keys()
+        if len(touched) + UNTOUCHED_LISTED >= self._count:
+            return self.partition_names()
+        untouched = (name for name in map(str, range(self._count)) if name not in touched)
+        names = [*filter(self._is_numbered, touched), *islice(untouched, UNTOUCHED_LISTED)]
+        return sorted(names, key=int)
+
+    def _is_numbered(self, name: str) -> bool:
+        """Whether ``name``, which any writer may have stored, is one of the numbered partitions."""
+        is_number = name.isdecimal() and len(name) <= len(str(self._count))
+        return is_number and name == str(int(name)) and int(name) < self._count
 
     def worker_names(self) -> list[str]:
         return sorted({*self._workers, *self._assigned, *self._drained})

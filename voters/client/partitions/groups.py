@@ -116,28 +116,11 @@ class Partitions:
 
     async def info(self, group: str, *, deadline_s: float | None = None) -> GroupInfo:
         """The partitions and workers of ``group``. Rejected: not_found."""
-        keys = _keys_of(group)
-        _check_readable(self._client, keys)
-        found = info_of(group, (await self._client.list(keys.prefix, deadline_s=deadline_s)).rows)
-        if found is None:
-            raise _no_group(group)
-        return found
+        return await _read_group(self._client, group, deadline_s, is_overview=False)
 
     async def list(self, *, deadline_s: float | None = None) -> tuple[GroupInfo, ...]:
         """All groups that this client may read, sorted by name."""
-        client, groups, after = self._client, [], ""
-        while True:
-            page, _ = await client._ask(ConfigList(layout.PREFIX, after), deadline_s)  # noqa: SLF001
-            assert isinstance(page, ConfigPage)
-            names = dict.fromkeys(layout.group_of(entry.key) for entry in page.entries)
-            for name in filter(None, names):
-                with suppress(Rejected, Unauthorized):  # the keys of some other program
-                    groups.append(await self.info(name, deadline_s=deadline_s))
-            if not page.more:
-                return tuple(sorted(groups, key=lambda each: each.name))
-            after = page.entries[-1].key
-            if last := layout.group_of(after):
-                after = max(after, Keys(last).prefix + AFTER_ALL)
+        return await read_groups(self._client, deadline_s, is_overview=False)
 
     async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
         """Move all partitions away from the worker ``name``, and wait until it has released them.
@@ -321,6 +304,37 @@ def _check_readable(client: BaseClient, keys: Keys) -> None:
 
 def _no_group(group: str) -> Rejected:
     return Rejected(Reason.NOT_FOUND, f"there is no group {group!r}. `trex partitions` lists them")
+
+
+async def _read_group(
+    client: BaseClient, group: str, deadline_s: float | None, *, is_overview: bool
+) -> GroupInfo:
+    keys = _keys_of(group)
+    _check_readable(client, keys)
+    entries = (await client.list(keys.prefix, deadline_s=deadline_s)).rows
+    found = info_of(group, entries, is_overview=is_overview)
+    if found is None:
+        raise _no_group(group)
+    return found
+
+
+async def read_groups(
+    client: BaseClient, deadline_s: float | None = None, *, is_overview: bool
+) -> tuple[GroupInfo, ...]:
+    """All groups that ``client`` may read, sorted by name. ``is_overview`` is as in ``info_of``."""
+    groups, after = [], ""
+    while True:
+        page, _ = await client._ask(ConfigList(layout.PREFIX, after), deadline_s)  # noqa: SLF001
+        assert isinstance(page, ConfigPage)
+        names = dict.fromkeys(layout.group_of(entry.key) for entry in page.entries)
+        for name in filter(None, names):
+            with suppress(Rejected, Unauthorized):  # the keys of some other program
+                groups.append(await _read_group(client, name, deadline_s, is_overview=is_overview))
+        if not page.more:
+            return tuple(sorted(groups, key=lambda each: each.name))
+        after = page.entries[-1].key
+        if last := layout.group_of(after):
+            after = max(after, Keys(last).prefix + AFTER_ALL)
 
 
 def _worker_in(group: GroupInfo, name: str) -> WorkerInfo:

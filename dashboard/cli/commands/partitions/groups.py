@@ -51,8 +51,10 @@ async def partitions(client: Client, call: Call) -> None:
     """
     from trex_paxos.core.metadata.partitions.layout import PREFIX
     from trex_paxos.dashboard.cli.commands.partitions import views
+    from trex_paxos.voters.client.partitions.groups import read_groups
 
-    rows = [views.group_row(each, as_json=call.as_json) for each in await client.partitions.list()]
+    groups = await read_groups(client, is_overview=True)
+    rows = [views.group_row(each, as_json=call.as_json) for each in groups]
     call.show(rows, if_readable(client, "There are no groups", PREFIX))
 
 

@@ -26,9 +26,9 @@ def group_row(group: GroupInfo, *, as_json: bool) -> dict[str, object]:
     states = Counter(each.state for each in group.partitions)
     row: dict[str, object] = {
         "group": group.name,
-        "partitions": len(group.partitions),
+        "partitions": group.total,
         "workers": sum(each.is_running for each in group.workers),
-        "unowned": states["unowned"],
+        "unowned": states["unowned"] + group.unlisted,
         "kept": states["kept"],
         "moving": states["moving"],
     }
