@@ -41,6 +41,7 @@ from trex_paxos.listeners.listener import (
     report_http,
     report_plain,
 )
+from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
 from trex_paxos.runtime.logs import log_event
@@ -148,7 +149,7 @@ class Ports:
                 rings, groups = self._rings.newest, self._groups.newest
                 vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))
-            await anyio.sleep(REPORT_S)
+            await sleep_at_least(REPORT_S)
 
 
 class PortTls(NamedTuple):

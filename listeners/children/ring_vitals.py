@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import REPORT_S, NodeVitals, RingVitals
 from trex_paxos.listeners.listener import Listener
+from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 
 NAMED_MAX: Final = 32
 """Maximum number of nodes of a ring, and of waits of its plans, that get a series of their own."""
@@ -50,7 +51,7 @@ class RingFigures:
                     self._timed, state, abandon_on_cancel=True
                 )
             seen = state
-            await anyio.sleep(max(REPORT_S, REST_TIMES * spent_s))
+            await sleep_at_least(max(REPORT_S, REST_TIMES * spent_s))
 
     def of(self, state: MetadataState) -> tuple[RingVitals, ...]:
         """The figures of ``state``."""

@@ -40,6 +40,7 @@ from trex_paxos.listeners.etcd.wire.calls import OpenCall
 from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.listener import DeadlineError, Listener, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.credentials import Tls, port_trouble
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
@@ -112,8 +113,7 @@ async def _keep_place(
         if time.monotonic() - found_s > PLACE_S:
             members.place, found_s = await anyio.to_thread.run_sync(find), time.monotonic()
         members.group = group_of(members.place, writer.holder.grant if writer.holder else None)
-        with anyio.move_on_after(REPORT_S):
-            await over.wait()
+        await sleep_at_least(REPORT_S, over)
 
 
 async def serve(
@@ -179,8 +179,7 @@ async def serve(
             calls, report = board.open, on_start()
             while not over.is_set():
                 report(_vitals(endpoint, writer, calls, counts, tls))
-                with anyio.move_on_after(REPORT_S):
-                    await over.wait()
+                await sleep_at_least(REPORT_S, over)
         writer.stop()
 
 

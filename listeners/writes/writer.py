@@ -3,6 +3,7 @@ the voters that the child's follower reads in the log."""
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import time
@@ -17,6 +18,7 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.listener import Listener, replica_of
+from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
@@ -64,7 +66,7 @@ class FolderWriter:
         """Why the folder could not be used at the last check; "": it has no certificate."""
         self._expiry = Expiry(self._logger, {})
         self._replaced = anyio.Event()
-        self._over = anyio.Event()
+        self._over = asyncio.Event()
 
     async def run(
         self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
@@ -73,7 +75,8 @@ class FolderWriter:
         async with anyio.create_task_group() as drivers:
             await self._look(drivers)
             task_status.started()
-            while await self._pause(LOOK_S):
+            while not self._over.is_set():
+                await sleep_about(LOOK_S, self._over)
                 await self._look(drivers)
                 self._look_for_leader()
             self._replaced.set()
@@ -98,12 +101,6 @@ class FolderWriter:
     def stop(self) -> None:
         """Close the driver and its session."""
         self._over.set()
-
-    async def _pause(self, pause_s: float) -> bool:
-        """Wait, but not beyond :meth:`stop`. Returns whether to go on."""
-        with anyio.move_on_after(pause_s):
-            await self._over.wait()
-        return not self._over.is_set()
 
     async def _look(self, drivers: anyio.abc.TaskGroup) -> None:
         try:
@@ -148,4 +145,5 @@ class FolderWriter:
             replaced = self._replaced = anyio.Event()
             task_status.started()
             await replaced.wait()
-            await self._pause(user.request_s)
+            with anyio.move_on_after(user.request_s):
+                await self._over.wait()

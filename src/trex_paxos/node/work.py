@@ -28,6 +28,7 @@ from trex_paxos.node.lease import NodeLease, log
 from trex_paxos.node.peers import Peer, answer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
 from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.plans import node_plans
@@ -228,11 +229,12 @@ class NodeWork:
     async def _watch_stream(self) -> None:
         position = self._position
         while True:
-            await anyio.sleep(STREAM_S)
+            asleep_s = time.monotonic()
+            await sleep_about(STREAM_S)
             began_s = time.monotonic()
             is_following = not position.sure_lease or await self._is_following()
             # A pause of the whole process must not count.
-            passed_s = STREAM_S + min(time.monotonic() - began_s, STREAM_S)
+            passed_s = min(began_s - asleep_s, STREAM_S) + min(time.monotonic() - began_s, STREAM_S)
             with position.lock:
                 position.me.note_stream(
                     int(1000 * passed_s), is_following=is_following, sure_lease=position.sure_lease

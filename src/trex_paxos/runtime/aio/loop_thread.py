@@ -15,15 +15,16 @@ import os
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from typing import Any, Final, Generic, Self, TypeVar
 
 import anyio
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.runtime.aio.lazy_timers import SLACK_S, LazyTimer
 
 CALLS_S: Final = 1.0
 """Seconds that calls in progress get to finish after the resource that they use was closed."""
@@ -32,10 +33,12 @@ INTERRUPTED_S: Final = 0.5
 SIGNAL_S: Final = 0.5
 """The interval at which a waiting thread wakes up, in seconds. A signal that arrives just before a
 wait begins does not interrupt that wait."""
+LONG_WAIT_S: Final = 5.0
+"""Replaces SIGNAL_S in a call that has waited once, so that a program at rest seldom wakes."""
 CLOSE_S: Final = 30.0
 """The longest that :meth:`LoopThread.close` waits for the thread."""
 MAIN_ENDED_S: Final = 0.2
-"""Iterations in other threads end within this many seconds after the main thread has ended."""
+"""The least time between two checks whether the main thread has ended, in seconds."""
 
 T_co = TypeVar("T_co", covariant=True)
 R = TypeVar("R")
@@ -145,9 +148,11 @@ class LoopThread(Generic[T_co]):
             try:
                 with suppress(RuntimeError):  # the loop has just ended, and so will the call
                     self._loop.call_soon_threadsafe(begin)
+                wait_s = SIGNAL_S
                 while not call.done():
                     with suppress(TimeoutError):
-                        call.exception(SIGNAL_S)
+                        call.exception(wait_s)
+                    wait_s = LONG_WAIT_S
             except BaseException as interrupt:
                 with suppress(RuntimeError, TimeoutError):
                     self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in tasks])
@@ -253,11 +258,30 @@ class LoopThread(Generic[T_co]):
                 await asyncio.wait(tuple(self._tasks), timeout=CALLS_S)
 
 
+@contextmanager
+def at_end_of_main(callback: Callable[[], object]) -> Iterator[None]:
+    """A block in which the running loop calls ``callback`` soon after the main thread has ended."""
+    timer: LazyTimer
+
+    def check() -> None:
+        nonlocal timer
+        if threading.main_thread().is_alive():
+            timer = LazyTimer(MAIN_ENDED_S, SLACK_S, check)
+        else:
+            callback()
+
+    timer = LazyTimer(MAIN_ENDED_S, SLACK_S, check)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 async def next_while_main_runs(items: AsyncIterator[R]) -> R | None:
     """The next item; None at the end, and once the main thread has ended. So a thread that waits
     for items does not keep the program alive."""
-    while threading.main_thread().is_alive():
-        with anyio.move_on_after(MAIN_ENDED_S):
+    if threading.main_thread().is_alive():
+        with anyio.CancelScope() as scope, at_end_of_main(scope.cancel):
             return await anext(items, None)
     return None
 

@@ -17,6 +17,7 @@ from uvicorn.config import Config
 from uvicorn.server import ServerState
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.http.connection import IDLE_S, Connection
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.refusals import RefusalLog, why_no_handshake
@@ -90,7 +91,7 @@ async def _refresh(state: ServerState, acceptor: _RenewedAcceptor) -> None:
             acceptor.refresh()
         except (ConfigError, OSError) as error:
             log_event(LOG, logging.ERROR, "http.credentials.refused", {"why": str(error)})
-        await anyio.sleep(REFRESH_S)
+        await sleep_about(REFRESH_S)
 
 
 @asynccontextmanager
