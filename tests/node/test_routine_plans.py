@@ -54,6 +54,15 @@ def under_writes(store, node):
 
 
 @one_form
+def test_an_uneven_ring_of_nodes_names_the_plan_that_evens_it_out(store):
+    store.serve("abcd", replicas=1)
+    ring = f"--ring={store.name}"
+    assert trex(store, "ring", "set", ring, "--tokens-per-weight=1", "--until-done").code == 0
+    advice = re.search(r"^  trex (ring set .*)", trex(store, "ring", ring).out, re.MULTILINE)
+    assert trex(store, *advice[1].split(), "--until-done").code == 0
+    assert "To even them out" not in trex(store, "ring", ring).out
+
+
 def test_the_settings_change_under_writes(store):
     a, *_ = store.serve("abcd", replicas=2)
     ring = f"--ring={store.name}"

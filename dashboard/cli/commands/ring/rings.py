@@ -78,7 +78,7 @@ def _evenness(view: NodeRing, ratio: float) -> str:
 
     name, placed = view.name, view.layout.ring
     text = f"The shares differ by up to {ratio:.1f} to 1 for equal weight."
-    if view.nodes:  # the settings of their ring cannot change
+    if view.nodes and ratio <= EVEN:
         return text
     key, now = key_of(name, "tokens_per_weight"), placed.settings.tokens_per_weight
     most = NAMED_TOKENS_PER_WEIGHT_MAX if name else TOKENS_PER_WEIGHT_MAX
@@ -87,6 +87,12 @@ def _evenness(view: NodeRing, ratio: float) -> str:
     if now >= most:
         other = "" if name else "\nA named ring has more tokens: see `trex ring create --help`."
         return f"{text}, the most it can be.{other}"
+    if view.nodes:
+        ring = f" --ring {name}" if name else ""
+        return (
+            f"{text}. To even them out:\n  trex ring set{ring} --tokens-per-weight {most}\n"
+            "The nodes then move nearly all data by a plan, so each needs room for twice its share."
+        )
     if ratio <= EVEN:
         return f"{text}; more would make them more even."
     return (

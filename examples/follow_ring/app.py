@@ -1,0 +1,85 @@
+"""A web application on several machines. Each machine caches the profiles of its own users."""
+
+import logging
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from urllib.parse import quote
+
+import anyio
+import httpx
+import uvicorn
+from fastapi import FastAPI, Request
+
+from trex_paxos import connect_blocking, open_listener
+from trex_paxos.listeners import Listener
+
+NAME = os.environ["APP_NAME"]
+ADDRESS = os.environ["APP_ADDRESS"]  # HOST:PORT, at which the other machines reach this one
+
+logging.basicConfig(format="%(process)d %(message)s")
+log = logging.getLogger("app")
+cache: dict[str, str] = {}
+
+
+async def load_profile(user: str) -> str:
+    """Your slow work, such as a query to a database."""
+    return f"the profile of {user}"
+
+
+async def drop_what_moves(listener: Listener) -> None:
+    """After each change of the ring, forget the users that another machine owns now."""
+    seen = None
+    async for _ in listener.changes():  # also Reset and Lagged: the ring is right after each
+        ring = listener.ring
+        if ring is not seen:
+            seen = ring
+            moved = [user for user in cache if ring.owner(user) != NAME]
+            for user in moved:
+                del cache[user]
+            log.warning("members: %s; dropped: %d", sorted(listener.state.members), len(moved))
+
+
+@asynccontextmanager
+async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, object]]:
+    """Each worker has its own listener, and takes no request before that has caught up."""
+    try:
+        async with (
+            open_listener(name=f"{NAME}-{os.getpid()}") as listener,
+            httpx.AsyncClient(timeout=2) as peers,
+            anyio.create_task_group() as tasks,
+        ):
+            await listener.wait_ready(60)
+            tasks.start_soon(drop_what_moves, listener)
+            yield {"listener": listener, "peers": peers}
+            tasks.cancel_scope.cancel()
+    except Exception:
+        signal.raise_signal(signal.SIGTERM)  # end this worker, rather than route by an old ring
+        raise
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/profile")
+async def profile(request: Request, user: str, forwarded: bool = False) -> dict[str, str]:
+    """Forward the request to the owner of ``user``, or answer it here."""
+    listener: Listener = request.state.listener
+    owners = listener.owners(user)
+    # Forward only once: during a change, two machines may each take the other for the owner.
+    if owners and owners[0].id != NAME and not forwarded:
+        url = f"http://{owners[0].address}/profile?forwarded=true&user={quote(user)}"
+        with suppress(httpx.HTTPError):  # the owner may have died a moment ago
+            return dict((await request.state.peers.get(url)).raise_for_status().json())
+    found = cache.get(user) or await load_profile(user)
+    if listener.ring.owner(user) == NAME:  # ask again: the ring may have changed meanwhile
+        cache[user] = found
+    return {"profile": found, "machine": NAME}
+
+
+if __name__ == "__main__":
+    # The machine is the member, not each worker. So the parent of the workers registers it.
+    host, _, port = ADDRESS.rpartition(":")
+    with connect_blocking(deadline_s=60) as client, client.registered(NAME, address=ADDRESS):
+        uvicorn.run("app:app", host=host, port=int(port), workers=2)
