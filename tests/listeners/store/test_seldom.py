@@ -17,11 +17,6 @@ pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture
-def never_by_the_timer(monkeypatch):
-    monkeypatch.setattr(writing, "COMMIT_S", 1e6)
-
-
-@pytest.fixture
 async def writer(tmp_path):
     store = open_store(tmp_path / "store.duckdb")
     writer = StoreWriter(store)
@@ -47,7 +42,8 @@ async def test_slots_are_stored_although_nobody_asks(writer, monkeypatch):
     await until_async(lambda: writer.stored == 3)
 
 
-async def test_a_query_and_a_stop_see_all_that_is_applied(backbone, tmp_path, never_by_the_timer):  # noqa: F811
+async def test_a_query_and_a_stop_see_all_that_is_applied(backbone, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(writing, "COMMIT_S", 1e6)
     async with following(backbone, directory=tmp_path) as listener:
         await listener.wait_ready(60)
         for _ in range(3):

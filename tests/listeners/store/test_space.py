@@ -122,7 +122,8 @@ def test_a_store_with_a_limit_drops_its_oldest_history_to_leave_the_reserve(path
 
 
 @pytest.mark.parametrize("is_older", [False, True])
-def test_a_store_that_must_lose_nothing_stops_at_the_reserve(path, disk, is_older):
+@pytest.mark.usefixtures("disk")
+def test_a_store_that_must_lose_nothing_stops_at_the_reserve(path, is_older):
     if is_older:
         as_of_an_older_version(path)
     limit = 1000 * MIB if is_older else None

@@ -74,7 +74,7 @@ class RingView(msgspec.Struct, frozen=True):
 
     @property
     def has_nodes(self) -> bool:
-        """Whether the ring's members are nodes of a store, which carry out their plans themselves."""
+        """Whether the ring has nodes of a store, which carry out their plans themselves."""
         return bool(self.nodes.nodes)
 
     def unchanged(self, *parts: str) -> list[Compare]:
