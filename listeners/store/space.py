@@ -28,8 +28,9 @@ from trex_paxos.runtime.logs import log_event
 MEASURE_BYTES_MIN: Final = 1 << 20
 """If history is limited to a size, it is measured whenever a thirty-second of that size has been
 written, and at least this many bytes."""
-HEADROOM_BYTES: Final = 48 << 20
-"""What the file needs beyond history and state: the write-ahead log, and a checkpoint of it."""
+HEADROOM_BYTES: Final = 64 << 20
+"""What the file needs beyond history and state: the write-ahead log, a checkpoint of it, and the
+deleted rows of the oldest row group."""
 UNUSED_BYTES_MIN: Final = 4 << 20
 """Fewer unused bytes in the file are never given back."""
 MOVE_BYTES: Final = 16 << 20
@@ -112,7 +113,8 @@ class Space:
             raise StoreDiskError(
                 f"{self._file.path} is not written, because its disk has less than "
                 f"{math.ceil(needed_bytes / (1 << 20))} MiB free, which a voter there may need. "
-                "Free some space, or start the listener with a lower --history"
+                "Free some space, or start the listener with a lower --history, which deletes "
+                "old history"
             )
 
     # --- the limit of history
@@ -266,16 +268,19 @@ def _groups_beyond(table: str) -> str:
 
 
 def _oldest_that_fits(level: int) -> str:
-    """A query for the slot from which on ``commits`` and ``history`` take at most $1 bytes of the
-    file; no row if all of them do. A block is free once the newest row group in it is deleted. This
-    reads no rows, and does not count what is only in the write-ahead log."""
-    return f"""WITH segments AS (
-        SELECT blocks, {_slot_bound("max")} OVER (PARTITION BY name, row_group_id) AS last_slot
-        FROM ({_segments(table.name for table in log_tables(level))})
+    """A query for the slot from which on ``commits`` and ``history`` take about $1 bytes of the
+    file; no row if all of them take less. A row group may be larger than that. So its slots count
+    as spread evenly over its blocks, although these are free only once all its rows are deleted.
+    This reads no rows, and does not count what is only in the write-ahead log."""
+    return f"""WITH row_groups AS (
+        SELECT {_slot_bound("min")} AS first_slot, {_slot_bound("max")} AS last_slot,
+            list_sort(list_distinct(list_filter(flatten(list(blocks)), lambda id: id >= 0))) AS used
+        FROM ({_segments(table.name for table in log_tables(level))}) GROUP BY name, row_group_id
+    ), numbered AS (
+        SELECT *, unnest(used) AS block, unnest(range(1, len(used) + 1)) AS number FROM row_groups
     ), blocks AS (
-        SELECT max(last_slot) AS last_slot
-        FROM (SELECT last_slot, unnest(blocks) AS block FROM segments)
-        WHERE block >= 0 GROUP BY block
+        SELECT max(first_slot + (last_slot - first_slot) * number // len(used)) AS last_slot
+        FROM numbered GROUP BY block
     )
     SELECT last_slot + 1 FROM blocks ORDER BY last_slot DESC
     LIMIT 1 OFFSET $1 // {_BLOCK_BYTES}"""  # noqa: S608

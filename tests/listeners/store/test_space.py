@@ -138,6 +138,16 @@ def test_a_store_that_must_lose_nothing_stops_at_the_reserve(path, is_older):
     store.close()
 
 
+def test_a_limit_below_the_size_of_a_row_group_keeps_the_newest_part_of_it(path):
+    feed, store = Feed(), open_store(path)
+    store.write(feed.batch([*feed.start(), *puts(feed, 100, 50_000)]))
+    store.close()
+    store = tidied(open_store(path, history_bytes=2 * MIB))
+    assert_newest_are_kept(store, feed)
+    assert 15 <= feed.slot - store.history_from_slot <= 60
+    store.close()
+
+
 def test_a_late_limit_is_measured_once(path, monkeypatch):
     feed, store = Feed(), open_store(path)
     grow(store, feed, 6)
