@@ -13,7 +13,7 @@ import uvicorn
 from fastapi import FastAPI, Request
 
 from trex_paxos import connect_blocking, open_listener
-from trex_paxos.listeners import Listener
+from trex_paxos.listeners import DeadlineError, Listener, Owner
 
 NAME = os.environ["APP_NAME"]
 ADDRESS = os.environ["APP_ADDRESS"]  # HOST:PORT, at which the other machines reach this one
@@ -26,6 +26,11 @@ cache: dict[str, str] = {}
 async def load_profile(user: str) -> str:
     """Your slow work, such as a query to a database."""
     return f"the profile of {user}"
+
+
+def owner_of(listener: Listener, user: str) -> Owner | None:
+    """The machine that owns ``user``; None while no owner is known."""
+    return next(iter(listener.owners(user)), None) if listener.ready else None
 
 
 async def drop_what_moves(listener: Listener) -> None:
@@ -43,14 +48,15 @@ async def drop_what_moves(listener: Listener) -> None:
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, object]]:
-    """Each worker has its own listener, and takes no request before that has caught up."""
+    """Each worker has its own listener."""
     try:
         async with (
             open_listener(name=f"{NAME}-{os.getpid()}") as listener,
             httpx.AsyncClient(timeout=2) as peers,
             anyio.create_task_group() as tasks,
         ):
-            await listener.wait_ready(60)
+            with suppress(DeadlineError):  # without voters, it answers by itself until they return
+                await listener.wait_ready(5)
             tasks.start_soon(drop_what_moves, listener)
             yield {"listener": listener, "peers": peers}
             tasks.cancel_scope.cancel()
@@ -66,14 +72,15 @@ app = FastAPI(lifespan=lifespan)
 async def profile(request: Request, user: str, forwarded: bool = False) -> dict[str, str]:
     """Forward the request to the owner of ``user``, or answer it here."""
     listener: Listener = request.state.listener
-    owners = listener.owners(user)
+    owner = owner_of(listener, user)
     # Forward only once: during a change, two machines may each take the other for the owner.
-    if owners and owners[0].id != NAME and not forwarded:
-        url = f"http://{owners[0].address}/profile?forwarded=true&user={quote(user)}"
+    if owner and owner.id != NAME and not forwarded:
+        url = f"http://{owner.address}/profile?forwarded=true&user={quote(user)}"
         with suppress(httpx.HTTPError):  # the owner may have died a moment ago
             return dict((await request.state.peers.get(url)).raise_for_status().json())
     found = cache.get(user) or await load_profile(user)
-    if listener.ring.owner(user) == NAME:  # ask again: the ring may have changed meanwhile
+    owner = owner_of(listener, user)  # ask again: the ring may have changed meanwhile
+    if owner and owner.id == NAME:
         cache[user] = found
     return {"profile": found, "machine": NAME}
 

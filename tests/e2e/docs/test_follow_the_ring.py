@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 from contextlib import closing
+from functools import partial
 
 import httpx
 
@@ -16,12 +17,21 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 
 PAGE = README.parent / "docs" / "guides" / "follow-the-ring.md"
 APP = README.parent / "examples" / "follow_ring" / "app.py"
-CLUSTER, MACHINES, REQUESTS, JOINS, BEFORE = blocks("sh", PAGE)
+CLUSTER, MACHINES, REQUESTS, GUNICORN, JOINS, BEFORE = blocks("sh", PAGE)
+HOOKS = APP.with_name("ring_hooks.py")
+WSGI = """
+import ring_hooks
+
+def app(environ, start_response):
+    owner = ring_hooks.owner_of(environ["QUERY_STRING"])
+    start_response("200 OK", [])
+    return [owner.id.encode() if owner else b"unknown"]
+"""
 USERS = [f"user {number}/&" for number in range(40)]
 
 
 def test_the_page_prints_the_example():
-    assert blocks("python", PAGE) == [APP.read_text().rstrip()]
+    assert blocks("python", PAGE) == [file.read_text().rstrip() for file in (APP, HOOKS)]
 
 
 def machines_of(port):
@@ -48,9 +58,11 @@ def wait_started(child):
 
 def test_requests_follow_the_ring_through_a_stop_a_return_and_a_death(tmp_path, start):  # noqa: F811
     shutil.copy(APP, tmp_path)
+    shutil.copy(HOOKS, tmp_path)
+    (tmp_path / "wsgi.py").write_text(WSGI)
     config = {"TREX_CONFIG": "cluster/cluster.toml"}
     with closing(PortBlock()) as block:
-        ports = block.ports[:3]
+        ports = block.ports[:4]
 
         def on_our_ports(text):
             return re.sub(r":800(\d)", lambda found: f":{ports[int(found[1]) - 1]}", text)
@@ -98,10 +110,25 @@ def test_requests_follow_the_ring_through_a_stop_a_return_and_a_death(tmp_path, 
         os.killpg(machines[1].pid, signal.SIGKILL)
         assert "app-2" not in machines_of(ports[0])
         both_workers(machines[0], r"members: \['app-1', 'app-3'\]", since)
-        shell("trex sql --dir here --read linearizable 'SELECT 1'")
+        shell("trex sql --listener here --read linearizable 'SELECT 1'")
         changes = re.findall(r"(app-\d)\W+(insert|delete)", shell(JOINS))
         assert changes[3:] == [("app-3", "delete"), ("app-3", "insert"), ("app-2", "delete")]
         assert re.findall(r"app-\d", shell(BEFORE)) == ["app-1", "app-2", "app-3"]
 
+        since = machines[0].line_count
+        threaded = background(GUNICORN)
+        threaded.wait_for_line("Booting worker", SOON_S)
+        asked = partial(httpx.get, timeout=SOON_S, trust_env=False)
+        urls = [f"http://127.0.0.1:{ports[3]}/?{number}" for number in range(40)]
+        assert "app-4" in {asked(url).text for url in urls}
+        assert threaded.terminate(SOON_S) == 0 and "Traceback" not in threaded.output
+        both_workers(machines[0], r"members: \['app-1', 'app-3'\]", since)
+        assert re.search(r"app-4\W+delete\W+lease_revoke", shell(JOINS))
+
         os.killpg(voters.pid, signal.SIGKILL)
         assert set(machines_of(ports[0])) == {"app-1", "app-3"}
+        since = machines[0].line_count
+        worker = machines[0].wait_for_line(r"^(\d+) members", SOON_S)[1]
+        os.kill(int(worker), signal.SIGKILL)
+        machines[0].wait_for_line("Application startup complete", SOON_S, since)
+        assert "app-1" in machines_of(ports[0])
