@@ -79,7 +79,7 @@ async def test_the_pages_and_the_status_with_and_without_a_leader(here, monkeypa
         assert (await web.get("/health")).json()["health"] == "true"
         assert (await web.get("/readyz")).text == "ok\n"
         await here.cluster.stop(1)
-        monkeypatch.setattr(keyspace, "LEADERLESS_S", 0)
+        monkeypatch.setattr(keyspace, "LEADERLESS_S", -1)
         monkeypatch.setattr(probes, "HEALTH_S", 0.01)
         response = await web.get("/health")
         assert (response.status_code, json.loads(response.text)["health"]) == (503, "false")

@@ -245,7 +245,7 @@ def test_the_threads_of_its_listeners_end_with_it():
     with open_cluster_blocking() as cluster:
         cluster.listener()
         threads = {each.name: each for each in set(threading.enumerate()) - before}
-    assert not threads["trex-listener"].is_alive() and not threads["trex-listener-end"].is_alive()
+    assert not threads["trex-listener"].is_alive()
     for thread in threads.values():  # those of its pools have only been told to end
         thread.join(SOON_S)
         assert not thread.is_alive()

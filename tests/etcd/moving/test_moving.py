@@ -26,6 +26,7 @@ from tests.command import Ran
 from tests.etcd.here import open_here
 from tests.etcd.moving.old import PASSWORD, SOON_S, Gateway, old_etcd, serving, twin_etcd
 from trex_paxos.core.access import Grant
+from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -445,7 +446,7 @@ def test_the_clusters_level_decides_how_many_keys_a_lease_may_have(old, new, mon
     monkeypatch.setattr(limits, "LEASE_KEYS_MAX", 2)
     old.put_all([b"a", b"b", b"c"], lease=old.grant())
     with monkeypatch.context() as lower:
-        lower.setattr(limits, "PARTITIONS_LEVEL", limits.PARTITIONS_LEVEL + 1)
+        lower.setattr(limits, "PARTITIONS_LEVEL", LEVEL + 1)
         assert "has 3 keys, and the limit is 2" in imported(old).out
     assert moved(old, new) == {"created": 3, "granted": 1}
 
