@@ -14,7 +14,7 @@ from tests.credentials import on_stream
 from tests.voters.here import SOON_S
 from trex_paxos.core.wire.crypto import PeerOpener, ReplayWindow
 from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body
-from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX, StreamRun
+from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX, RepairRequest, StreamRun
 
 DATAGRAMS = 20_000
 EXAMPLES = 300
@@ -91,6 +91,7 @@ async def test_who_stole_the_stream_key_has_nothing_believed_and_cannot_stop_who
     async with open_arena(tmp_path, 1) as arena:
         chance, listener, cluster = arena.adversary.chance, arena.listener, arena.cluster
         said = [decode_stream(each.body) for each in arena.recording.taken[STREAM]]
+        said = [each for each in said if not isinstance(each, RepairRequest)]
         who = [Identity(cluster.cluster_id_bytes, voter, 5, 5) for voter in cluster.voter_ids]
         heard = listener.counters["datagrams"]
         for number in range(FORGERIES):

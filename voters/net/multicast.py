@@ -37,6 +37,7 @@ from trex_paxos.core.wire.messages import (
     LISTENER_REPORT_TAG,
     ListenerReport,
     RepairRequest,
+    StreamTip,
     message_tag,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
@@ -259,9 +260,11 @@ class StreamSockets:
                         wanted.append(message)
                 elif isinstance(message, ListenerReport) and sane(message):
                     reports.append(message)
-                else:
+                elif not (isinstance(message, StreamTip) and message.digest.is_detail):
                     raise FrameError("body")
             except FrameError as error:
+                if error.reason == "copy" and is_from_voter(data):
+                    continue  # the detail of a voter whose cluster file has other addresses
                 self._count(f"{'report' if is_report else 'repair'}.dropped.{error.reason}")
         return wanted, reports
 
@@ -272,9 +275,8 @@ class StreamSockets:
         try:
             if self._repairs is not None:
                 for data in waiting(self._repairs, datagrams_max // 2):
-                    if not is_from_voter(data):
-                        self._repairs_taken += 1
-                        yield data
+                    self._repairs_taken += not is_from_voter(data)
+                    yield data
             if pair is not None:
                 for data in waiting(pair.socket, datagrams_max // 2):
                     if data == RENEWAL:
