@@ -542,7 +542,8 @@ class Store:
             raise
         except (StoreError, *OUT_OF_MEMORY) as error:
             space.stop_shrinking()
-            log_event(_log, logging.WARNING, "listener.store.untidy", {"why": str(error)})
+            if not isinstance(error, StoreDiskError):  # the writer reports the disk
+                log_event(_log, logging.WARNING, "listener.store.untidy", {"why": str(error)})
             if file.needs_opening():
                 self._commit((), self._slot, self._filled)  # this opens it for the queries
 

@@ -434,7 +434,13 @@ async def test_a_jump_is_replayed_whole(backbone, tmp_path):
     async with open_replay(path, directory=tmp_path / "b", speed=0, at_ms=10**9) as feed:
         assert [(one.from_slot, one.to_slot) for one in of(feed.take(), Jumped)] == [(1, to_slot)]
         assert content(feed) == state
-        assert await tables(feed) == told
+        replayed = await tables(feed)
+    # The live store keeps slot 1 across the gap. The recording began after that slot.
+    (earlier,) = set(told["commits"]) - set(replayed["commits"])
+    assert earlier.startswith("(1, ")
+    told["commits"].remove(earlier)
+    del told["ballots"], replayed["ballots"]  # a view of commits
+    assert replayed == told
 
 
 async def test_a_recording_begins_with_what_its_listener_had_stored(backbone, tmp_path):

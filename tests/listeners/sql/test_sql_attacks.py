@@ -4,6 +4,7 @@ result, and the listener keeps following, storing and answering queries."""
 from __future__ import annotations
 
 import os
+import re
 import socket
 import struct
 import subprocess
@@ -244,13 +245,18 @@ async def prey(backbone, tmp_path):
 async def test_nothing_outside_is_reached(prey, tmp_path):
     file = tmp_path / "secret.csv"
     file.write_text("a,b\nMARKER-OUTSIDE,2\n")
-    before = sorted(str(path) for path in tmp_path.rglob("*") if "status" not in path.name)
+
+    def files():
+        """All but those that the listener itself writes and removes."""
+        found = map(str, tmp_path.rglob("*"))
+        return sorted(name for name in found if not re.search(r"status[^/]*$|\.wal$", name))
+
+    before = files()
     for sql in OUTSIDE:
         error = await prey.attack(sql.format(f=file, d=tmp_path), NO)
         assert "MARKER-OUTSIDE" not in str(error)
     await prey.goes_on()
-    after = sorted(str(path) for path in tmp_path.rglob("*") if "status" not in path.name)
-    assert after == before
+    assert files() == before
 
 
 async def test_nothing_is_written_and_no_setting_changes(prey):

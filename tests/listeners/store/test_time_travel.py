@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.wire.messages import Ballot, Kind, Value
 from trex_paxos.listeners.sql.queries import SqlInvalidError, run_select
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.listeners.store.schema import MACROS
+from trex_paxos.listeners.store.schema import GAP_TABLES, MACROS
 
 open_store = partial(Store.open, cluster_id=CLUSTER_ID, name="one")
 
@@ -196,10 +196,10 @@ def test_every_slot_is_told_as_it_was_also_after_a_restart_and_a_reset(path, see
     jump = past.slot
     store.reset(jump, past.chain, GENESIS, past.sessions, past.metadata)
     assert_tells_the_past(store, past, jump, pairs=1)
-    for slot in (0, jump - 1):
-        assert f"history begins at slot {jump + 1} here. Ask for slot {jump} or" in refused(
-            store, f"SELECT * FROM members_at({slot})"
-        )
+    assert f"history begins at slot {jump + 1} here. Ask for slot {jump} or" in refused(
+        store, "SELECT * FROM members_at(0)"
+    )
+    assert "is in a gap of history" in refused(store, f"SELECT * FROM members_at({jump - 1})")
     store.write(past.batch([past.some() for _ in range(60)]))
     assert_tells_the_past(store, past, jump)
     store.close()
@@ -329,7 +329,9 @@ def test_a_store_of_before_gets_them_when_it_is_opened(path):
     store.write(past.batch(past.start()))
     store.write(past.batch([past.some() for _ in range(40)]))
     with store.connect() as connection:
-        for sql in MACROS:
+        for table in ("bridges", "earlier_history"):
+            connection.execute(f"DROP TABLE internal.{table}")
+        for sql in MACROS[len(GAP_TABLES) :]:
             name = sql.split("(")[0].split()[4]
             kind = "VIEW" if " VIEW " in sql else "MACRO TABLE" if "AS TABLE" in sql else "MACRO"
             connection.execute(f"DROP {kind} {name}")
