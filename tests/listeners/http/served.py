@@ -89,7 +89,7 @@ async def storing(backbone, tmp_path, **options):
             folder(backbone.cluster, "listener"),
             name="store",
             directory=tmp_path / "s",
-            options=ListenerOptions(**options),
+            options=ListenerOptions(helps=False, **options),  # or it could spare others a snapshot
         ) as store,
         anyio.create_task_group() as tasks,
     ):
