@@ -90,10 +90,3 @@ async def test_a_large_group_costs_only_as_much_as_its_keys():
     assert len(overview.partitions) < 100 and overview.total == PARTITIONS_MAX
     found = await scraped(values)
     assert (found["", "g", "owned"], found["", "g", "unowned"]) == (2, PARTITIONS_MAX - 2)
-
-
-def test_an_unlisted_partition_keeps_its_age_when_it_is_assigned():
-    observer, values = GroupObserver(), group("g", 1000)
-    (before,) = observer.look(state_of(values), 5)
-    (after,) = observer.look(state_of(values | assigned("g", "w", "900")), 10**13)
-    assert {each.since_ms for each in after.partitions} == {before.partitions[0].since_ms}

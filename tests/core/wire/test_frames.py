@@ -15,6 +15,7 @@ from tests.core import records
 from tests.core.wire.fragments import fragments
 from trex_paxos.core.paxos.state import AcceptRecord, FixedRecord, PromiseRecord
 from trex_paxos.core.wire import frames as wire
+from trex_paxos.core.wire.frames import is_from_voter
 from trex_paxos.core.wire.messages import (
     DATAGRAM_BYTES_MAX,
     LISTENER_REPORT_TAG,
@@ -300,3 +301,9 @@ def test_later_frames_of_a_connection_are_checked_like_the_first():
     for data in cases:
         for cut in range(0, len(data), 9):
             assert taken(good, data[:cut], data[cut:]) == taken(b"", data)
+
+
+def test_the_header_tells_a_voter_from_a_listener():
+    of_voter, of_listener = (frame(Identity(bytes(16), who), Channel.STREAM, b"") for who in (3, 0))
+    assert is_from_voter(of_voter)
+    assert not is_from_voter(of_listener) and not is_from_voter(b"short")

@@ -89,7 +89,7 @@ async def storing(backbone, tmp_path, **options):
             folder(backbone.cluster, "listener"),
             name="store",
             directory=tmp_path / "s",
-            options=ListenerOptions(helps=False, **options),  # or it could spare others a snapshot
+            options=ListenerOptions(helps=False, **options),  # others must ask the voters
         ) as store,
         anyio.create_task_group() as tasks,
     ):
