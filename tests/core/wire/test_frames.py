@@ -15,7 +15,7 @@ from tests.core import records
 from tests.core.wire.fragments import fragments
 from trex_paxos.core.paxos.state import AcceptRecord, FixedRecord, PromiseRecord
 from trex_paxos.core.wire import frames as wire
-from trex_paxos.core.wire.frames import is_from_voter
+from trex_paxos.core.wire.frames import Channel, Identity, frame, is_from_voter
 from trex_paxos.core.wire.messages import (
     DATAGRAM_BYTES_MAX,
     LISTENER_REPORT_TAG,
