@@ -18,13 +18,13 @@ from trex_paxos.listeners.store.file import StoreFile
 from trex_paxos.listeners.store.schema import (
     BRIDGES,
     GAP_TABLES,
+    SET_HISTORY,
     Statement,
     change_json,
     inserts,
     log_tables,
 )
 
-_SET_FIRST: Final = "UPDATE internal.cursor SET history_from_slot = $1"
 _RAISE_FIRST: Final = (
     "UPDATE internal.cursor SET history_from_slot = greatest(history_from_slot, $1)"
 )
@@ -90,7 +90,7 @@ def forget(held: Held, oldest: int, level: int) -> Iterator[Statement]:
 def leave_gap(held: Held, last: int, begin: int, bridge: Bridge | None) -> Iterator[Statement]:
     """Statements that continue the tables at slot ``begin``, although they end at slot ``last``.
     ``bridge`` is used if it starts at ``last``."""
-    yield Statement(_SET_FIRST, (begin,))
+    yield Statement(SET_HISTORY, (begin,))
     if last < held.oldest_slot:
         return  # there are no rows to keep
     is_bridged = bridge is not None and bridge.slot == last
