@@ -439,7 +439,8 @@ async def test_a_jump_is_replayed_whole(backbone, tmp_path):
     (earlier,) = set(told["commits"]) - set(replayed["commits"])
     assert earlier.startswith("(1, ")
     told["commits"].remove(earlier)
-    del told["ballots"], replayed["ballots"]  # a view of commits
+    assert told.pop("ballots")[0].startswith(f"('0.1.1', 1, 1, {last}, 3,")
+    assert replayed.pop("ballots")[0].startswith(f"('0.1.1', 1, {to_slot + 1}, {last}, 2,")
     assert replayed == told
 
 
