@@ -71,3 +71,5 @@ ORIGIN_LEVEL: Final = 8
 QUIET_LEVEL: Final = 9
 """At rest, most listeners get about one tip a second. An older listener would take that silence for
 a missing leader."""
+GROUP_GUARD_LEVEL: Final = 9
+"""The voters refuse to delete a group of partitions by accident."""

@@ -40,6 +40,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import etcd_key
+from trex_paxos.core.metadata.partitions.guard import is_group_key
 from trex_paxos.core.metadata.partitions.layout import PREFIX as GROUPS_PREFIX
 from trex_paxos.core.metadata.partitions.layout import group_of
 from trex_paxos.core.metadata.partitions.view import groups_among
@@ -382,8 +383,8 @@ async def write(
     all others. Raises :class:`StoppedError`."""
     if await _level(client) < TXN_LEVEL:
         return await _write_each(client, planned, slots, told)
-    alone = [edit for edit in planned if _etcd_key(edit)]
-    parts = list(_parts(edit for edit in planned if not _etcd_key(edit)))
+    alone = [edit for edit in planned if _goes_alone(edit)]
+    parts = list(_parts(edit for edit in planned if not _goes_alone(edit)))
     passed = [*await _write_each(client, alone, slots, told)]
     all_or_none = len(parts) == 1 and not alone
     for part in parts:
@@ -393,6 +394,12 @@ async def write(
             passed += await _write_at_once(client, part, slots, all_or_none=all_or_none)
             told(len(slots))
     return tuple(passed)
+
+
+def _goes_alone(edit: Edit) -> bool:
+    """Whether ``edit`` needs a command of its own. The voters refuse to delete a group among other
+    keys."""
+    return _etcd_key(edit) is not None or (edit.value is None and is_group_key(edit.key))
 
 
 async def _write_each(

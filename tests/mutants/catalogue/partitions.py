@@ -15,7 +15,42 @@ OF_PLANNING = "core/metadata/partitions/test_planning.py::test_"
 OF_STEPS = "core/metadata/partitions/test_partition_steps.py::test_"
 SIMULATED = "partitions/simulation/test_scenes.py::test_"
 
+GUARD = "trex_core/metadata/partitions/guard.py"
+OF_GUARD = "core/metadata/partitions/test_guard.py::test_"
+
 MUTANTS = (
+    one(
+        "partitions-1-guard-ignores-owners",
+        "a group with an owner is not deleted",
+        GUARD,
+        " or _has_keys(before, keys.owners)",
+        "",
+        f"{OF_GUARD}an_owner_without_its_worker_keeps_the_group",
+    ),
+    one(
+        "partitions-1-guard-ignores-workers",
+        "a group with a worker is not deleted",
+        GUARD,
+        "_has_keys(before, keys.workers) or ",
+        "",
+        f"{OF_GUARD}no_command_deletes_a_group_whose_workers_run",
+    ),
+    one(
+        "partitions-guard-lets-names-go",
+        "a group of names is not deleted among other keys",
+        GUARD,
+        "if group.names and not _aims_at_groups(command):",
+        "if False:",
+        f"{OF_GUARD}a_group_of_names_goes_only_by_a_command_that_aims_at_it",
+    ),
+    one(
+        "partitions-guard-below-its-level",
+        "a logged deletion keeps its result",
+        "trex_core/metadata/transitions.py",
+        "before.level >= GROUP_GUARD_LEVEL",
+        "before.level >= GROUP_GUARD_LEVEL - 1",
+        f"{OF_GUARD}below_the_level_a_deletion_keeps_its_result",
+    ),
     one(
         "partitions-1-taken-from-owner",
         "a partition with an owner is not taken",

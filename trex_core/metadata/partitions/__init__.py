@@ -1,11 +1,11 @@
 """Partitions of work, each with one owner among the workers of a group.
 
-The voters know nothing of groups. A group is a set of keys (``layout``), which its workers change
-by transactions (``steps``). One worker at a time is the *planner*: it writes down which worker
-should have which partitions (``assignment``, ``planning``). That is only advice. A worker owns a
-partition while the partition's owner key is on its lease, so a slow or deposed planner can delay
-work, but cannot cause two owners. ``view`` reads a group for operators and routers, and
-``observer`` follows it over time.
+A group is a set of keys (``layout``), which its workers change by transactions (``steps``). The
+voters only keep a group from being deleted by accident (``guard``). One worker at a time is the
+*planner*, which writes down which worker should have which partitions (``assignment``,
+``planning``). That is only advice. A worker owns a partition while the partition's owner key is on
+its lease, so a slow or deposed planner can delay work, but cannot cause two owners. ``view`` reads
+a group for operators and routers, and ``observer`` follows a group over time.
 
 The code cites these rules:
 
