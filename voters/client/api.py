@@ -225,7 +225,7 @@ class Client(BaseClient):
         return await self.driver.hand_over(to, deadline_s)
 
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:
-        """Raise the feature level of the cluster to ``level`` (0: the highest that the leader
+        """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
         supports, and the level of its service too). Returns the resulting feature level. Rejected
         names the voters and listeners that are too old."""
         return await self.driver.raise_level(level, deadline_s)

@@ -51,6 +51,8 @@ from trex_paxos.voters.driver.leader_connection import PendingRequest
 from trex_paxos.voters.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.voters.driver.topology import Topology
 
+LEVELS_S: Final = 2.0
+"""Seconds for which a raise of the level waits for the status of a slow voter."""
 POLL_S: Final = 1.0
 """The first deadline for the voters' statuses in a search for the leader. It doubles while too few
 of them answer in time."""
@@ -303,7 +305,12 @@ class Admin:
                 f"Voter {leader.voter}, which leads, runs an older version, which knows feature "
                 "level 1 only. Upgrade all voters first",
             )
-        wanted = level or max(leader.level, leader.level_known)
+        wanted = level
+        if not wanted:
+            # An older leader must refuse. Its own highest level would be granted, and mean nothing.
+            found = await self.statuses(max(0.0, ends - loop_time()), LEVELS_S)
+            known = [each.level_known for each in found.values() if isinstance(each, Status)]
+            wanted = max(leader.level, leader.level_known, *known)
         answer = await self._request_change(
             lambda number: LevelRequest(number, wanted, service=not level),
             Kind.ENGINE,

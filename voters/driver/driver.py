@@ -679,7 +679,7 @@ class Driver:
         return await self._admin.behind(voter, slot, names, wait_s, deadline_s, holders)
 
     async def raise_level(self, level: int = 0, deadline_s: float | None = None) -> int:
-        """Raise the feature level of the cluster to ``level`` (0: the highest that the leader
+        """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
         supports, and the level of its service too). Returns the resulting feature level. It is safe
         to repeat.
 

@@ -558,4 +558,14 @@ async def handover(
     ] = 0,
 ) -> Rows:
     """Hand leadership over to another voter. No write fails."""
-    return [{"leader": await client.hand_over(to)}]
+    for _ in range(3):  # on a busy cluster, another voter may win the election
+        leader = await client.hand_over(to)
+        if to in (0, leader):
+            break
+    else:
+        end(
+            REFUSED,
+            f"Voter {leader} leads now, because voter {to} has lost each election. `trex doctor` "
+            "checks the voters' disks and connections",
+        )
+    return [{"leader": leader}]

@@ -128,7 +128,7 @@ def raise_(
         typer.Argument(
             metavar="[LEVEL]",
             min=1,
-            help="Raise only the feature level, to this one. Default: the highest that the leader "
+            help="Raise only the feature level, to this one. Default: the highest that a voter "
             "supports.",
         ),
     ] = None,
@@ -152,12 +152,23 @@ def raise_(
 
 
 async def _raise(client: Client, call: Call, level: int | None) -> None:
+    from trex_paxos.core.levels import LEVEL
+    from trex_paxos.core.machine import METADATA
     from trex_paxos.voters.client import Rejected
 
+    before = await client.driver.find_leader(call.deadline_s)
     try:
         reached = await client.raise_level(level or 0, deadline_s=call.deadline_s)
     except Rejected as error:
         end(REFUSED, error.detail or str(error))
+    # A cluster with a service is also raised for each new class, perhaps by a newer `trex`.
+    if level is None and before.machine == METADATA and before.level == reached < LEVEL:
+        end(
+            REFUSED,
+            f"Nothing was raised: the voters know feature levels up to {reached}, and this `trex` "
+            f"knows {LEVEL}. Install the new version on their machines, and restart them one by "
+            "one. `trex upgrade` shows what runs",
+        )
     service = await _service_level(client, call.deadline_s)
     if call.as_json:
         call.show([{"level": reached} | ({"service_level": service} if service else {})])

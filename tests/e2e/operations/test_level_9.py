@@ -36,9 +36,15 @@ async def test_a_listener_of_0_4_0_gets_every_tip_until_the_raise(tmp_path, tmp_
         config, monitor = config_of(cluster), Monitor()
         async with connect(config, cluster.credentials(), deadline_s=DEADLINE_S) as client:
             await client.put("before", "the upgrade")
-            for name in ("voter-1", "voter-2"):
-                await stop(cluster, name)
-                await start(cluster, name, None)
+            code, said = trex(cluster, "upgrade", "raise", *PATIENT)
+            assert code == 1 and "Nothing was raised" in said, said
+            await stop(cluster, "voter-1")
+            await start(cluster, "voter-1", None)
+            assert trex(cluster, "leader", "handover", "--to", "2", *PATIENT)[0] == 0
+            with pytest.raises(Rejected, match=r"Voter 2"):
+                await client.raise_level()
+            await stop(cluster, "voter-2")
+            await start(cluster, "voter-2", None)
             slot = (await client.put("after", "the upgrade")).slot
             assert await stored_rows(cluster, HELD, slot) == [(1, True, 9)]
             async with listening(cluster, "new", observer=monitor) as new:
