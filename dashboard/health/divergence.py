@@ -1,4 +1,4 @@
-"""The alarms about replicas' states: one differs from the others, or gives no snapshot.
+"""The alarms about voters that still vote: a state differs, a snapshot fails, an archive is down.
 
 The voters compare themselves (``core.monitoring.comparison``). This module only words what they
 report, for ``trex status``, the doctor and the dashboard alike.
@@ -20,6 +20,7 @@ CHECKS: Final = {
     "voters_differ": "replicas",
     "snapshots_differ": "replicas",
     "snapshot_failed": "snapshots",
+    "archive_down": "archives",
 }
 """The doctor's heading for each code."""
 WHY_BYTES_MAX: Final = 4000
@@ -51,3 +52,10 @@ def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int
             words = f"cannot write a snapshot: {why.rstrip('.')}"
             advice = alarms.SNAPSHOT_ADVICE.format(voter)
             yield voter, Cause("snapshot_failed", "no snapshot", words, advice)
+        if report.is_archive_down:
+            words = "has lost its archive process, which serves catch-up, backups and its metrics"
+            advice = (
+                "The voter keeps trying to start that process. If this stays, see "
+                "`voter.archive.ended` in the voter's log."
+            )
+            yield voter, Cause("archive_down", "archive down", words, advice)

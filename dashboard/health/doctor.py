@@ -406,15 +406,14 @@ def _archives(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("archives", "note", "here", _NOT_ALLOWED)
         return
     for reply in evidence.replies:
-        if reply.archive:
+        if reply.archive and not (reply.status and reply.status.is_archive_down):  # else an alarm
             entry = evidence.cluster.voter(reply.voter)
             yield Finding(
                 "archives", "warn", f"voter {reply.voter}",
                 f"its archive does not answer at {with_port(entry.host, entry.archive_port)}: "
                 f"{reply.archive}",
                 "Voters and listeners that are behind download missing slots from this port. Any "
-                "voter's archive will do. Check the firewall and archive_port; the voter restarts "
-                "its archive process by itself.",
+                "voter's archive will do. Check the firewall and archive_port.",
             )  # fmt: skip
     answered = sum(not each.archive for each in evidence.replies if each.status is not None)
     if answered:

@@ -13,6 +13,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
 from trex_paxos.dashboard.health import divergence, feature_levels, rules, uncompared
@@ -124,6 +125,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     lines += [f"Warning from {voters}: {text}" for text, voters in service_warnings(found).items()]
     lines += _uncompared(found)
     lines += _differing_listeners(found)
+    lines += _down_ports(found)
     lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
     lines += coming(eras_of(found))
     lines += _expiring(found)
@@ -195,6 +197,15 @@ def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[
     differing = dict(pair for each in statuses for pair in each.differing_listeners)
     for name, since in sorted(differing.items()):
         yield f"Listener {name} {alarms.listener_words(since)}. {alarms.LISTENER_ADVICE}"
+
+
+def _down_ports(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    """A sentence for each port of a listener whose process is down, as the voters have heard."""
+    statuses = [each for each in found.values() if isinstance(each, Status)]
+    words, advice = ETCD_TROUBLES[EtcdState.SILENT]
+    for name, port in sorted({pair for each in statuses for pair in each.down_ports}):
+        child = "etcd endpoint" if port == "etcd" else "HTTP service"
+        yield f"Listener {name} has an {child} that {words}. {advice}"
 
 
 def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:

@@ -124,9 +124,9 @@ def elections(facts: Facts) -> Iterator[Finding]:
 
 
 def states(reports: Mapping[int, Report]) -> Iterator[Finding]:
-    """Report each voter whose state differs from the others', or gives no snapshot."""
+    """Report each voter whose state differs, whose snapshots fail, or whose archive is down."""
     for voter, each in divergence.alarms_of(reports):
-        level: Level = "warn" if each.code in ("snapshots_differ", "snapshot_failed") else "bad"
+        level: Level = "bad" if each.code in ("voter_diverged", "voters_differ") else "warn"
         check, subject = divergence.CHECKS[each.code], f"voter {voter}"
         yield Finding(check, level, subject, each.words, each.advice, each.code, each.short)
 

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdVitals, encode_vitals
+from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals, encode_vitals
 from trex_paxos.listeners.children.etcd_launcher import (
     CREDENTIALS,
     EtcdChild,
@@ -145,7 +145,7 @@ class Ports:
                 state = int(etcd.state_at(time.monotonic()))
                 report_etcd(listener, state, etcd.address, etcd.group)
             if self._service:
-                report_http(listener, int(http or 0))
+                report_http(listener, EtcdState.SILENT if self._service.is_down else int(http or 0))
                 rings, groups = self._rings.newest, self._groups.newest
                 vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))

@@ -295,6 +295,8 @@ def test_status_and_levels_hold_no_counts_and_no_other_names():
     levels = m.Levels(4, 9, tuple(m.ListenerLevel(name, 4, "", 0) for name, _ in listeners))
     assert status_within(BILLING, status) == m.Status(*[0] * 24, differing_listeners=listeners[1:])
     assert levels_within(BILLING, levels) == m.Levels(4, 1, levels.listeners[1:])
+    ports = tuple((name, "http") for name, _ in listeners)
+    assert status_within(BILLING, m.Status(*[0] * 24, down_ports=ports)).down_ports == ports[1:]
     failed = m.Status(*[0] * 24, snapshot_error="Shop.users['ann'] is a Guest")
     assert "may not read" in status_within(BILLING, failed).snapshot_error
     old = Grant("w", "writer", ("billing/",))

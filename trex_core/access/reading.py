@@ -316,9 +316,15 @@ def status_within(grant: Grant, status: Status) -> Status:
     if not grant.read_prefixes:
         return status
     differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
+    down = tuple(each for each in status.down_ports if may_read(grant, each[0]))
     why = status.snapshot_error and "this certificate may not read the reason"
     return replace(
-        status, used=(), differing_listeners=differing, snapshot_error=why, service_warnings=()
+        status,
+        used=(),
+        differing_listeners=differing,
+        down_ports=down,
+        snapshot_error=why,
+        service_warnings=(),
     )
 
 

@@ -774,6 +774,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     for all listeners."""
     is_detail: bool = False
     """Whether this tip is only for monitors."""
+    is_archive_down: bool = False
+    """Whether the voter's archive process has ended, and does not work again yet."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1304,6 +1306,10 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """Whether it has yet to reach the feature level with which the cluster begins."""
     overload: Overload | None = None
     """None if it is not overloaded, and from older versions."""
+    is_archive_down: bool = False
+    """Whether the voter's archive process has ended, and does not work again yet."""
+    down_ports: tuple[tuple[str, str], ...] = ()
+    """Some listeners whose process for a port is down: the name, and "etcd" or "http"."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

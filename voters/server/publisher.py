@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.levels import QUIET_LEVEL
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.paxos.state import Config, Follower, Leader, State, voters_now
 from trex_paxos.core.stream.parts import held_parts
 from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, PartPiece, Piece, RepairCache
@@ -78,8 +79,8 @@ REPORTS_PER_TURN: Final = 8
 """Maximum number of reports among them. Repair requests have priority."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX + NODE_REPORTS_PER_S
 """Maximum number of listeners' reports processed in one second. Further ones are dropped."""
-DIFFERING_MAX: Final = 16
-"""Maximum number of listeners that a status names as differing from the voters."""
+NAMED_MAX: Final = 16
+"""Maximum number of listeners that a status names for one kind of trouble."""
 ELECTION_TRANSITIONS: Final = 3
 """The role changes of a voter that wins an election: it polls, stands and leads."""
 LISTENER_ROW_BYTES: Final = 160
@@ -364,6 +365,8 @@ class StreamScheduler:
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._may_differ = False
         """Whether a listener in the roster may differ from the voters."""
+        self._may_have_down_port = False
+        """Whether a listener in the roster may have a port whose process is down."""
 
     def publish(
         self, state: State, leadership: Leadership | None, now_s: float, level: int
@@ -405,8 +408,16 @@ class StreamScheduler:
         if not self._may_differ:
             return
         differing = self._roster.differing(int(now_s * 1000))
-        self._report.differing_listeners = tuple(differing[:DIFFERING_MAX])
+        self._report.differing_listeners = tuple(differing[:NAMED_MAX])
         self._may_differ = bool(differing)
+
+    def note_down_ports(self, now_s: float) -> None:
+        """Name the running listeners with a port whose process is down in the status."""
+        if not self._may_have_down_port:
+            return
+        down = self._roster.ports_in_state(EtcdState.SILENT, int(now_s * 1000))
+        self._report.down_ports = tuple(down[:NAMED_MAX])
+        self._may_have_down_port = bool(down)
 
     def role_changed(self) -> None:
         """Send the next tip early, so that listeners learn of the change soon."""
@@ -432,6 +443,7 @@ class StreamScheduler:
         for report in reports:
             self._listener_waits.heard(report)
             self._may_differ |= report.differs_since > 0
+            self._may_have_down_port |= EtcdState.SILENT in (report.etcd, report.http)
             if not self._roster.heard(report, int(now_s * 1000)):
                 self._report.count("report.listeners_max")
 

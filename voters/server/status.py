@@ -154,6 +154,8 @@ class StatusReporter:
         self.overload: Overload | None = None
         self.agreed: Fingerprints | None = None
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
+        self.down_ports: tuple[tuple[str, str], ...] = ()
+        self.is_archive_down = False
         self._write_error = self._read_error = ""
         """Why the last snapshot failed, and why the last hash of the state did."""
         self._tick_ms = cluster.timing.tick_ms
@@ -332,6 +334,8 @@ class StatusReporter:
             late_leases=self._recent_late_leases(now_s),
             level_pending=self._replica.is_level_pending,
             overload=self.overload,
+            is_archive_down=self.is_archive_down,
+            down_ports=self.down_ports,
         )
 
     def vitals(
@@ -427,4 +431,5 @@ class StatusReporter:
             service=service.figures_page(self.state_size, now_s) if service else None,
             used=self._replica.used,
             waits=self.stalls.waits,
+            is_archive_down=self.is_archive_down,
         )

@@ -28,7 +28,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from typing import Final
 
@@ -323,13 +323,24 @@ class Voter(OwnClients):
             DiskCheck(me, self.cluster.journal.free_bytes_min),
         )
         self._update_archive()
-        self._tasks.append(self._loop.create_task(archive.run()))
+        self._run_aside(archive.run())
         self._checks.revocations.run(self.replica.machine)  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
-        self._tasks.append(self._loop.create_task(self._catchup.run()))
+        self._run_aside(self._catchup.run())
         self._running = True
         self._turns.start()  # the first turn is the event loop's, too
         self._on_tick()
+
+    def _run_aside(self, work: Coroutine[None, None, None]) -> None:
+        """Run ``work`` until the voter stops. If ``work`` raises, the voter fails, so that its
+        service manager restarts it whole."""
+
+        def check(task: asyncio.Task[None]) -> None:
+            if not task.cancelled():
+                self._guarded(task.result)
+
+        self._tasks.append(self._loop.create_task(work))
+        self._tasks[-1].add_done_callback(check)
 
     async def aclose(self, *, is_clean: bool = False) -> None:
         """Stop the voter: flush replies, close all sockets, and write the journal's stop record.
@@ -891,6 +902,8 @@ class Voter(OwnClients):
         self._transport.sweep()
         self._clients.sweep()
         self._report.overload = self._clients.overload.latest
+        self._report.is_archive_down = self._archive.is_down
+        self._stream.note_down_ports(self._turns.now_s)
         self._report.measure()
         if disk_changed := self._checks.disk.run(self.state, self._report.free_bytes):
             self._events.append(disk_changed)

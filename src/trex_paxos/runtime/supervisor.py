@@ -53,6 +53,8 @@ class Supervisor:
         self._hear = hear
         self._process: asyncio.subprocess.Process | None = None
         self._line = b""
+        self.is_down = False
+        """Whether the child has ended or could not be started, and is not ready again yet."""
 
     def tell(self, line: bytes) -> None:
         """Write ``line`` to the child's standard input, now and first after each restart."""
@@ -75,45 +77,58 @@ class Supervisor:
         return None if pipe is None or pipe.is_closing() else pipe
 
     async def run(self, newest: Callable[[], Sequence[str]] = tuple) -> None:
-        """Run the child until cancelled, and restart it whenever it exits. ``newest`` gives further
-        arguments at each start."""
+        """Run the child until cancelled, and restart it whenever it exits or cannot be started.
+        ``newest`` gives further arguments at each start."""
         restart_s = RESTART_S_MIN
         loop = asyncio.get_running_loop()
         pass_to_children(self._fds)
         while True:
             started_s = loop.time()
-            embedded = not logs_to_stderr()
-            child = await asyncio.create_subprocess_exec(
-                sys.executable,
-                *("-P", "-m", *self._arguments, *newest()),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE if embedded else None,
-                env={**os.environ, "TREX_LOG_LEVEL": self._level()} if embedded else None,
-                start_new_session=True,  # Ctrl-C is for the owner, which then ends the child
-                pass_fds=self._fds,
-            )
-            self._process = child
-            _keep_input(child)
-            relay = asyncio.create_task(self._relay(child.stderr))
-            self._write_line()
             try:
-                assert child.stdout is not None
-                if (await child.stdout.readline()).strip() == b"ready":
-                    self._log(logging.INFO, "ready", pid=child.pid)
-                if self._hear is not None:
-                    async for line in child.stdout:
-                        self._hear(line)
-                    self._hear(b"")
-                code = await child.wait()
-            finally:
-                self._process = None
-                await asyncio.shield(_end(child, relay))
+                child = await self._start(newest())
+            except OSError as error:  # no memory, no free pid, or the interpreter is being replaced
+                ending: dict[str, object] = {"why": f"the process cannot be started: {error}"}
+            else:
+                ending = {"code": await self._wait_for_exit(child)}
+            self.is_down = True
             if loop.time() - started_s > RESTART_S_MAX:
                 restart_s = RESTART_S_MIN
-            self._log(logging.WARNING, "ended", code=code, again_s=restart_s)
+            self._log(logging.WARNING, "ended", **ending, again_s=restart_s)
             await asyncio.sleep(restart_s)
             restart_s = min(RESTART_S_MAX, 2 * restart_s)
+
+    async def _start(self, more_arguments: Sequence[str]) -> asyncio.subprocess.Process:
+        embedded = not logs_to_stderr()
+        return await asyncio.create_subprocess_exec(
+            sys.executable,
+            *("-P", "-m", *self._arguments, *more_arguments),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE if embedded else None,
+            env={**os.environ, "TREX_LOG_LEVEL": self._level()} if embedded else None,
+            start_new_session=True,  # Ctrl-C is for the owner, which then ends the child
+            pass_fds=self._fds,
+        )
+
+    async def _wait_for_exit(self, child: asyncio.subprocess.Process) -> int:
+        """Exchange lines with ``child`` until it exits, and return its exit code."""
+        self._process = child
+        _keep_input(child)
+        relay = asyncio.create_task(self._relay(child.stderr))
+        self._write_line()
+        try:
+            assert child.stdout is not None
+            if (await child.stdout.readline()).strip() == b"ready":
+                self.is_down = False
+                self._log(logging.INFO, "ready", pid=child.pid)
+            if self._hear is not None:
+                async for line in child.stdout:
+                    self._hear(line)
+                self._hear(b"")
+            return await child.wait()
+        finally:
+            self._process = None
+            await asyncio.shield(_end(child, relay))
 
     def _level(self) -> str:
         """The lowest level that the program wants to see."""

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.stream.reports import FORGOTTEN_MS, SILENT_MS, report
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.roster import (
     BEHIND_MS,
     DIGEST_BYTES,
@@ -432,3 +433,14 @@ def test_those_that_differ_are_named_unless_they_are_silent_or_have_started_anew
         roster.heard(replace(report(name, instance), differs_since=slot), SILENT_MS)
     assert roster.differing(SILENT_MS) == [("a", 6), ("b", 5), ("silent", 3)]
     assert roster.differing(SILENT_MS + 1) == [("a", 6), ("b", 5)]
+
+
+def test_ports_whose_process_is_down_are_named_while_their_listener_reports():
+    down, serves = EtcdState.SILENT, EtcdState.SERVES
+    roster = Roster()
+    roster.heard(replace(report("silent"), http=down), 0)
+    roster.heard(replace(report("both"), http=down, etcd=down), SILENT_MS)
+    roster.heard(replace(report("well"), http=serves), SILENT_MS)
+    both = [("both", "etcd"), ("both", "http")]
+    assert roster.ports_in_state(down, SILENT_MS) == [*both, ("silent", "http")]
+    assert roster.ports_in_state(down, SILENT_MS + 1) == both
