@@ -34,7 +34,7 @@ class _PlainHelp:
             (_argument(each), each.help) for each in _parameters(ctx, "argument") if each.help
         ]
         options = filter(None, (each.get_help_record(ctx) for each in _parameters(ctx, "option")))
-        sections["Options"] = [(re.sub(_TYPE, _value, flags), text) for flags, text in options]
+        sections["Options"] = [_option(flags, text) for flags, text in options]
         for title, rows in sections.items():
             if rows:
                 with formatter.section(title):
@@ -80,6 +80,13 @@ def _argument(argument: Any) -> str:  # noqa: ANN401
     if "[" in name or name.endswith("..."):
         return name
     return (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
+
+
+def _option(flags: str, text: str) -> tuple[str, str]:
+    """The row of an option, from the one that any version of typer has written."""
+    flags = re.sub(_TYPE, _value, flags)
+    flags = re.sub(r" FLOAT\b", " NUMBER", flags.removesuffix(" RANGE"))  # click's names of types
+    return flags, text.replace("\\[", "[")  # typer 0.20.0 and older escape it for Rich
 
 
 def _value(kind: re.Match[str]) -> str:
