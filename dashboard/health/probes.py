@@ -16,7 +16,6 @@ import shutil
 import socket
 import sys
 import tempfile
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -25,8 +24,6 @@ from pathlib import Path
 from typing import Final, Literal, TypeAlias, TypeVar
 
 import anyio
-import anyio.from_thread
-import anyio.lowlevel
 import msgspec
 from anyio.abc import TaskGroup
 
@@ -57,6 +54,7 @@ from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.listeners.source.receiver import Source, drop_from_environment
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.sockets import (
     address_of,
@@ -373,24 +371,9 @@ async def _ask_archive(
 async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
     """Run ``work`` in a daemon thread; return ``otherwise`` if it fails or exceeds PROBE_S. A call
     that hangs in the kernel cannot be interrupted, and must not keep the process alive."""
-    done = anyio.Event()
-    token = anyio.lowlevel.current_token()
-    found: list[_T] = []
-
-    def run() -> None:
-        try:
-            found.append(work())
-        except Exception:  # noqa: BLE001, S110 - a failed probe yields `otherwise`
-            pass
-        try:
-            anyio.from_thread.run_sync(done.set, token=token)
-        except RuntimeError:
-            pass  # the loop has ended meanwhile
-
-    threading.Thread(target=run, name="probe", daemon=True).start()
-    with anyio.move_on_after(PROBE_S):
-        await done.wait()
-    return found[0] if found else otherwise
+    with anyio.move_on_after(PROBE_S), suppress(Exception):
+        return await call_aside(work)
+    return otherwise
 
 
 # --- listening ----------------------------------------------------------------------------------
