@@ -35,6 +35,9 @@ def ending_with_server(app: ASGIApp) -> ASGIApp:
         if scope["type"] != "http":
             await app(scope, receive, send)
             return
+        # From ASGI 2.4 on, starlette expects `send` to fail once the client has left. uvicorn
+        # before 0.32.1 claims 2.4 without doing so, and a stream would never end.
+        scope["asgi"] = {**scope.get("asgi", {}), "spec_version": "2.3"}
         loop, request = asyncio.get_running_loop(), anyio.CancelScope()
         media: str | None = None
         timer: asyncio.TimerHandle
