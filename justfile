@@ -36,7 +36,7 @@ test-stories *args:
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
-# the full run: the gate, then the stories, the lowest DuckDB and the other Pythons
+# the full run: the gate, then the stories, the lowest versions of libraries and the other Pythons
 full:
     .ci/run --full
 
@@ -44,19 +44,9 @@ full:
 times *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal --record-times {{args}}
 
-# the tests of users' SQL with the lowest DuckDB that pyproject.toml allows; or the tests named
-test-lowest-duckdb *args="tests/listeners/sql/test_allowed.py tests/listeners/sql/test_sql.py tests/listeners/store/test_time_travel.py tests/listeners/store/test_history_size.py tests/listeners/store/test_nodes.py":
-    #!/usr/bin/env bash
-    set -euo pipefail
-    lowest=$(sed -n 's/^ *"duckdb>=\([0-9.]*\)".*/\1/p' pyproject.toml)
-    folder=$(mktemp -d)
-    trap 'rm -rf "$folder"' EXIT
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --target "$folder" "duckdb==$lowest"
-    export PYTHONPATH=$folder
-    .venv/bin/python -c "import duckdb; assert duckdb.__version__ == '$lowest', duckdb.__version__"
-    # How much address space DuckDB 1.5 still holds after large queries varies from run to run.
-    varies=tests/listeners/sql/test_sql.py::test_queries_that_wanted_much_leave_address_space_to_others
-    .venv/bin/python -m pytest -n 4 --dist worksteal --deselect "$varies" {{args}}
+# the demo and tests of each library, with the lowest versions that pyproject.toml allows; or the tests named
+test-lowest *args:
+    .venv/bin/python -m tests.lowest {{args}}
 
 # the tests of services on the image's Python and on the newest one; or the tests named
 test-other-pythons *args="tests/service":

@@ -1,7 +1,7 @@
 """A client of many memcached servers, which asks the first owner of each key."""
 
 import anyio
-from anyio.streams.buffered import BufferedByteStream
+from anyio.streams.buffered import BufferedByteReceiveStream
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.listeners import Listener
@@ -15,7 +15,7 @@ class Cache:
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
-        self._idle: dict[str, BufferedByteStream] = {}
+        self._idle: dict[str, BufferedByteReceiveStream] = {}
 
     def owner(self, key: str) -> Member:
         """The server that has ``key``. Raises LookupError if there are no servers."""
@@ -35,7 +35,7 @@ class Cache:
         try:
             with anyio.fail_after(TIMEOUT_S):
                 server = server or await _connect(address)
-                await server.send(request)
+                await server.receive_stream.send(request)  # the socket, without the buffer
                 kind, *rest = (await server.receive_until(b"\r\n", 1000)).split()
                 value = await server.receive_exactly(int(rest[0]) + 2) if kind == b"VA" else None
         except BaseException as error:
@@ -48,6 +48,6 @@ class Cache:
         return value and value[:-2]
 
 
-async def _connect(address: str) -> BufferedByteStream:
+async def _connect(address: str) -> BufferedByteReceiveStream:
     host, port = address.split(":")
-    return BufferedByteStream(await anyio.connect_tcp(host, int(port)))
+    return BufferedByteReceiveStream(await anyio.connect_tcp(host, int(port)))

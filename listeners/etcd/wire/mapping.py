@@ -119,8 +119,14 @@ def _fill(message: Proto, given: object) -> None:
             raise _invalid(f"{name} must be {_expected(field)}") from None
 
 
+def _is_repeated(field: Proto) -> bool:
+    if hasattr(field, "is_repeated"):  # protobuf 6 has added this name, and 7 has removed `label`
+        return bool(field.is_repeated)
+    return bool(field.label == FieldDescriptor.LABEL_REPEATED)
+
+
 def _set(message: Proto, field: Proto, value: object) -> None:
-    if not field.is_repeated:
+    if not _is_repeated(field):
         if field.message_type is None:
             setattr(message, field.name, _scalar(field, value))
         else:
@@ -209,4 +215,4 @@ def _writer(field: Proto) -> tuple[str, Proto, bool]:
     elif field.enum_type is not None:
         names = {value.number: value.name for value in field.enum_type.values}
         write = lambda number: names.get(number, number)  # noqa: E731
-    return field.name, write, field.is_repeated
+    return field.name, write, _is_repeated(field)
