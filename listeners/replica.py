@@ -362,6 +362,11 @@ class ListenerReplica:
         """The ids of the voters that can be asked."""
         return self._voters.ids
 
+    def certificate_until_s(self) -> int:
+        """When the listener's certificate ends, in seconds since 1970; 0: the network has none."""
+        network = self._network
+        return network.credentials.until_s if isinstance(network, Sockets) else 0
+
     def stream_keys(self) -> KeyRing | None:
         """The current keys of the stream, if the network has such."""
         network = self._network

@@ -32,6 +32,8 @@ class Reports:
         """Whether the listener serves other machines without TLS."""
         self.port_certificate_until_s = 0
         """When the first certificate of its ports ends; 0: they have none."""
+        self.first_caller = 0, ""
+        """The end and the name of its callers' certificate that is due for renewal first."""
         self.etcd_place = "", 0
         """The address and the group of that endpoint."""
         self._lease = 0
@@ -153,6 +155,9 @@ class Reports:
                 etcd_group=self.etcd_place[1],
                 lease=self._lease,
                 port_certificate_until_s=self.port_certificate_until_s,
+                certificate_until_s=replica.certificate_until_s(),
+                caller_until_s=self.first_caller[0],
+                caller=self.first_caller[1],
             )
         )
         self._reported = True

@@ -16,10 +16,11 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.certificates import of_listener
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health import rules, topics
+from trex_paxos.dashboard.health import certificates, rules, topics
 from trex_paxos.dashboard.health.rules import (
     GREETED_S,
     LINK_MS,
@@ -136,6 +137,10 @@ def facts_from(view: View) -> Facts:
     versions += (
         (f"listener {each.report.name}", each.report.version) for each in view.listeners.values()
     )
+    ending = list(certificates.named_by(reports.values()))
+    for listener in view.listeners.values():
+        if not listener.silent:
+            ending += of_listener(listener.report, view.now_ms)
     return Facts(
         now_ms=view.now_ms,
         free_bytes_min=view.free_bytes_min,
@@ -143,6 +148,7 @@ def facts_from(view: View) -> Facts:
         offsets_ms=offsets_ms,
         elected_ms=tuple(elected_ms.values()),
         versions=versions,
+        ending_certificates=ending,
     )
 
 
@@ -342,7 +348,7 @@ def _in_short(found: Iterable[Finding]) -> str:
     grouped: dict[tuple[str, str], list[str]] = {}
     for each in found:
         kind, _, name = each.subject.partition(" ")
-        if each.code in ("ring", "group"):
+        if each.code in ("ring", "group") or kind in ("client", "caller"):
             kind = each.subject
         grouped.setdefault((kind, each.short or each.words), []).append(name)
     parts = []

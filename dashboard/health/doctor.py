@@ -24,6 +24,7 @@ from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, micros, plural, size
 from trex_paxos.dashboard.health import (
     advice,
+    certificates,
     feature_levels,
     group_words,
     ring_words,
@@ -202,8 +203,12 @@ class Evidence(msgspec.Struct, frozen=True):
             if status.snapshot_error and reports[voter].snapshot_error:
                 whole = status.snapshot_error
                 reports[voter] = msgspec.structs.replace(reports[voter], snapshot_error=whole)
+        # A heartbeat names only the first certificate, and shortens its name.
+        named = certificates.named_by({**heard.reports, **self.statuses}.values())
+        of_listeners = (each for each in heard.ending_certificates if each.kind != "client")
         return msgspec.structs.replace(
             heard,
+            ending_certificates=[*named, *of_listeners],
             free_bytes_min=self.cluster.journal.free_bytes_min,
             reports=reports,
             offsets_ms=self.offsets_ms,
@@ -326,10 +331,6 @@ def _answer(voters: Collection[int]) -> str:
 # --- the voters, over TCP and over the stream ---------------------------------------------------
 
 
-_REPLACE_AT_PORT: Final = (
-    "Replace the file that `port.certificate.ends` or `port.certificate.invalid` in its log names. "
-    "It is used without a restart."
-)
 _NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
 START: Final = (
     "Check that its machine is up, and start the voter with {}. The end of its log says why it "
@@ -855,12 +856,6 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
     now_s = evidence.view.now_ms // 1_000
     if evidence.certificate_until_s:
         yield from topics.certificate("here", evidence.certificate_until_s - now_s)
-    for each in evidence.view.listeners.values():
-        until_s = each.report.port_certificate_until_s
-        if until_s and not each.silent:
-            for finding in topics.certificate(f"listener {each.report.name}", until_s - now_s):
-                words = f"{finding.words}, at its HTTP or etcd port"
-                yield msgspec.structs.replace(finding, words=words, advice=_REPLACE_AT_PORT)
     for voter, serials in evidence.missed_revocations.items():
         yield Finding(
             "certificates", "bad", f"voter {voter}",
@@ -873,7 +868,23 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("certificates", "ok", "cluster", "no voter said when its certificate ends")
     else:
         days = plural((soonest_s - now_s) // 86400, "day")
-        yield Finding("certificates", "ok", "cluster", f"valid for {days}")
+        words = f"valid for {days} at the voters and here. {_other_certificates(evidence)}"
+        yield Finding("certificates", "ok", "cluster", words)
+
+
+def _other_certificates(evidence: Evidence) -> str:
+    """What is known of the certificates of clients and listeners, if none is named as ending."""
+    statuses = evidence.statuses.values()
+    if not statuses or any(each.ending_certificates is None for each in statuses):
+        return (
+            "Those of clients are not checked: that needs voters of this version, and a "
+            "certificate that may read everything"
+        )
+    words = "No client or listener that the voters have seen has one that ends within 30 days"
+    listeners = evidence.view.listeners.values()
+    if older := sum(not each.report.certificate_until_s for each in listeners):
+        words += f". Not checked: {plural(older, 'listener')} of an older version"
+    return words
 
 
 def _clock(evidence: Evidence) -> Iterator[Finding]:

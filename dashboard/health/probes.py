@@ -133,7 +133,7 @@ async def gather(
         here=msgspec.structs.replace(
             machine.here, trouble=best.trouble, unreachable=machine.unreachable
         ),
-        certificate_until_s=held.holder.not_after_s,
+        certificate_until_s=held.until_s,
         revoked=await revoked_voters(today, credentials, answers),
         missed_revocations=await missed_revocations(today, credentials, answers),
         machine=await _apart(lambda: _machine_here(today, base), ""),

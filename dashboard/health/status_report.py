@@ -16,7 +16,14 @@ from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
-from trex_paxos.dashboard.health import divergence, feature_levels, rules, uncompared
+from trex_paxos.dashboard.health import (
+    certificates,
+    divergence,
+    feature_levels,
+    rules,
+    topics,
+    uncompared,
+)
 from trex_paxos.dashboard.health.rules import Cause, Health
 from trex_paxos.runtime.credentials import TlsFault, tls_fault
 from trex_paxos.voters.driver.errors import Unavailable
@@ -209,12 +216,16 @@ def _down_ports(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 
 
 def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
-    """A sentence for each certificate that expires soon, by the clock of its own voter."""
+    """A sentence for each certificate that expires soon, by the clocks of the voters."""
     for voter, each in found.items():
         left_s = rules.certificate_left_s(each) if isinstance(each, Status) else None
         if left_s is not None and rules.ends_soon(left_s):
             left = age(left_s * 1_000)
             yield f"The certificate of voter {voter} ends in {left}. {rules.RENEW}"
+    statuses = [each for each in found.values() if isinstance(each, Status)]
+    now_ms = max((each.time_ms for each in statuses), default=0)
+    for other in topics.ending_certificates(certificates.named_by(statuses), now_ms):
+        yield f"{other.subject[0].upper()}{other.subject[1:]} {other.words}. {other.advice}"
 
 
 def status_json(
@@ -248,6 +259,7 @@ def status_json(
                 "compared": plain(each.compared),
                 "waits": plain(each.waits),
                 "overload": plain(each.overload),
+                "ending_certificates": plain(each.ending_certificates),
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

@@ -9,16 +9,17 @@ argument.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from statistics import median, median_low
 from typing import Final, Literal, TypeAlias
 
 import msgspec
 
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.core.wire.messages import Status, VoterDigest
+from trex_paxos.core.monitoring.certificates import first_to_end
+from trex_paxos.core.wire.messages import EndingCertificate, Status, VoterDigest
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health import divergence, rules
+from trex_paxos.dashboard.health import certificates, divergence, rules
 
 Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
 LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
@@ -84,6 +85,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """When each known leadership began."""
     versions: Sequence[tuple[str, str]]
     """The subject and the version of each known node."""
+    ending_certificates: Sequence[EndingCertificate] = ()
+    """The certificates of clients and listeners that are due for renewal."""
 
 
 def findings(facts: Facts) -> Iterator[Finding]:
@@ -98,6 +101,7 @@ def findings(facts: Facts) -> Iterator[Finding]:
             # The certificate must be valid by both clocks, so the later one decides.
             now_s = max(facts.now_ms, report.time_ms) // 1_000
             yield from certificate(subject, report.certificate_until_s - now_s)
+    yield from ending_certificates(facts.ending_certificates, facts.now_ms)
     yield from states(facts.reports)
     yield from disk_speed(facts.reports)
     yield from quotas(facts.reports)
@@ -206,6 +210,14 @@ def certificate(subject: str, left_s: int) -> Iterator[Finding]:
             "certificates", "warn", subject, f"{has} ends in {left}", rules.RENEW,
             "certificate_ends", f"certificate ends in {left}",
         )  # fmt: skip
+
+
+def ending_certificates(ending: Iterable[EndingCertificate], now_ms: int) -> Iterator[Finding]:
+    """Name the certificates of clients and listeners that end first."""
+    for each in first_to_end(ending):
+        subject, detail, advice = certificates.words_for(each)
+        for found in certificate(subject, each.until_s - now_ms // 1_000):
+            yield msgspec.structs.replace(found, words=found.words + detail, advice=advice)
 
 
 def clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:

@@ -307,3 +307,10 @@ groups:
         annotations:
           summary: The certificate of {{ $labels.instance }} ends soon
           description: 'It ends in {{ $value | humanizeDuration }}. Run `trex cert renew` where the authority is, and copy the new files. They are used without a restart.'
+      - alert: TrexUsedCertificateEndsSoon
+        expr: min by (job, kind, name) (trex_used_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate of {{ $labels.kind }} {{ $labels.name }} ends soon, or has ended
+          description: '`trex status` says when, and how to renew it. The program cannot connect after the end.'

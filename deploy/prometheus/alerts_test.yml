@@ -431,3 +431,20 @@ tests:
             exp_annotations:
               summary: The disk of listener full is nearly full
               description: Its store.duckdb will drop old history or stop storing, to leave a voter its space. Free some space, or restart the listener with a lower `--history`.
+  - name: the certificate of a client ends, and is renewed
+    interval: 1m
+    input_series:
+      - series: trex_used_certificate_expiry_timestamp_seconds{job="trex-voters", instance="one", kind="client", name="mailer"}
+        values: 864000x5 stale
+      - series: trex_used_certificate_expiry_timestamp_seconds{job="trex-voters", instance="two", kind="client", name="mailer"}
+        values: 864000x5 stale
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TrexUsedCertificateEndsSoon
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, kind: client, name: mailer}
+            exp_annotations:
+              summary: The certificate of client mailer ends soon, or has ended
+              description: '`trex status` says when, and how to renew it. The program cannot connect after the end.'
+      - eval_time: 7m
+        alertname: TrexUsedCertificateEndsSoon

@@ -43,6 +43,8 @@ class HttpSetup(msgspec.Struct, frozen=True):
     reports_expiry: bool = False
     """Whether the end of the port's certificate follows the state in a report. A listener of 0.2.0,
     which may start a newer child, reads only one number."""
+    reports_callers: bool = False
+    """Whether the end and the name of a caller's certificate follow. 0.4.0 reads two numbers."""
 
 
 @contextmanager
@@ -52,7 +54,7 @@ def service(
     """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
     caller must run. ``hear`` gets its reports. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
-        setup = msgspec.structs.replace(setup, site=site, reports_expiry=True)
+        setup = msgspec.structs.replace(setup, site=site, reports_expiry=True, reports_callers=True)
         arguments = (WRITING_MODULE if options.http else MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds, hear=hear)

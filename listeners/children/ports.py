@@ -36,6 +36,7 @@ from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running,
 from trex_paxos.listeners.children.ring_vitals import RingFigures
 from trex_paxos.listeners.listener import (
     Listener,
+    replica_of,
     report_etcd,
     report_expiry,
     report_http,
@@ -100,8 +101,8 @@ class Ports:
                 self._serve_here = load_add_on("listeners.etcd.process").serve
 
     @asynccontextmanager
-    async def serving(self, listener: Listener, until_s: Callable[[], int]) -> AsyncIterator[None]:
-        """Serve the ports of ``listener``, whose certificate ends at ``until_s``, in the block."""
+    async def serving(self, listener: Listener) -> AsyncIterator[None]:
+        """Serve the ports of ``listener`` in the block."""
         over, ended = asyncio.Event(), asyncio.Event()
 
         async def serve_here(serve: ServeEtcd, endpoint: EtcdChild) -> None:
@@ -125,7 +126,7 @@ class Ports:
                 tasks.start_soon(self._rings.follow, listener)
                 tasks.start_soon(self._groups.follow, listener)
             if self._service or self._endpoint:
-                tasks.start_soon(self._report, listener, until_s)
+                tasks.start_soon(self._report, listener)
             yield
             if self._serve_here:  # it answers the open calls, and closes its sessions
                 over.set()
@@ -133,21 +134,27 @@ class Ports:
                     await ended.wait()
             tasks.cancel_scope.cancel()
 
-    async def _report(self, listener: Listener, until_s: Callable[[], int]) -> None:
+    async def _report(self, listener: Listener) -> None:
         """Until cancelled, send the vitals to the process that serves metrics and health, and put
         the states of both ports into the listener's reports."""
         while True:
             etcd = self._endpoint.vitals if self._endpoint else None
-            http, _, http_until_s = self._of_http[0].partition(b" ")
+            http, _, rest = self._of_http[0].removesuffix(b"\n").partition(b" ")
+            http_until_s, _, rest = rest.partition(b" ")
+            caller_until_s, _, caller = rest.partition(b" ")
             ends_s = int(http_until_s or 0), etcd.port_certificate_until_s if etcd else 0
-            report_expiry(listener, min(filter(None, ends_s), default=0))
+            callers = [(int(caller_until_s or 0), caller.decode(errors="replace"))]
+            callers += [etcd.first_caller] if etcd else []
+            first_caller = min((each for each in callers if each[0]), default=(0, ""))
+            report_expiry(listener, min(filter(None, ends_s), default=0), first_caller)
             if etcd is not None:
                 state = int(etcd.state_at(time.monotonic()))
                 report_etcd(listener, state, etcd.address, etcd.group)
             if self._service:
                 report_http(listener, EtcdState.SILENT if self._service.is_down else int(http or 0))
                 rings, groups = self._rings.newest, self._groups.newest
-                vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=rings, groups=groups)
+                own = listener.vitals(replica_of(listener).certificate_until_s())
+                vitals = replace(own, etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))
             await sleep_at_least(REPORT_S)
 

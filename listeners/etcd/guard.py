@@ -6,13 +6,14 @@ What a caller may change is decided in ``store.keyspace``, and what it may read 
 from __future__ import annotations
 
 from trex_paxos.core.access import Grant
+from trex_paxos.listeners.children.callers import RecordingGuard
 from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store.errors import denied
 from trex_paxos.listeners.etcd.wire.calls import Admit, CallerInfo
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.http.guard import Guard, Presented
+from trex_paxos.runtime.http.guard import Presented
 from trex_paxos.runtime.http.logins import Logins
 
 
@@ -29,7 +30,7 @@ def admitting(
 ) -> Admit:
     """Admits callers by the revocations that ``listener`` knows. See :class:`Guard`."""
     replica = replica_of(listener)
-    guard = Guard(
+    guard = RecordingGuard(
         replica.cluster_id,
         lambda: replica.revoked() if replica.ready.is_set() else None,
         host,

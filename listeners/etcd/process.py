@@ -26,6 +26,7 @@ import msgspec
 from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.monitoring.metrics import ETCD
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, REPORT_S, EtcdState, EtcdVitals
+from trex_paxos.listeners.children.callers import first_caller_to_end
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, Started, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
@@ -85,6 +86,7 @@ def _vitals(
         history_bytes=history.size_bytes,
         certificate_until_s=writer.holder.not_after_s if writer.holder else 0,
         port_certificate_until_s=tls.validity.until_s if tls else 0,
+        first_caller=first_caller_to_end(),
         address=endpoint.members.place.address,
         group=endpoint.members.group,
     )

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
 from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
+from trex_paxos.listeners.children.callers import RecordingGuard, first_caller_to_end
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
@@ -32,7 +33,6 @@ from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
 from trex_paxos.runtime.http.binding import proofs
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, Tokens, port_trouble
-from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
@@ -65,7 +65,7 @@ async def guarded(
 
     replica, callers = replica_of(listener), setup.site.callers
     is_plain = callers.is_plain(sock)
-    guard = Guard(
+    guard = RecordingGuard(
         setup.cluster.cluster_id_bytes,
         lambda: replica.revoked() if replica.ready.is_set() else None,
         setup.site.host,
@@ -108,8 +108,13 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
         with suppress(ValueError):  # the listener may still run an older version
             vitals = decode_vitals(line)
             monitor.vitals = replace(vitals, http=http, port_certificate_until_s=until_s)
+        words: list[object] = [int(http)]
+        if setup.reports_expiry:
+            words.append(until_s)
+        if setup.reports_callers:
+            words += first_caller_to_end()
         if report is not None:
-            report(b"%d %d\n" % (http, until_s) if setup.reports_expiry else b"%d\n" % http)
+            report(" ".join(map(str, words)).encode() + b"\n")
 
     over = asked_to_end(take)
     async with AsyncExitStack() as stack:

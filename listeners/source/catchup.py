@@ -210,7 +210,7 @@ class CatchupConnection:
         except (OSError, ConfigError) as error:
             await self.hang_up()
             why = tls_trouble(error) or str(error) or type(error).__name__
-            raise CatchupError(helper, why) from error
+            raise CatchupError(helper, self._credentials.why_invalid() or why) from error
         except BaseException:
             # Cancelled in the middle of an answer: the connection cannot be used again.
             await self.hang_up()

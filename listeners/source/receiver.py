@@ -83,7 +83,9 @@ from trex_paxos.listeners.source.unicast import UnicastSubscriber
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.lazy_timers import run_due_timers
 from trex_paxos.runtime.aio.waker import Waker
+from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.logs import spell_out
 from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout
 
 TURN_DATAGRAMS_MAX: Final = 128
@@ -107,6 +109,8 @@ unproven."""
 REFRESH_S: Final = 1.0
 """Seconds between two checks for renewed credentials."""
 LOG: Final = logging.getLogger("trex.listener")
+_CERTIFICATE_LOG: Final = LOG.getChild("certificate")
+_CERTIFICATE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 DROP_VARIABLE: Final = "TREX_TEST_DROP_PERCENT"
 SEED_VARIABLE: Final = "TREX_TEST_DROP_SEED"
 
@@ -327,6 +331,7 @@ class Source:
         self._waker = Waker()
         self._loop = asyncio.get_running_loop()
         self._refresh_s = 0.0
+        self._expiry = Expiry(_CERTIFICATE_LOG, {"name": name}, part="listener")
         self._has_unicast = cluster.stream.mode != "multicast"
         self._group = MulticastGroup(cluster, counters, self._drain)
         self._fanout = Fanout(
@@ -484,7 +489,9 @@ class Source:
     def _refresh(self) -> None:
         """Load rotated keys and a renewed certificate."""
         self._refresh_s = self._loop.time() + REFRESH_S
-        if not self._credentials.reload(LOG, "listener"):
+        has_changed = self._credentials.reload(LOG, "listener")
+        self._expiry.look(self._credentials)
+        if not has_changed:
             return
         ring = self._credentials.keys.stream
         if ring is not None:

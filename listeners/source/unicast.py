@@ -225,7 +225,8 @@ class UnicastSubscriber:
             for task in asked:
                 task.add_done_callback(_leave)
                 task.cancel()
-        self._trouble = "; ".join(troubles[: len(self._voters().ids)])
+        of_others = "; ".join(troubles[: len(self._voters().ids)])
+        self._trouble = self._credentials.why_invalid() or of_others
         return None
 
     async def _ask(self, place: Upstream, revoked: Revoked) -> FollowerFeed | ConnectionError:

@@ -19,7 +19,6 @@ from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
-from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.connection_state import ConnectionState
@@ -64,7 +63,6 @@ class FolderWriter:
         self._files: Credentials | None = None
         self._trouble: str | None = None
         """Why the folder could not be used at the last check; "": it has no certificate."""
-        self._expiry = Expiry(self._logger, {})
         self._replaced = anyio.Event()
         self._over = asyncio.Event()
 
@@ -116,8 +114,6 @@ class FolderWriter:
             self._refused(error)
         else:
             self._trouble = None
-        if self.holder is not None:
-            self._expiry.look(self.holder)
 
     def _refused(self, error: ConfigError) -> None:
         why = str(error) if os.path.lexists(self._folder / CERTIFICATE_FILE) else ""

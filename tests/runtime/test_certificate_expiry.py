@@ -5,41 +5,76 @@ from __future__ import annotations
 import logging
 import time
 
-from trex_paxos.core.access import Grant, Holder
-from trex_paxos.runtime import certificate_expiry
+import pytest
+
+from trex_paxos.core.access import Grant
+from trex_paxos.dashboard.admin import authority
+from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.certificate_expiry import Expiry
+from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.credentials import Credentials
 
 DAY_S = 86400
 LOG = logging.getLogger("trex.tested")
 
 
-def ending(days: float, serial: str = "1") -> Holder:
-    return Holder(Grant("voter-1", "voter"), serial, 0, int(time.time() + days * DAY_S))
+@pytest.fixture
+def cluster(tmp_path):
+    with LocalCluster(tmp_path, 1) as made:
+        yield made
 
 
-def test_it_warns_for_30_days_once_a_day_and_then_says_that_it_is_over(caplog, monkeypatch):
-    watch = Expiry(LOG, {"voter": 1})
+def issued(cluster, days):
+    folder = cluster.credentials("app")
+    cluster.authority.issue(Grant("my app", "writer"), folder, days)
+    return Credentials(folder, read_cluster(cluster.config_path)[0].cluster_id_bytes)
+
+
+def pass_days(monkeypatch, days):
+    for clock in ("time", "monotonic"):
+        later_s = getattr(time, clock)() + days * DAY_S
+        monkeypatch.setattr(time, clock, lambda later_s=later_s: later_s)
+
+
+def test_it_warns_for_30_days_once_a_day_and_then_says_that_it_is_over(
+    cluster, caplog, monkeypatch
+):
+    watch, held = Expiry(LOG, {"voter": 1}, part="tested"), issued(cluster, 31)
 
     def logged() -> list[tuple[int, str]]:
         found = [(record.levelno, record.getMessage()) for record in caplog.records]
         caplog.clear()
         return found
 
-    assert watch.look(ending(31)) == "" and logged() == []
+    assert watch.look(held) == "" and logged() == []
     soon = [(logging.WARNING, "tested.certificate.ends")]
-    assert watch.look(ending(29)) == "" and logged() == soon
-    assert watch.look(ending(29)) == "" and logged() == []
-    now_s = time.monotonic()
-    monkeypatch.setattr(certificate_expiry.time, "monotonic", lambda: now_s + DAY_S + 1)
-    assert watch.look(ending(28)) == "" and logged() == soon
+    for days, expected in ((2, soon), (0.5, []), (0.6, soon)):
+        pass_days(monkeypatch, days)
+        assert watch.look(held) == "" and logged() == expected
+    pass_days(monkeypatch, 30)
     for count in (1, 0):
-        assert "expired on" in watch.look(ending(-1))
+        assert "'my app' in this process's own credentials expired on" in watch.look(held)
         assert logged() == [(logging.ERROR, "tested.certificate.invalid")] * count
-    assert watch.look(ending(365, "2")) == "" and logged() == []
+    assert watch.look(issued(cluster, 365)) == "" and logged() == []
 
 
-def test_a_warning_says_when_and_what_to_do(caplog):
-    Expiry(LOG, {"voter": 1}).look(ending(3))
+def test_a_warning_says_when_and_what_to_do(cluster, caplog):
+    held = issued(cluster, 3)
+    Expiry(LOG, {"voter": 1}, part="tested").look(held)
     fields = caplog.records[0].trex_fields
     assert fields["voter"] == 1
-    assert "ends on 2" in fields["why"] and "trex cert renew voter-1" in fields["advice"]
+    assert "ends on 2" in fields["why"]
+    assert "`trex cert renew 'my app'`" in fields["advice"] and str(held.folder) in fields["advice"]
+
+
+def test_an_old_certificate_of_the_authority_is_named(tmp_path, caplog, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(authority, "AUTHORITY_DAYS", 10)
+        with LocalCluster(tmp_path, 1) as cluster:
+            old = (cluster.credentials() / "ca.pem").read_bytes()
+    held = issued(cluster, 365)
+    assert held.until_s > time.time() + 360 * DAY_S
+    (held.folder / "ca.pem").write_bytes(old)  # as if the renewal was copied without this file
+    assert held.refresh() and held.until_s < time.time() + 11 * DAY_S
+    Expiry(LOG, {}, part="tested").look(held)
+    assert "the authority's certificate (ca.pem) ends on" in caplog.records[0].trex_fields["why"]

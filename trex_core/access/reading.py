@@ -312,7 +312,7 @@ def _is_hidden(grant: Grant, state: MetadataState, number: int) -> bool:
 def status_within(grant: Grant, status: Status) -> Status:
     """``status`` without the counts of rows, and without listeners of other names: a listener is
     named as its member is. The reason for a failed snapshot may quote the state, and so may a
-    warning about a service."""
+    warning about a service. The names of certificates would tell of other applications."""
     if not grant.read_prefixes:
         return status
     differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
@@ -325,6 +325,7 @@ def status_within(grant: Grant, status: Status) -> Status:
         down_ports=down,
         snapshot_error=why,
         service_warnings=(),
+        ending_certificates=None,
     )
 
 

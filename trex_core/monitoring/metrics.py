@@ -301,6 +301,15 @@ VOTER: Final = (
         "When its certificate ends",
         lambda v, _: v.status.certificate_until_s,
     ),
+    Metric(
+        "trex_used_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When a certificate of a client or a listener ends, for the first 8 within 30 days",
+        lambda v, _: {
+            (each.kind, each.name): each.until_s for each in v.status.ending_certificates or ()
+        },
+        "kind,name",
+    ),
 )
 
 SERVICE: Final = (

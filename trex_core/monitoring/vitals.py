@@ -198,6 +198,8 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     """When the certificate with which it writes expires; 0: it has none."""
     port_certificate_until_s: int = 0
     """When the certificate that its own port presents expires; 0: it has none."""
+    first_caller: tuple[int, str] = (0, "")
+    """The end and the name of its callers' certificate that is due for renewal first, if any."""
     address: str = ""
     group: int = 0
     """With ``address``, for the member lists of the others: see ``ListenerReport``."""

@@ -100,6 +100,7 @@ def sane(report: ListenerReport) -> bool:
         and len(report.version.encode(errors="replace")) <= VERSION_BYTES_MAX
         and (not (report.helps or report.helps_ipv6) or _could_help(report))
         and len(report.etcd_address.encode(errors="replace")) <= ETCD_ADDRESS_BYTES_MAX
+        and len(report.caller.encode(errors="replace")) <= NAME_BYTES_MAX
         and report.stored >= -1
         and min(_numbers(report)) >= 0
         and max(report.stored, *_numbers(report)) <= _NUMBER_MAX
@@ -161,6 +162,8 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
         report.etcd_group,
         report.lease,
         report.port_certificate_until_s,
+        report.certificate_until_s,
+        report.caller_until_s,
     )
 
 
@@ -447,13 +450,14 @@ class Roster:
     def differing(self, now_ms: int) -> list[tuple[str, int]]:
         """The names of the running listeners that differ from the voters, sorted, each with the
         slot since which it does. If two share a name, the later report wins."""
+        running = self.running(now_ms)
+        return sorted((each.name, each.differs_since) for each in running if each.differs_since > 0)
+
+    def running(self, now_ms: int) -> Iterable[ListenerReport]:
+        """The reports of the running listeners. If two share a name, the later report wins."""
         since_ms = now_ms - self.heard_all_ms(now_ms)
-        found: dict[str, int] = {}
-        for entry in self._entries.values():
-            report = entry.report
-            if (report.differs_since > 0 or report.name in found) and entry.heard_ms >= since_ms:
-                found[report.name] = report.differs_since
-        return sorted((name, slot) for name, slot in found.items() if slot > 0)
+        recent = (entry.report for entry in self._entries.values() if entry.heard_ms >= since_ms)
+        return {report.name: report for report in recent}.values()
 
     def ports_in_state(self, wanted: int, now_ms: int) -> list[tuple[str, str]]:
         """The ports of running listeners that report the state ``wanted``, sorted: each is the

@@ -438,6 +438,18 @@ class HandOver(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
     ballot: Ballot
 
 
+class CertificateUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """When the certificate of ``name`` that ends at ``until_s`` was last used. ``renewed_ms`` is
+    when a program last changed to a newer one, of which the newest ends at ``newest_until_s`` (0:
+    none was seen). All times count from 1970."""
+
+    name: str
+    until_s: Number
+    used_ms: Number
+    newest_until_s: Number = 0
+    renewed_ms: Number = 0
+
+
 class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     """The sender's chain at ``slot``, a multiple of CHAIN_CHECK_SLOTS. The other fields are added
     by the shell once the slots are applied, and ``step`` ignores them (``monitoring.comparison``).
@@ -447,6 +459,8 @@ class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False
     chain: bytes
     fingerprints: Fingerprints | None = None
     compared: tuple[Compared, ...] = ()
+    certificates: tuple[CertificateUse, ...] = ()
+    """Some of the clients' certificates that end soon (``monitoring.certificates``)."""
 
 
 class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
@@ -626,6 +640,12 @@ class ListenerReport(
     """Whether it is a read replica whose state cannot be compared with that of the voters."""
     port_certificate_until_s: Number = 0
     """When the first certificate of its HTTP and etcd ports ends; 0: they have none."""
+    certificate_until_s: Number = 0
+    """When its own certificate ends; 0: not reported."""
+    caller: str = ""
+    """The shortened name in the certificate that ends first, of the callers of its ports."""
+    caller_until_s: Number = 0
+    """When that certificate ends; 0: no caller's certificate is due for renewal."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -706,6 +726,19 @@ class Waits(msgspec.Struct, frozen=True, array_like=True, gc=False):
     votes: tuple[MissingVote, ...] = ()
 
 
+class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A certificate in use that ends soon, at ``until_s`` (seconds since 1970), or has ended.
+
+    ``kind`` is "client" or "caller" (of a listener's port), with the ``name`` in the certificate;
+    or "listener" or "port", with the listener's name. The last use was ``unused_s`` seconds ago.
+    """
+
+    kind: str
+    name: str
+    until_s: Number
+    unused_s: Number = 0
+
+
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's status, sent in its stream heartbeat.
 
@@ -776,6 +809,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether this tip is only for monitors."""
     is_archive_down: bool = False
     """Whether the voter's archive process has ended, and does not work again yet."""
+    ending_certificates: tuple[EndingCertificate, ...] = ()
+    """The first of those in :class:`Status`, with a shortened name."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1022,6 +1057,9 @@ class StatusRequest(msgspec.Struct, frozen=True, array_like=True, tag=84):
 
     id: int
     compares: bool = False
+    certificate_until_s: Number = 0
+    """When the certificate ends that the client would use for a new connection. 0: the client does
+    not report renewals on this connection."""
 
 
 class HandOverRequest(msgspec.Struct, frozen=True, array_like=True, tag=85):
@@ -1310,6 +1348,9 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """Whether the voter's archive process has ended, and does not work again yet."""
     down_ports: tuple[tuple[str, str], ...] = ()
     """Some listeners whose process for a port is down: the name, and "etcd" or "http"."""
+    ending_certificates: tuple[EndingCertificate, ...] | None = None
+    """The certificates of clients and listeners that end first, from 30 days before. None from
+    older versions, and for a client that may not see all names."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

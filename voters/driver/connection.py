@@ -10,7 +10,7 @@ import mmap
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
@@ -51,6 +51,7 @@ from trex_paxos.voters.driver.errors import (
     Unauthorized,
     Unavailable,
 )
+from trex_paxos.voters.driver.own_certificate import look_at
 
 NEVER_S: Final = 86_400.0
 """Longer than any deadline."""
@@ -212,8 +213,7 @@ class _Link(asyncio.BufferedProtocol):
 async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> None:
     """Connect ``link`` to the voter at ``entry``, at the first of its addresses that answers. It
     shows a renewed certificate if there is one for the same name, to which its session belongs."""
-    with suppress(ConfigError):
-        credentials.refresh(same_name=True)
+    look_at(credentials)
     addresses = [entry.host]
     if not is_address(entry.host):
         addresses = await call_aside(partial(addresses_of, entry.host))
@@ -313,6 +313,8 @@ async def _ask_at(
             async with _linked(entry, cluster_id, credentials, deadline_s) as link:
                 reply = await link.ask(request)
     except (_LinkLost, TimeoutError) as error:
+        if why := credentials.why_invalid():
+            raise Unavailable(why) from error
         raise unreachable(entry, str(error) or f"no answer in {deadline_s:.3g} s") from error
     if isinstance(reply, Refusal):
         raise _refused(reply)

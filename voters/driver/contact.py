@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,6 +36,8 @@ class Contact:
     """What the parts of one driver have last seen of the cluster. Times are those of the loop."""
 
     states: StateRecord
+    why_invalid: Callable[[], str] = str
+    """Returns why the client's own certificate is not valid now; "" if it is."""
     has_leader: bool = False
     """Whether the driver is working with a leader now."""
     answered_at: float = -1.0
@@ -80,6 +83,8 @@ class Contact:
                 "proposed. Repeat it, or give it more time. `trex status` shows what holds up the "
                 "leader"
             )
+        if why := self.why_invalid():
+            return Unavailable(why)
         if self.answered_at >= since:
             return NoQuorum(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "

@@ -113,13 +113,14 @@ class Dispatcher:
         for request in (*self._queue, *in_flight):
             request.done.set()
 
-    async def greet(self, place: VoterEntry) -> tuple[_Link, Status]:
+    async def greet(self, place: VoterEntry, *, reports: bool = False) -> tuple[_Link, Status]:
         """A connection to the voter at ``place``, which the caller must close, and the voter's
-        status. Raises ``_LinkLost``."""
+        status. ``reports`` promises that the connection will report a renewed certificate. Raises
+        ``_LinkLost``."""
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
         link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
         connected = loop_time()
-        status = await self._status_or_close(link)
+        status = await self._status_or_close(link, reports=reports)
         # Each of the two takes a round trip or more, and a single pause stretches only one.
         link.round_trip_s = min(connected - began, loop_time() - connected)
         self._contact.round_trip_s = link.round_trip_s
@@ -129,12 +130,12 @@ class Dispatcher:
         """As :meth:`greet`, but over the search's connection to ``place``, if there is one."""
         if (link := self._followers.pop(place, None)) is not None:
             with suppress(_LinkLost):  # the voter may have been restarted
-                return link, await self._status_or_close(link)
-        return await self.greet(place)
+                return link, await self._status_or_close(link, reports=True)
+        return await self.greet(place, reports=True)
 
-    async def _status_or_close(self, link: _Link) -> Status:
+    async def _status_or_close(self, link: _Link, *, reports: bool) -> Status:
         try:
-            return await self._first_status(link)
+            return await self._first_status(link, self._credentials.until_s if reports else 0)
         except BaseException:
             link.close()
             raise
@@ -219,7 +220,15 @@ class Dispatcher:
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
         pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
         connection = self._connection = LeaderConnection(
-            link, place.id, self._pipeline, self._queue, self._topology, contact, pacing, mismatch
+            link,
+            place.id,
+            self._pipeline,
+            self._queue,
+            self._topology,
+            contact,
+            pacing,
+            mismatch,
+            self._credentials,
         )
         self.schedule_send = connection.schedule_send
         self._why_lost.clear()
@@ -262,9 +271,12 @@ class Dispatcher:
         self._queue = deque(request for request in self._queue if not request.given_up)
         return bool(self._queue) or self._pipeline.busy
 
-    async def _first_status(self, link: _Link) -> Status:
+    async def _first_status(self, link: _Link, until_s: int) -> Status:
         with anyio.move_on_after(ATTEMPT_S):
-            reply = await link.ask(StatusRequest(self._pipeline.new_id(), compares=True))
+            request = StatusRequest(
+                self._pipeline.new_id(), compares=True, certificate_until_s=until_s
+            )
+            reply = await link.ask(request)
             if isinstance(reply, Refusal) and reply.reason == RefusalReason.UNAUTHORIZED:
                 raise _TurnedAway(reply.detail)  # every role may ask for a status
             if not isinstance(reply, Status):

@@ -245,12 +245,15 @@ class Driver:
         silence_s = max(0.5, cluster.timing.election_ticks_max * cluster.timing.tick_ms / 1000)
         pacing = Pacing(silence_s, LOOK_S, LOOK_IDLE_S, PAUSE_S_MIN, PAUSE_S_MAX, _random)
         topology = self._topology = Topology(cluster, machine)
-        contact = self._contact = Contact(StateRecord(sure_s=LOOK_S + 2 * silence_s))
+        states = StateRecord(sure_s=LOOK_S + 2 * silence_s)
+        contact = self._contact = Contact(states, identity.why_invalid)
         self._pipeline = Pipeline(session, next_sequence)
         self._dispatcher = Dispatcher(
             self._pipeline, topology, contact, identity, pacing, self._end_waits
         )
-        self._local = LocalReads(self._readers, self._dispatcher.greet, pacing, topology.mismatch)
+        self._local = LocalReads(
+            self._readers, self._dispatcher.greet, pacing, topology.mismatch, identity.why_invalid
+        )
         self._admin = Admin(topology, contact, identity, pacing, self._ask)
         self._in_flight_max = in_flight_max
         self._command_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)

@@ -25,10 +25,12 @@ from trex_paxos.core.wire.messages import (
     Status,
     StatusRequest,
 )
+from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id, log_event
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing
+from trex_paxos.voters.driver.own_certificate import look_at
 from trex_paxos.voters.driver.pipeline import FINAL, Pipeline
 from trex_paxos.voters.driver.topology import Mismatch, Topology
 
@@ -78,7 +80,9 @@ class LeaderConnection:
         contact: Contact,
         pacing: Pacing,
         mismatch: Mismatch | None,
+        credentials: Credentials,
     ) -> None:
+        self._credentials = credentials
         self._mismatch = mismatch
         self._link = link
         self._voter = voter
@@ -223,7 +227,7 @@ class LeaderConnection:
     def _next_requests(self, queue: deque[PendingRequest]) -> list[ClientRequest]:
         batch: list[ClientRequest] = []
         if self._ping:
-            batch.append(StatusRequest(self._ping))
+            batch.append(self._status_request(self._ping))
             self._ping = 0
             self._unanswered = True
         while queue:
@@ -256,8 +260,12 @@ class LeaderConnection:
         if now >= self._contact.look_at and self._is_look_due(bool(batch)):
             self._contact.look_at = self._link.now() + self._pacing.look_s
             self._unanswered = True
-            batch.append(StatusRequest(self._pipeline.new_id()))
+            batch.append(self._status_request(self._pipeline.new_id()))
         return batch
+
+    def _status_request(self, request_id: int) -> StatusRequest:
+        """A request for a status. It tells the voter of a renewal, which the connection hides."""
+        return StatusRequest(request_id, certificate_until_s=look_at(self._credentials))
 
     def _is_look_due(self, busy: bool) -> bool:
         """Whether it is time to ask the leader for the voters, and whether it still leads."""

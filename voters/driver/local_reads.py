@@ -47,7 +47,8 @@ class _LocalRead:
 class LocalReads:
     """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
     A voter counts as lost if an answer is due and it sends nothing for ``pacing.silence_s``, or for
-    longer if it is far away. ``mismatch_of`` is ``Topology.mismatch``."""
+    longer if it is far away. ``mismatch_of`` is ``Topology.mismatch``, and
+    ``why_invalid`` is ``Credentials.why_invalid``."""
 
     def __init__(
         self,
@@ -55,7 +56,9 @@ class LocalReads:
         greet: Greet,
         pacing: Pacing,
         mismatch_of: Callable[[Status], Mismatch | None],
+        why_invalid: Callable[[], str],
     ) -> None:
+        self._why_invalid = why_invalid
         self._mismatch_of = mismatch_of
         self._mismatch: Mismatch | None = None
         self._places = places
@@ -95,6 +98,8 @@ class LocalReads:
                 f"no answer in {deadline_s:.1f} s: the voter is busy with other requests. Repeat "
                 "the read, or give it more time. `trex status` shows whether it is overloaded"
             )
+        if read.reply is None and (why := self._why_invalid()):
+            raise Unavailable(why)
         if read.reply is None:
             raise Unavailable(
                 f"no voter answered in {deadline_s:.1f} s: {self._trouble}. Check that the voters "

@@ -75,7 +75,7 @@ class CredentialCheck:
         self._voter = voter
         self._credentials = credentials
         self._clients = clients
-        self._expiry = Expiry(LOG, {"voter": voter})
+        self._expiry = Expiry(LOG, {"voter": voter}, part="voter")
 
     def reload(self) -> None:
         """Read the credential files again if they have changed. Unusable files are logged, and the
@@ -84,7 +84,7 @@ class CredentialCheck:
 
     def why_unreachable(self) -> str:
         """Why new clients cannot connect to this voter; "" if they can."""
-        why = self._expiry.look(self._credentials.holder)
+        why = self._expiry.look(self._credentials)
         if not why and self._clients.too_early >= TOO_EARLY_MAX:
             why = (
                 "the certificates of new clients are not valid yet by the clock of this machine, "

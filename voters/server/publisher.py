@@ -54,7 +54,7 @@ from trex_paxos.runtime.net.fanout import Detail
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.leadership import Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
-from trex_paxos.voters.server.status import StatusReporter
+from trex_paxos.voters.server.status import StatusReporter, wall_ms
 
 RECENT_BYTES_MAX: Final = 32 << 20
 """Maximum bytes of fixed values kept for repair."""
@@ -102,6 +102,8 @@ def _shortened(digest: VoterDigest, free_bytes: int) -> VoterDigest | None:
         return replace(digest, service=None)
     if digest.transitions:
         return replace(digest, transitions=digest.transitions[1:])
+    if digest.ending_certificates:
+        return replace(digest, ending_certificates=())
     return replace(digest, agreed=None) if digest.agreed else None
 
 
@@ -444,6 +446,7 @@ class StreamScheduler:
             self._listener_waits.heard(report)
             self._may_differ |= report.differs_since > 0
             self._may_have_down_port |= EtcdState.SILENT in (report.etcd, report.http)
+            self._report.certificates.listener_reported(report, wall_ms())
             if not self._roster.heard(report, int(now_s * 1000)):
                 self._report.count("report.listeners_max")
 

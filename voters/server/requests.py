@@ -35,7 +35,7 @@ from trex_paxos.core.wire.messages import (
     Submit,
     VoterRequest,
 )
-from trex_paxos.voters.net.clients import ClientServer, Inbox
+from trex_paxos.voters.net.clients import ClientConnection, ClientServer, Inbox
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
@@ -76,7 +76,7 @@ class RequestDispatcher:
         reconfiguration: Reconfiguration,
         levels: LevelRaiser,
         listener_waits: ListenerWaits,
-        status: Callable[[int], Status],
+        status: Callable[[ClientConnection, StatusRequest], Status],
         refuse: Refuse,
         fold: Callable[[Event], State],
         revoke: Callable[[RevokeRequest], ClientReply],
@@ -111,7 +111,7 @@ class RequestDispatcher:
                 continue
             match request:
                 case StatusRequest():
-                    client.reply(status_within(client.holder.grant, self._status(request.id)))
+                    client.reply(status_within(client.holder.grant, self._status(client, request)))
                 case Query(linearizable=False):
                     answer_query(self._replica, client, request, self._refuse, self.ring_reads)
                 case Query() | SessionQuery() | Renew() | LeaseQuery() | Await() | AwaitEnd():

@@ -23,6 +23,7 @@ from trex_paxos.core.monitoring.alarms import (
     SNAPSHOT_ADVICE,
     one_line,
 )
+from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
 from trex_paxos.core.replica import name_of
@@ -42,6 +43,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.server.certificates import CertificateWatch
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.storage.journal import Journal
@@ -156,6 +158,7 @@ class StatusReporter:
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
         self.down_ports: tuple[tuple[str, str], ...] = ()
         self.is_archive_down = False
+        self.certificates: Final = CertificateWatch()
         self._write_error = self._read_error = ""
         """Why the last snapshot failed, and why the last hash of the state did."""
         self._tick_ms = cluster.timing.tick_ms
@@ -313,7 +316,7 @@ class StatusReporter:
             version=self._version,
             uptime_s=int(time.monotonic() - self._started_s),
             time_ms=wall_ms(),
-            certificate_until_s=self._credentials.holder.not_after_s,
+            certificate_until_s=self._credentials.until_s,
             greets=True,
             eras=state.eras,
             seat=self._seats.me,
@@ -336,6 +339,7 @@ class StatusReporter:
             overload=self.overload,
             is_archive_down=self.is_archive_down,
             down_ports=self.down_ports,
+            ending_certificates=self.certificates.ending,
         )
 
     def vitals(
@@ -421,7 +425,7 @@ class StatusReporter:
                 )
                 for number, at_s, change in self._transitions
             ),
-            certificate_until_s=self._credentials.holder.not_after_s,
+            certificate_until_s=self._credentials.until_s,
             machine=name_of(self._replica.machine),
             greets=True,
             voters=voters,
@@ -432,4 +436,8 @@ class StatusReporter:
             used=self._replica.used,
             waits=self.stalls.waits,
             is_archive_down=self.is_archive_down,
+            ending_certificates=tuple(
+                msgspec.structs.replace(first, name=one_line(first.name, SHORT_NAME_BYTES))
+                for first in self.certificates.ending[:1]
+            ),
         )

@@ -79,6 +79,7 @@ from trex_paxos.core.wire.messages import (
     RefusalReason,
     RevokeRequest,
     Status,
+    StatusRequest,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
@@ -114,7 +115,7 @@ from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
 from trex_paxos.voters.server.snapshot_writer import LATE
-from trex_paxos.voters.server.status import StatusReporter
+from trex_paxos.voters.server.status import StatusReporter, wall_ms
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
@@ -300,7 +301,7 @@ class Voter(OwnClients):
             reconfiguration=self._admin.reconfiguration,
             levels=self._admin.levels,
             listener_waits=self._applied_waits,
-            status=self.status,
+            status=self._status_for,
             refuse=self._refuse,
             fold=self._fold_now,
             revoke=self._revoke,
@@ -523,6 +524,8 @@ class Voter(OwnClients):
                 continue
             if type(event.message) is ChainReport:
                 self._applying.divergence.hear(self.state, event, event.message)
+                for use in event.message.certificates:
+                    self._report.certificates.uses.merge(use)
             self._events.append(event)
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if turns.is_tick_due:
@@ -885,7 +888,10 @@ class Voter(OwnClients):
             )
             self._archive.report(encode_vitals(vitals))
 
-    def _send_to_all(self, message: PeerMessage) -> None:
+    def _send_to_all(self, report: ChainReport) -> None:
+        """Send the periodic report to the other voters, with some uses of certificates."""
+        uses = self._report.certificates.uses.next_page()
+        message = msgspec.structs.replace(report, certificates=uses)
         for voter in self._seats.peers:
             self._transport.send(voter, message)
 
@@ -895,6 +901,7 @@ class Voter(OwnClients):
         self._guarded(lambda: self._applying.divergence.tell(self.state))
 
     def _each_second(self) -> None:
+        self._report.certificates.sum_up(self._roster, int(self._turns.now_s * 1000), wall_ms())
         self._compare_states()
         self._checks.seat.run(self.state)
         self._check_credentials()
@@ -950,6 +957,10 @@ class Voter(OwnClients):
                 for peer in self._seats.peers
             }
         )
+
+    def _status_for(self, client: ClientConnection, request: StatusRequest) -> Status:
+        self._report.certificates.client_asked(client, request, wall_ms())
+        return self.status(request.id)
 
     def status(self, request_id: int = 0) -> Status:
         """This voter's view of itself and the cluster, as shown by ``trex status``."""

@@ -32,6 +32,7 @@ from trex_paxos.core.credentials import (
     why_another,
     why_not_good,
 )
+from trex_paxos.core.errors import quoted
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.logs import log_event
 
@@ -62,11 +63,43 @@ class Credentials:
             raise (NotYetValidError if early else ExpiredError)(f"{folder}: {why}")
         self.server: Final = self._context(ssl.PROTOCOL_TLS_SERVER)
         self.client: Final = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        self._authority_until_s = self._read_authority_end()
 
     @property
     def grant(self) -> Grant:
         """The holder's name, role and prefixes."""
         return self.holder.grant
+
+    @property
+    def until_s(self) -> int:
+        """When the holder's certificate ends, or the authority's in the folder if that is earlier.
+        That happens if a renewal was copied without ``ca.pem``. In seconds since 1970."""
+        return min(self.holder.not_after_s, self._authority_until_s or self.holder.not_after_s)
+
+    @property
+    def first_to_end(self) -> str:
+        """The certificate that ends at :attr:`until_s`, in words."""
+        if self.until_s < self.holder.not_after_s:
+            return f"the authority's certificate ({AUTHORITY_FILE})"
+        return f"the certificate of {self.grant.name!r}"
+
+    @property
+    def how_to_renew(self) -> str:
+        """Advice for a certificate that ends, without a full stop."""
+        return (
+            f"Run `trex cert renew {quoted(self.grant.name)}` where the authority is, and copy all "
+            f"new files to {self.folder}. They are used without a restart"
+        )
+
+    def why_invalid(self) -> str:
+        """Why others refuse these credentials by their dates, and what to do; "" if they do not."""
+        now_s = time.time()
+        if now_s < self.until_s:
+            return why_not_good(self.holder, now_s, date)
+        return (
+            f"{self.first_to_end} in this process's own credentials expired on "
+            f"{date(self.until_s)}. {self.how_to_renew}"
+        )
 
     def refresh(self, *, same_name: bool = False) -> bool:
         """Reload the folder if its files changed, and return whether they did. The TLS contexts
@@ -86,6 +119,7 @@ class Credentials:
         for context in (self.server, self.client):
             self._load(context)
         self.holder, self.keys = holder, keys
+        self._authority_until_s = self._read_authority_end()
         return True
 
     def reload(self, logger: logging.Logger, process: str, **fields: object) -> bool:
@@ -118,6 +152,14 @@ class Credentials:
             return data, stat.st_mode, stat.st_uid
 
         return assembled(str(self.folder), read, os.getuid(), self._cluster_id)
+
+    def _read_authority_end(self) -> int:
+        """When the last certificate in ``ca.pem`` ends; 0 if only OpenSSL can read the file."""
+        try:
+            found = x509.load_pem_x509_certificates(read_regular(self.folder / AUTHORITY_FILE)[0])
+        except (OSError, ValueError, x509.InvalidVersion):
+            return 0
+        return max(int(each.not_valid_after_utc.timestamp()) for each in found)
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)

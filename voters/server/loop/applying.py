@@ -11,7 +11,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.paxos.state import Config, State
 from trex_paxos.core.snapshot import Snapshot
-from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, PeerMessage, decode_value
+from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, ChainReport, decode_value
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.server.admin.divergence import DivergenceWatch
@@ -46,7 +46,7 @@ class Applying:
         *,
         wake: Callable[[], None],
         hashed: Callable[[int, StateHash], None],
-        send_to_all: Callable[[PeerMessage], None],
+        send_to_all: Callable[[ChainReport], None],
     ) -> None:
         self._me = config.voter
         self._replica = replica

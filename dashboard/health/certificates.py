@@ -1,0 +1,52 @@
+"""The words in which all tools name a certificate of a client or a listener that ends soon."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from trex_paxos.core.errors import quoted
+from trex_paxos.core.monitoring.alarms import one_line
+from trex_paxos.core.wire.messages import EndingCertificate, Status, VoterDigest
+from trex_paxos.dashboard import fmt
+
+NAME_BYTES_MAX: Final = 512
+UNUSED_S_MIN: Final = 60
+"""From this time without a use on, the words say when the certificate was last used."""
+_COPY: Final = "A running process reads the new files by itself."
+_ADVICE: Final = {
+    "client": "Run `trex cert renew {name}` where the authority is, and copy the folder to every "
+    f"program that has this name. {_COPY}",
+    "listener": "Run the `trex cert renew` that `listener.certificate.ends` in the listener's log "
+    f"gives, and copy the folder to that machine. {_COPY}",
+    "port": "Replace the file that `port.certificate.ends` or `port.certificate.invalid` in the "
+    "listener's log names. The new file is used without a restart.",
+    "caller": "Run `trex cert renew {name}`, or ask the authority of --client-ca that has issued "
+    "the certificate. Then the caller must connect with the new one.",
+}
+_WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listener's port"}
+
+
+class Words(NamedTuple):
+    """What a tool says of one certificate. ``detail`` follows the time that is left."""
+
+    subject: str
+    detail: str
+    advice: str
+
+
+def words_for(ending: EndingCertificate) -> Words:
+    """The words for ``ending``. Its name is a user's text, and is made safe for a terminal."""
+    name = one_line(ending.name, NAME_BYTES_MAX)
+    holder = "listener" if ending.kind == "port" else one_line(ending.kind, NAME_BYTES_MAX)
+    detail = _WHERE.get(ending.kind, "")
+    if ending.unused_s >= UNUSED_S_MIN:
+        detail += f", last used {fmt.age(ending.unused_s * 1_000)} ago"
+    advice = _ADVICE.get(ending.kind, "").format(name=quoted(name))
+    return Words(f"{holder} {name}", detail, advice)
+
+
+def named_by(reports: Iterable[Status | VoterDigest]) -> Iterator[EndingCertificate]:
+    """The certificates that the voters name in ``reports``."""
+    for report in reports:
+        yield from report.ending_certificates or ()

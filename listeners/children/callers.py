@@ -1,0 +1,49 @@
+"""The certificates of a port's callers that end soon. No voter sees these, so the listener reports
+the one that ends first."""
+
+from __future__ import annotations
+
+import ssl
+import time
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from cryptography import x509
+
+from trex_paxos.core.monitoring.alarms import one_line
+from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES, CertificateUses
+from trex_paxos.runtime.http.guard import Admitted, Guard, Presented
+
+_USES: Final = CertificateUses()
+"""The uses at the port of this process. Each port has its own process."""
+_ENDS: Final[WeakKeyDictionary[ssl.SSLObject, int]] = WeakKeyDictionary()
+"""When the caller's certificate ends, for each open connection; 0: the caller has shown none."""
+
+
+class RecordingGuard(Guard):
+    """A guard that records the certificates of the callers whom it admits."""
+
+    def admit(self, shown: Presented) -> Admitted:
+        """The caller of a request. Raises :class:`RefusedError`."""
+        caller = super().admit(shown)
+        if shown.session is not None and (until_s := _end_of(shown.session)):
+            name = caller.grant.name if caller.grant else "unnamed"
+            _USES.used(name, until_s, time.time_ns() // 1_000_000)
+        return caller
+
+
+def _end_of(session: ssl.SSLObject) -> int:
+    if session not in _ENDS:
+        shown = session.getpeercert(binary_form=True)
+        end = x509.load_der_x509_certificate(shown).not_valid_after_utc if shown else None
+        _ENDS[session] = int(end.timestamp()) if end else 0
+    return _ENDS[session]
+
+
+def first_caller_to_end() -> tuple[int, str]:
+    """The end and the shortened name of the caller's certificate that ends first, if that is due
+    for renewal; otherwise 0 and ""."""
+    now_ms = time.time_ns() // 1_000_000
+    _USES.forget(now_ms)
+    ending = _USES.ending("caller", now_ms)
+    return (ending[0].until_s, one_line(ending[0].name, SHORT_NAME_BYTES)) if ending else (0, "")

@@ -1,0 +1,60 @@
+"""The certificates of clients and listeners that end soon, as one voter knows them.
+
+A client asks for a status when it connects, and then at intervals. Only these requests are looked
+at, so other requests cost nothing. The voters pass the uses on to each other, so that a change of
+leader or a restart loses none.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trex_paxos.core.monitoring.certificates import (
+    CertificateUses,
+    first_to_end,
+    is_ending,
+    of_listener,
+)
+from trex_paxos.core.stream.roster import Roster
+from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport, StatusRequest
+from trex_paxos.voters.net.clients import ClientConnection
+
+
+class CertificateWatch:
+    """Collects the certificates that are due for renewal. ``now_ms`` is always the wall clock."""
+
+    def __init__(self) -> None:
+        self.uses: Final = CertificateUses()
+        self.ending: tuple[EndingCertificate, ...] = ()
+        """The certificates in use that end first, as of the last :meth:`sum_up`."""
+        self._connected: dict[ClientConnection, int] = {}
+        """The clients that have reported a certificate which is due, with the certificate's end."""
+        self._listener_is_due = False
+        """Whether a listener in the roster may have such a certificate."""
+
+    def client_asked(self, client: ClientConnection, request: StatusRequest, now_ms: int) -> None:
+        """Record the certificate of a client that asks for a status. The client may have a newer
+        certificate by now than the one with which it has connected."""
+        until_s = request.certificate_until_s or client.holder.not_after_s
+        before_s = self._connected.pop(client, 0)
+        self.uses.used(client.holder.grant.name, until_s, now_ms, replaces_s=before_s)
+        if is_ending(request.certificate_until_s, now_ms):
+            self._connected[client] = until_s
+
+    def listener_reported(self, report: ListenerReport, now_ms: int) -> None:
+        """Look at a report that goes into the roster."""
+        self._listener_is_due = self._listener_is_due or any(of_listener(report, now_ms))
+
+    def sum_up(self, roster: Roster, roster_ms: int, now_ms: int) -> None:
+        """Update ``ending``. ``roster_ms`` is the roster's clock. Call this once a second."""
+        self._connected = {client: end for client, end in self._connected.items() if client.open}
+        in_use = {(client.holder.grant.name, end) for client, end in self._connected.items()}
+        for name, until_s in in_use:
+            self.uses.used(name, until_s, now_ms)
+        self.uses.forget(now_ms)
+        of_listeners: list[EndingCertificate] = []
+        if self._listener_is_due:
+            for report in roster.running(roster_ms):
+                of_listeners += of_listener(report, now_ms)
+            self._listener_is_due = bool(of_listeners)
+        self.ending = first_to_end((*self.uses.ending("client", now_ms), *of_listeners))
