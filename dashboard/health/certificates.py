@@ -28,22 +28,29 @@ _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listene
 
 
 class Words(NamedTuple):
-    """What a tool says of one certificate. ``detail`` follows the time that is left."""
+    """What a tool says of one certificate. ``text`` continues a sentence that ``subject`` begins."""
 
     subject: str
-    detail: str
+    text: str
     advice: str
 
 
-def words_for(ending: EndingCertificate) -> Words:
+def end_in_words(left_s: int) -> str:
+    """When a certificate with ``left_s`` seconds left ends: "ends in 3 d", "ended 5 min ago"."""
+    span = fmt.age(abs(left_s) * 1_000)
+    return f"ends in {span}" if left_s > 0 else f"ended {span} ago"
+
+
+def words_for(ending: EndingCertificate, now_ms: int) -> Words:
     """The words for ``ending``. Its name is a user's text, and is made safe for a terminal."""
     name = one_line(ending.name, NAME_BYTES_MAX)
     holder = "listener" if ending.kind == "port" else one_line(ending.kind, NAME_BYTES_MAX)
-    detail = _WHERE.get(ending.kind, "")
+    ends = end_in_words(ending.until_s - now_ms // 1_000)
+    text = f"has a certificate that {ends}{_WHERE.get(ending.kind, '')}"
     if ending.unused_s >= UNUSED_S_MIN:
-        detail += f", last used {fmt.age(ending.unused_s * 1_000)} ago"
+        text += f", last used {fmt.age(ending.unused_s * 1_000)} ago"
     advice = _ADVICE.get(ending.kind, "").format(name=quoted(name))
-    return Words(f"{holder} {name}", detail, advice)
+    return Words(f"{holder} {name}", text, advice)
 
 
 def named_by(reports: Iterable[Status | VoterDigest]) -> Iterator[EndingCertificate]:

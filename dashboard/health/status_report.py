@@ -13,6 +13,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.certificates import first_to_end
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
@@ -21,7 +22,6 @@ from trex_paxos.dashboard.health import (
     divergence,
     feature_levels,
     rules,
-    topics,
     uncompared,
 )
 from trex_paxos.dashboard.health.rules import Cause, Health
@@ -224,8 +224,9 @@ def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
             yield f"The certificate of voter {voter} ends in {left}. {rules.RENEW}"
     statuses = [each for each in found.values() if isinstance(each, Status)]
     now_ms = max((each.time_ms for each in statuses), default=0)
-    for other in topics.ending_certificates(certificates.named_by(statuses), now_ms):
-        yield f"{other.subject[0].upper()}{other.subject[1:]} {other.words}. {other.advice}"
+    for ending in first_to_end(certificates.named_by(statuses)):
+        subject, text, advice = certificates.words_for(ending, now_ms)
+        yield f"{subject[0].upper()}{subject[1:]} {text}. {advice}"
 
 
 def status_json(

@@ -199,25 +199,26 @@ def quotas(reports: Mapping[int, Report]) -> Iterator[Finding]:
 
 def certificate(subject: str, left_s: int) -> Iterator[Finding]:
     """Judge a certificate that is valid for ``left_s`` more seconds (0 or less: it has expired)."""
-    has, left = f"{_has(subject)} a certificate that", fmt.age(abs(left_s) * 1_000)
+    ends = certificates.end_in_words(left_s)
+    words = f"{_has(subject)} a certificate that {ends}"
     if left_s <= 0:
         yield Finding(
-            "certificates", "bad", subject, f"{has} ended {left} ago", rules.RENEW,
+            "certificates", "bad", subject, words, rules.RENEW,
             "certificate_ended", "certificate ended",
         )  # fmt: skip
     elif rules.ends_soon(left_s):
         yield Finding(
-            "certificates", "warn", subject, f"{has} ends in {left}", rules.RENEW,
-            "certificate_ends", f"certificate ends in {left}",
+            "certificates", "warn", subject, words, rules.RENEW,
+            "certificate_ends", f"certificate {ends}",
         )  # fmt: skip
 
 
 def ending_certificates(ending: Iterable[EndingCertificate], now_ms: int) -> Iterator[Finding]:
     """Name the certificates of clients and listeners that end first."""
     for each in first_to_end(ending):
-        subject, detail, advice = certificates.words_for(each)
+        subject, text, advice = certificates.words_for(each, now_ms)
         for found in certificate(subject, each.until_s - now_ms // 1_000):
-            yield msgspec.structs.replace(found, words=found.words + detail, advice=advice)
+            yield msgspec.structs.replace(found, words=text, advice=advice)
 
 
 def clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:

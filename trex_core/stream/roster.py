@@ -462,11 +462,9 @@ class Roster:
     def ports_in_state(self, wanted: int, now_ms: int) -> list[tuple[str, str]]:
         """The ports of running listeners that report the state ``wanted``, sorted: each is the
         listener's name with "etcd" or "http"."""
-        since_ms = now_ms - self.heard_all_ms(now_ms)
-        recent = (entry.report for entry in self._entries.values() if entry.heard_ms >= since_ms)
         found = {
             (report.name, port)
-            for report in recent
+            for report in self.running(now_ms)
             for port, state in (("etcd", report.etcd), ("http", report.http))
             if state == wanted
         }

@@ -68,7 +68,7 @@ _EDITS = (
     ("voter-does-not-cut", "a voter cuts its answers", REPLICA, "        if not grant.read_prefixes:\n", "        if True:\n", CUT),
     ("voter-tells-of-claims", "a voter hides the claims of others", REPLICA, "        if grant.read_prefixes:\n", "        if False:\n", HIDDEN),
     ("voter-tells-of-rings", "a voter refuses the rings of others", REPLICA, "return why_not_answer(grant, self.machine.state, query)", 'return ""', VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),
-    ("voter-whole-status", "a voter cuts its status", REQUESTS, "status_within(client.holder.grant, self._status(request.id))", "self._status(request.id)", HIDDEN),
+    ("voter-whole-status", "a voter cuts its status", REQUESTS, "status_within(client.holder.grant, self._status(client, request))", "self._status(client, request)", HIDDEN),
     ("voter-whole-levels", "a voter cuts the levels", REQUESTS, "levels_within(client.holder.grant, self._levels.view())", "self._levels.view()", HIDDEN),
     ("barrier-seems-open", "a barrier outside is refused", "voters/client/recipes.py", "if not may_read(grant, self._name):", "if False:", VOTER + "locks_and_recipes_work_within_the_limit"),
     ("plan-on-a-cut-list", "a plan needs all plans of its ring", "voters/client/plans/view.py", "if not may_read(grant, start):", "if False:", VOTER + "a_member_joins_its_own_ring_and_sees_no_other"),

@@ -1,0 +1,74 @@
+"""What the doctor, the dashboard and ``trex status`` say of the certificates of other programs."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.dashboard.health.evidence import NOW_MS, VOTERS, evidence, replies, said, tip, view
+from tests.dashboard.health.scripted import DAY_S, NOW_S, Cluster
+from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport
+from trex_paxos.dashboard.health import advice, doctor
+
+SOON_S = NOW_MS // 1000 + 20 * DAY_S + 3600
+LATE_S = SOON_S + 300 * DAY_S
+MAILER = EndingCertificate("client", "mailer", SOON_S)
+
+
+def heard(*ending, reports=()):
+    return view({each: tip(each, ending_certificates=ending) for each in VOTERS}, reports=reports)
+
+
+def test_the_dashboard_names_the_client_and_the_cluster_stays_healthy():
+    found = advice.verdict(heard(MAILER))
+    assert (found.state, found.level) == ("healthy", "note")
+    assert found.words.endswith(". Client mailer: certificate ends in 20 d")
+
+
+def test_the_doctor_names_each_certificate_once_and_the_first_first():
+    backup = EndingCertificate("client", "backup", SOON_S + 1, unused_s=1800)
+    answers = replies(ending_certificates=(backup, MAILER))
+    lines, code = said(evidence(view=heard(MAILER), replies=answers), "certificates")
+    assert [each.subject for each in lines] == ["client mailer", "client backup"]
+    assert lines[1].words.endswith("ends in 20 d, last used 30 min ago")
+    assert "`trex cert renew backup`" in lines[1].advice and code == doctor.WRONG
+
+
+@pytest.mark.parametrize(
+    ("ending", "listener_until_s", "words"),
+    [
+        ((), LATE_S, "No client or listener that the voters have seen"),
+        ((), 0, "Not checked: 1 listener of an older version"),
+        (None, LATE_S, "Those of clients are not checked"),
+    ],
+)
+def test_the_doctor_says_which_certificates_it_does_not_know(ending, listener_until_s, words):
+    report = ListenerReport(
+        "web",
+        1,
+        900,
+        900,
+        900,
+        0,
+        True,
+        0,
+        0,
+        0,
+        0,
+        50,
+        "1.0",
+        certificate_until_s=listener_until_s,
+    )
+    found = evidence(
+        view=heard(reports=[report]),
+        replies=replies(ending_certificates=ending),
+        certificate_until_s=LATE_S,
+    )
+    (line,), _ = said(found, "certificates")
+    assert line.level == "ok" and words in line.words
+
+
+def test_a_name_stays_text_in_the_terminal_and_in_the_advised_command():
+    ending = (EndingCertificate("client", "a\x1b[2J $(b) {0}", NOW_S - 3 * DAY_S),)
+    words = Cluster(changes={2: {"ending_certificates": ending}}).said
+    assert r"Client a\x1b[2J $(b) {0} has a certificate that ended 3" in words
+    assert r"`trex cert renew 'a\x1b[2J $(b) {0}'`" in words
