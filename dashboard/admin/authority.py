@@ -34,6 +34,7 @@ from trex_paxos.core.access import (
     Grant,
     Holder,
     holder_of,
+    issue_command,
     revoked_serials,
     revoked_text,
     uri_of,
@@ -268,15 +269,27 @@ class Authority:
         held = read_holders(base, self._cluster_id)
         known = {path.parent.name for path, _ in held}
         if missing := [name for name in names if name not in known]:
-            raise ConfigError(
-                f"there is no folder {missing[0]!r} in {base / FOLDER}. `trex cert show` lists them"
-            )
+            advice = self.advice_for_absent(base).get(missing[0], "`trex cert show` lists them")
+            raise ConfigError(f"there is no folder {missing[0]!r} in {base / FOLDER}. {advice}")
         due = [
             (path.parent, holder)
             for path, holder in held
             if (path.parent.name in names if names else holder.serial not in revoked)
         ]
         return [(folder, self.issue(holder.grant, folder, days)) for folder, holder in due]
+
+    def advice_for_absent(self, base: Path) -> dict[str, str]:
+        """How to renew each unrevoked name that has no folder in ``base``, by name. Such a
+        certificate was issued with ``--out``, or its folder was moved away."""
+        here = {holder.grant.name for _, holder in read_holders(base, self._cluster_id)}
+        revoked = self.revoked()
+        oldest_first = sorted(_issued(base, self._cluster_id), key=lambda each: each.not_before_s)
+        return {
+            each.grant.name: f"To renew {each.grant.name!r}, run `{issue_command(each.grant)}`, "
+            "with --out if its folder is elsewhere on this machine"
+            for each in oldest_first
+            if each.grant.name not in here and each.serial not in revoked
+        }
 
     def _lifetime(self, grant: Grant) -> dt.timedelta:
         voters = sorted(self.keys.public)

@@ -28,7 +28,7 @@ _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listene
 
 
 class Words(NamedTuple):
-    """What a tool says of one certificate. ``text`` continues a sentence that ``subject`` begins."""
+    """What a tool says of one certificate. ``text`` follows ``subject`` in a sentence."""
 
     subject: str
     text: str

@@ -297,6 +297,8 @@ def test_status_and_levels_hold_no_counts_and_no_other_names():
     assert levels_within(BILLING, levels) == m.Levels(4, 1, levels.listeners[1:])
     ports = tuple((name, "http") for name, _ in listeners)
     assert status_within(BILLING, m.Status(*[0] * 24, down_ports=ports)).down_ports == ports[1:]
+    ending = m.Status(*[0] * 24, ending_certificates=(m.EndingCertificate("client", "hr", 1),))
+    assert status_within(BILLING, ending).ending_certificates is None
     failed = m.Status(*[0] * 24, snapshot_error="Shop.users['ann'] is a Guest")
     assert "may not read" in status_within(BILLING, failed).snapshot_error
     old = Grant("w", "writer", ("billing/",))

@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
@@ -79,10 +80,17 @@ class NoTls:
     """As ``Credentials``."""
 
     client = None
+    folder = Path("simulated")
+    until_s = 1 << 40
 
     @staticmethod
     def refresh(*, same_name: bool) -> None:
         """No certificate is ever renewed."""
+
+    @staticmethod
+    def why_invalid() -> str:
+        """No certificate ever ends."""
+        return ""
 
 
 class _Task(asyncio.Task[Any]):

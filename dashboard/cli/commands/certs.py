@@ -191,11 +191,14 @@ def cert_renew(
     if bool(names) == everybody:
         end(USAGE, "name the certificates to renew, or give --all")
     cluster, base = call.read_cluster()
-    renewed = read_authority(base, cluster).renew(base, names or (), days)
+    authority = read_authority(base, cluster)
+    renewed = authority.renew(base, names or (), days)
     rows = [_certificate_row(call, folder, holder, frozenset()) for folder, holder in renewed]
     call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
         say("Now copy each folder to the machine of its holder.")
+    for advice in authority.advice_for_absent(base).values() if everybody else ():
+        say(f"Not renewed, for lack of a folder in {base / FOLDER}. {advice}.")
 
 
 @cert_app.command("show")

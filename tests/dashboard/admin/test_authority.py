@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import itertools
+import shlex
 import ssl
 import time
 from contextlib import suppress
@@ -13,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from tests.command import Ran
 from trex_paxos.core.access import Grant, Holder, Role, holder_of
 from trex_paxos.core.cluster import ConfigError, parse_cluster
 from trex_paxos.core.credentials import (
@@ -236,6 +238,19 @@ def test_all_are_renewed_but_those_revoked(made, tmp_path):
     assert folder.name == "stolen", "named, it is renewed: so a stolen one is replaced"
     with pytest.raises(ConfigError, match="there is no folder 'nobody'"):
         made.renew(tmp_path, ["nobody", "admin"], None)
+
+
+def test_a_certificate_that_was_issued_elsewhere_is_renewed_by_the_advised_command(tmp_path):
+    assert Ran("init", str(tmp_path / "cluster"), "--voters", "1").code == 0
+    config = ("--config", str(tmp_path / "cluster" / "cluster.toml"))
+    rights = ("--role", "writer", "--prefix", "mail/")
+    assert Ran(*config, "cert", "issue", *rights, "--out", str(tmp_path / "app"), "a b").code == 0
+    refused, skipped = Ran(*config, "cert", "renew", "a b"), Ran(*config, "cert", "renew", "--all")
+    assert refused.code != 0 and skipped.code == 0
+    command = "cert issue --role writer --prefix mail/ 'a b'"
+    assert f"`trex {command}`" in refused.err and f"`trex {command}`" in skipped.err
+    assert Ran(*config, *shlex.split(command)).code == 0
+    assert "Not renewed" not in Ran(*config, "cert", "renew", "--all").err
 
 
 def test_the_authority_is_renewed_before_it_would_cut_a_certificate_short(

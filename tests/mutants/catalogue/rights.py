@@ -62,6 +62,7 @@ _EDITS = (
     ("status-names", "nor other listeners", READING, "differing_listeners if may_read(grant, each[0]))", "differing_listeners)", STATUS),
     ("status-ports", "nor their ports", READING, "down_ports if may_read(grant, each[0]))", "down_ports)", STATUS),
     ("status-quotes-the-state", "nor the reason for a failed snapshot", READING, "snapshot_error=why,", "", STATUS),
+    ("status-certificates", "nor the names of certificates", READING, "ending_certificates=None,", "", STATUS),
     ("status-warns", "nor the warnings about a service", READING, "service_warnings=(),", "", STATUS),
     ("levels-names", "nor have the levels", READING, " if may_read(grant, each.name))", ")", STATUS),
     ("voter-does-not-ask", "a voter judges each request of a limited client", "voters/net/clients.py", "        if grant.read_prefixes:\n", "        if False:\n", CUT),
