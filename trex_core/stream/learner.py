@@ -108,14 +108,15 @@ class CatchingUp(msgspec.Struct, frozen=True, gc=False):
 
 
 class Heard(msgspec.Struct, frozen=True, gc=False):
-    """The time and content of the latest stream message from ``voter``. ``boot`` is the highest
-    boot number that it has reported."""
+    """The time and content of the latest stream message from ``voter``. ``boot`` is the boot
+    number in the voter's newest heartbeat, and ``heartbeat_tip`` is the tip in that heartbeat."""
 
     voter: int
     at_ms: int
     leading: bool
     tip: int
     boot: int = 0
+    heartbeat_tip: int = 0
 
 
 class Helper(msgspec.Struct, frozen=True, gc=False):
@@ -317,12 +318,13 @@ class _LearnerTurn:
             self.counters.append("stranger")
             return
         known = next((h for h in self.state.heard if h.voter == sender), None)
-        boot = known.boot if known is not None else 0
+        boot, heartbeat_tip = (known.boot, known.heartbeat_tip) if known is not None else (0, 0)
         if isinstance(message, StreamTip):
-            if message.digest.boot < boot:
+            # A new disk counts its boots from 1 again. Its vote takes a slot, so its tip is newer.
+            if message.digest.boot < boot and message.tip_slot <= heartbeat_tip:
                 self.counters.append("earlier_boot")  # a replay must not hide a silence
                 return
-            leading, boot = message.leading, message.digest.boot
+            leading, boot, heartbeat_tip = message.leading, message.digest.boot, message.tip_slot
             if leading and message.digest.listeners.known != self.state.crowd:
                 self.set(crowd=message.digest.listeners.known)
             if leading and message.digest.pause_ms != self.state.pause_ms:
@@ -335,7 +337,7 @@ class _LearnerTurn:
             leading = True
             if self.state.pause_ms:
                 self.set(pause_ms=0)
-        heard = Heard(sender, self.now, leading, message.tip_slot, boot)
+        heard = Heard(sender, self.now, leading, message.tip_slot, boot, heartbeat_tip)
         if leading:
             others = tuple(
                 _replace(h, leading=False) if h.leading else h

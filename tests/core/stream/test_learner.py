@@ -245,6 +245,17 @@ def test_heartbeats_recorded_before_a_voter_restarted_do_not_hide_a_silence() ->
     assert one.counters["earlier_boot"] == 40
 
 
+def test_a_new_disk_is_heard_although_its_boot_number_is_lower() -> None:
+    one = Driven()
+    one.take(StreamIn(1, run(1, 1), 0))
+    one.take(StreamIn(1, replace(tip(1), digest=replace(DIGEST, boot=7)), 0))
+    one.take(StreamIn(1, run(2, 3), 0))  # the new disk leads, and its slots come before its tip
+    for now in range(0, 2 * CONFIG.silence_ms, 50):
+        one.take(StreamIn(1, replace(tip(3), digest=replace(DIGEST, boot=2)), now))
+    assert not one.catchup, "the stream was never silent"
+    assert "earlier_boot" not in one.counters
+
+
 def test_a_snapshot_jump_continues_where_it_ends() -> None:
     one = Driven()
     one.take(StreamIn(1, tip(2900), 0))
