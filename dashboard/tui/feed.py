@@ -60,6 +60,7 @@ from trex_paxos.listeners.listener import Listener, open_listener, state_to_repl
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.receiver import Keep
 from trex_paxos.listeners.store.schema import describe_value
+from trex_paxos.runtime.credentials import TlsFault
 from trex_paxos.runtime.process import product_version
 
 HISTORY_SIZE: Final = "256MiB"
@@ -74,6 +75,10 @@ FOLLOWED_MS: Final = 1_000
 """The interval at which the progress of the dashboard's own listener is reported."""
 PAST_MAX: Final = 500
 """Maximum number of past leaderships read from the store."""
+OTHER_CLUSTER: Final = (
+    "another cluster now answers at the voters' addresses, as after a restore. Quit, and start "
+    "trex-dash with the new cluster file and the new credentials"
+)
 
 
 class Feed(Protocol):
@@ -457,6 +462,8 @@ class _Live:
         if now_ms >= self._follow_ms:
             self._follow_ms = now_ms + FOLLOWED_MS
             self._note(_followed(now_ms, self.listener))
+            is_other = TlsFault.UNTRUSTED.value in (self.listener.status.trouble or "")
+            self._inbox.trouble("voters", OTHER_CLUSTER if is_other else "")
         if self._recorder is not None and self._recorder.trouble:
             self._inbox.trouble("recorder", self._recorder.trouble)
         return (*self._inbox.take(), Clock(self._clock.now_ms()))
