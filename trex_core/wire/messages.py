@@ -811,6 +811,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether the voter's archive process has ended, and does not work again yet."""
     ending_certificates: tuple[EndingCertificate, ...] = ()
     """The first of those in :class:`Status`, with a shortened name."""
+    incarnation: int = 0
+    """Identifies the disk whose starts ``boot`` counts. 0: not reported."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
