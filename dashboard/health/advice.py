@@ -219,7 +219,8 @@ def _seen_causes(view: View, voter: VoterView) -> Iterator[Cause]:
             "rolled_back",
             "old disk",
             "runs with an old boot number: its disk was restored from an older copy",
-            "It must not vote. Stop it, and put its newest journal back.",
+            "It must not vote. Stop it, and put its newest journal back. If that is lost, delete "
+            "the copy and replace the voter: docs/changing-voters.md.",
         )
     recent = _boots(view, voter)
     if recent >= BOOTS_OFTEN:
@@ -432,7 +433,8 @@ def _about_here(view: View) -> Iterator[Finding]:
             f"no voter has been heard from for {fmt.age(silent_ms)}. Either all are down or this "
             "machine is disconnected. The data shown is that old",
             "Ask the voters themselves: `trex status`. If they answer, multicast does not reach "
-            "this machine, and `trex doctor` says what to check. If they do not, start them.",
+            "this machine, and `trex doctor` says what to check. If they do not, start them. "
+            "After a restore, start trex-dash again with the new cluster file.",
             "cut_off", "disconnected from the voters",
         )  # fmt: skip
     own = view.followed
