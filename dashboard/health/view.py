@@ -27,6 +27,7 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.rules import LEARNER
 from trex_paxos.dashboard.health.service_view import ServiceView, with_page
 from trex_paxos.dashboard.health.topics import Finding
 
@@ -234,7 +235,7 @@ Event: TypeAlias = (
 
 
 class VoterView(msgspec.Struct, frozen=True):
-    """The last known state of a voter.
+    """The last known state of a voter. A new disk begins with a new ``VoterView``.
 
     ``tip`` is its last heartbeat, which arrived at ``heard_ms`` (None: never). ``told`` is the
     number of its newest transition that is already in ``spans``, within boot ``boot``.
@@ -555,10 +556,35 @@ def _is_old(known: VoterView, digest: VoterDigest) -> bool:
     return 0 <= before.time_ms - digest.time_ms < 2_000
 
 
+def _is_other_disk(before: VoterDigest, digest: VoterDigest) -> bool:
+    """Whether two digests of one voter come from different disks. Older versions do not name their
+    disk, so a higher boot number after a change of the version counts as a restart."""
+    if before.incarnation and digest.incarnation:
+        return before.incarnation != digest.incarnation
+    return before.incarnation != digest.incarnation and digest.boot <= before.boot
+
+
+def _rank(digest: VoterDigest) -> tuple[bool, int]:
+    """Which disk to show while two run as one voter: the one that votes, or else is ahead."""
+    return (digest.role != LEARNER, digest.fixed)
+
+
 def _tipped(view: View, event: Tipped) -> View:
     known = view.voter(event.voter)
     if known is None:
         return view
+    before, digest = known.digest, event.tip.digest
+    if before is not None and _is_other_disk(before, digest):
+        if not known.silent and _rank(digest) <= _rank(before):
+            return view
+        known = VoterView(event.voter)
+        view = _set(view, known)
+        view = _log(view, event.at_ms, "info", f"voter {event.voter}", "runs on another disk")
+    return _with_tip(view, known, event)
+
+
+def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
+    """Take a heartbeat of the disk that ``known`` describes."""
     tip, digest, name = event.tip, event.tip.digest, f"voter {event.voter}"
     if _is_old(known, digest):
         return _rolled_back(view, known, event)
@@ -811,14 +837,15 @@ def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
     if (tip.leading or digest.role == "follower") and tip.ballot > view.led:
         view = _superseded(view, tip.ballot, at_ms)
         view = _with(view, led=tip.ballot)
+    role = "follower" if digest.role == LEARNER else digest.role  # both copy the leader's log
     now = _lasting(view, voter)
-    if now is not None and now.role == digest.role:
+    if now is not None and now.role == role:
         return view
-    if digest.role == "leader" and tip.ballot < view.led:
+    if role == "leader" and tip.ballot < view.led:
         return view  # it has not noticed that its leadership is over
-    ballot = digest.promised if digest.role in ("candidate", "polling") else tip.ballot
+    ballot = digest.promised if role in ("candidate", "polling") else tip.ballot
     why = "heard again" if now is not None and now.role == "down" else ""
-    return _begin(view, Span(voter, digest.role, ballot, at_ms, None, why))
+    return _begin(view, Span(voter, role, ballot, at_ms, None, why))
 
 
 def _superseded(view: View, ballot: Ballot, at_ms: int) -> View:

@@ -260,8 +260,8 @@ def _belongs_to(origin: int, message: StreamBody) -> bool:
 
 
 class _Newest(NamedTuple):
-    """The latest boot and second of uptime in a voter's heartbeats, and the signatures of that
-    second's heartbeats."""
+    """The latest boot and second of uptime in the heartbeats of one disk, and the signatures of
+    that second's heartbeats."""
 
     boot: int
     second: int
@@ -325,7 +325,8 @@ class Source:
         self._sealer = Sealer(Channel.STREAM, self._identity, ring.first, salt, marks)
         self._opener = StreamOpener(self._cluster_id, ring, marks)
         self._believed: deque[Heard] = deque()
-        self._newest: dict[int, _Newest] = {}
+        self._newest: dict[tuple[int, int], _Newest] = {}
+        """By voter and incarnation, because a new disk counts its boots from 1 again."""
         self._credentials = credentials
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._waker = Waker()
@@ -659,7 +660,7 @@ class Source:
         """Whether a heartbeat is new; it may arrive by both multicast and unicast. Also records
         that the way by which it came works."""
         digest = message.digest
-        newest = self._newest.get(sender, _NEVER)
+        newest = self._newest.get((sender, digest.incarnation), _NEVER)
         again = digest.boot == newest.boot and message.words in newest.words
         twice = again and self._following.feed is not None
         if digest.is_detail and digest.boot == newest.boot and digest.uptime_s < newest.second:
@@ -709,7 +710,8 @@ class Source:
         each. A heartbeat from an earlier boot is passed on, because a disk may have been rolled
         back, but counts against the limit for forgeries."""
         boot, second = message.digest.boot, message.digest.uptime_s
-        newest = self._newest.get(sender, _NEVER)
+        disk = (sender, message.digest.incarnation)
+        newest = self._newest.get(disk, _NEVER)
         if boot == newest.boot and (second < newest.second or message.words in newest.words):
             raise FrameError("replay")
         if not self.trust.may_verify():
@@ -722,7 +724,7 @@ class Source:
         if boot < newest.boot:
             self.trust.spend()
         elif (boot, second) > (newest.boot, newest.second):
-            self._newest[sender] = _Newest(boot, second, {message.words})
+            self._newest[disk] = _Newest(boot, second, {message.words})
         else:
             newest.words.add(message.words)
 

@@ -400,6 +400,7 @@ class StatusReporter:
             fsync_us=journal.last_sync_us,
             version=self._version,
             boot=config.boot,
+            incarnation=config.incarnation,
             uptime_s=int(since_s - self._started_s),
             time_ms=wall_ms(),
             proposed=role.next_slot - 1 if isinstance(role, Leader) else 0,

@@ -286,6 +286,21 @@ async def test_a_heartbeat_is_taken_once_and_none_that_is_older(heard, monkeypat
     assert source.counters["dropped_signature_flood"] > 100
 
 
+@pytest.mark.parametrize("old_boot", [2, 7])
+async def test_the_heartbeats_of_a_new_disk_are_no_replays_of_the_old_one(heard, old_boot):
+    backbone, source = heard
+
+    def said(incarnation: int, boot: int, uptime_s: int) -> StreamTip:
+        digest = replace(DIGEST, incarnation=incarnation, boot=boot, uptime_s=uptime_s)
+        return backbone.signed(StreamTip(BALLOT, True, 21, backbone.chains[21], digest), 1)
+
+    old, new, last = said(11, old_boot, 86_400), said(22, 2, 0), said(22, 2, 1)
+    for each in (old, new, old, new, last):
+        backbone.send(each)
+    assert [tip for _, tip in await messages(source, 3)] == [old, new, last]
+    assert source.counters["dropped_replay"] == 2
+
+
 async def test_what_a_heartbeat_tells_beside_its_tip_is_signed_too(heard):
     """A tip that was overheard makes no heartbeat: of another second, say, or with another role."""
     backbone, source = heard

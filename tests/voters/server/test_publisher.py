@@ -232,6 +232,7 @@ def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
         worst_digest(),
         mark=1 << 31,
         tip_signature=bytes(64),
+        incarnation=MOST,
         certificate_until_s=MOST,
         voters=(0xFFFF,) * 7,
         used=(1 << 31,) * 6,

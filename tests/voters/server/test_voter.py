@@ -1319,6 +1319,7 @@ async def test_tips_tell_how_each_voter_is(here):
     assert 0 < told.fsync_p50_us < SOON_S * 1e6
     assert told.fsync_p99_us == 0, "so few syncs have no 99th percentile"
     assert len(told.heard_ms) == 3
+    assert told.incarnation == leader.config.incarnation
     for digest in (told, *others):
         assert digest.boot == 1
         assert digest.has_room

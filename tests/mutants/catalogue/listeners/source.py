@@ -70,6 +70,14 @@ MUTANTS = (
         "listeners/source/test_receiver.py::test_a_heartbeat_is_taken_once_and_none_that_is_older",
     ),
     one(
+        "new-disk-counts-as-a-replay",
+        "the boots of different disks are not compared",
+        RECEIVER,
+        "        disk = (sender, message.digest.incarnation)\n",
+        "        disk = (sender, 0)\n",
+        "listeners/source/test_receiver.py::test_the_heartbeats_of_a_new_disk_are_no_replays_of_the_old_one",
+    ),
+    one(
         "heartbeat-of-anybody",
         "a heartbeat is signed by the voter it tells of",
         RECEIVER,
