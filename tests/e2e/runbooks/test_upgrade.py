@@ -1,0 +1,103 @@
+"""The steps of docs/upgrading.md from the last release, and the way back, with the dashboard open.
+The cluster has a listener, three nodes of a store, and a worker."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import asynccontextmanager, closing
+
+import pytest
+
+from tests.e2e.runbooks.operating import SOON_S, blocks_in, operating, quoted_in, section
+from tests.releases import LAST, check_out, environment_of
+from tests.waiting import until_async
+from trex_paxos.core.levels import LEVEL
+from trex_paxos.dashboard.admin.ports import PortBlock
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
+OLD_LEVEL = 8
+NODES = ("node1", "node2", "node3")
+WORKER = "trex partitions run cameras --count 2 -- sleep 3600"
+
+
+@asynccontextmanager
+async def on_the_last_release(folder):
+    """Yields the operator, and the command that installs the last release."""
+    (folder / "release").mkdir()
+    checkout = check_out(LAST, folder / "release")
+    release = environment_of(checkout)
+    with closing(PortBlock()) as block:
+        async with operating(folder, release=release) as operator:
+            store = f"{sys.executable} {checkout}/examples/ring_store.py"
+            for name, port in zip(NODES, block.ports, strict=False):
+                await operator.start(name, f"{store} {name} {port} --zone {name} --file {name}.db")
+            await operator.start("worker", WORKER)
+            await until_async(
+                lambda: operator.shell.log.count("serves on") == 3, SOON_S, every_s=0.2
+            )
+            await operator.type(f"curl -fsS -X PUT -d ripe 127.0.0.1:{block.ports[0]}/apple")
+            yield operator, f"export PYTHONPATH={release['PYTHONPATH']}"
+            assert "ripe" in await operator.type(f"curl -fsS 127.0.0.1:{block.ports[2]}/apple")
+
+
+async def restart_nodes(operator):
+    """Run the manual's script. Its `restart` waits until the node serves again."""
+    (script,) = blocks_in(section("operations.md", "Restarting the nodes of a store"))
+    for name in NODES:
+        served = operator.shell.log.count(f"{name} serves on")
+        again = f"kill ${name}; wait ${name} || true; {operator.jobs[name]} >&2 & {name}=$!"
+        await operator.type(f"restart() {{ {again}; }}\nset -- {name}\n{script}")
+        await until_async(
+            lambda name=name, served=served: operator.shell.log.count(f"{name} serves on") > served,
+            SOON_S,
+            every_s=0.2,
+        )
+
+
+async def restart_worker(operator):
+    await operator.type("kill $worker; wait $worker || [ $? = 143 ]")
+    await operator.start("worker")
+
+
+async def upgrade(operator):
+    """Steps 2 to 5."""
+    await operator.type("unset PYTHONPATH")
+    await operator.restart("listener")
+    await restart_nodes(operator)
+    await restart_worker(operator)
+    await operator.restart_voters()
+
+
+async def levels(operator, show):
+    """The cluster's level, and the levels that the voters know."""
+    rows = json.loads(await operator.type(f"{show} --json"))
+    return rows[0]["level"], [row["level_known"] for row in rows if row["kind"] == "voter"]
+
+
+async def test_a_cluster_is_upgraded_and_raised(tmp_path):
+    check, show, raise_level = quoted_in(section("upgrading.md", "Steps"))
+    async with on_the_last_release(tmp_path) as (operator, _):
+        await operator.type(check)
+        await upgrade(operator)
+        assert await levels(operator, show) == (OLD_LEVEL, [LEVEL] * 3)
+        await operator.type(raise_level)
+        assert await levels(operator, show) == (LEVEL, [LEVEL] * 3)
+        await operator.all_agree()
+
+
+async def test_a_cluster_is_upgraded_and_taken_back(tmp_path):
+    show, check = quoted_in(section("upgrading.md", "Going back"))
+    async with on_the_last_release(tmp_path) as (operator, install_old):
+        await upgrade(operator)
+        await operator.all_agree()
+        assert await levels(operator, show) == (OLD_LEVEL, [LEVEL] * 3)
+
+        await operator.type(install_old)
+        await operator.restart_voters()
+        await restart_worker(operator)
+        await restart_nodes(operator)
+        await operator.restart("listener")
+        await operator.type(check)
+        assert await levels(operator, show) == (OLD_LEVEL, [OLD_LEVEL] * 3)
+        await operator.all_agree()
