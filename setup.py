@@ -1,4 +1,4 @@
-"""Where the packages are. Everything else is in pyproject.toml.
+"""Where the packages and the files of ``deploy/`` are. Everything else is in pyproject.toml.
 
 In a checkout, four parts of ``src/trex_paxos`` are symbolic links to the folders at the top. A ZIP
 file has no links, and neither has a clone on Windows. There, the parts are taken from the folders
@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from setuptools import find_packages, setup
+from setuptools.command.build_py import build_py
 
 PARTS = {
     "core": "trex_core",
@@ -31,4 +32,15 @@ for part, folder in PARTS.items():
     packages += [name, *(f"{name}.{each}" for each in find_packages(folder))]
     package_dir[name] = folder
 
-setup(packages=packages, package_dir=package_dir)
+
+class BuildWithDeployFiles(build_py):
+    """Also copies ``deploy/`` into the package, for ``trex deploy-files``."""
+
+    def run(self) -> None:
+        """Build the package. An editable install reads the files in the checkout."""
+        super().run()
+        if not self.editable_mode:
+            self.copy_tree("deploy", str(Path(self.build_lib, "trex_paxos", "deploy")))
+
+
+setup(packages=packages, package_dir=package_dir, cmdclass={"build_py": BuildWithDeployFiles})

@@ -42,6 +42,7 @@ def try_out(distribution: Path) -> None:
         for command in (
             [programs / "pip", "install", "--quiet", distribution],
             [programs / "python", "-c", "import trex_paxos; print(trex_paxos.__version__)"],
+            [programs / "trex", "deploy-files", "files"],
             [programs / "trex", "demo"],
         ):
             subprocess.run(command, check=True, cwd=place, env=environment)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases import unpack
+from trex_paxos.dashboard.cli.commands.deploy_files import MODES
 
 ROOT = Path(__file__).parent.parent
 FOLDERS = {
@@ -27,9 +28,9 @@ FOLDERS = {
 def with_links(tmp_path):
     source = tmp_path / "source"
     leftovers = shutil.ignore_patterns("__pycache__", "*.egg-info")
-    for folder in ("src", *FOLDERS.values()):
+    for folder in ("src", "deploy", *FOLDERS.values()):
         shutil.copytree(ROOT / folder, source / folder, symlinks=True, ignore=leftovers)
-    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
+    for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     return source
 
@@ -62,6 +63,7 @@ def missing_in(wheel: Path) -> set[str]:
         for pattern in ("*.py", "*.tcss")
         for path in folder.rglob(pattern)
     }
+    wanted |= {f"trex_paxos/deploy/{name}" for name in MODES}
     with zipfile.ZipFile(wheel) as archive:
         return {*wanted, "trex_paxos/py.typed"} - set(archive.namelist())
 
@@ -88,12 +90,17 @@ sys.path.append({sysconfig.get_path("purelib")!r})
 import trex_paxos.core.levels, trex_paxos.dashboard.fmt, trex_paxos.listeners, voters
 assert voters.connect is trex_paxos.connect
 print(trex_paxos.core.levels.__file__)
+from trex_paxos.dashboard.cli.commands.deploy_files import Path, deploy_files
+deploy_files(Path({str(tmp_path / "written")!r}))
 """
     ran = subprocess.run(
         [sys.executable, "-I", "-S", "-c", program], capture_output=True, text=True
     )
     assert ran.returncode == 0, ran.stderr
-    assert Path(ran.stdout.strip()).samefile(without_links / "trex_core" / "levels.py")
+    assert Path(ran.stdout.splitlines()[0]).samefile(without_links / "trex_core" / "levels.py")
+    for name in MODES:
+        written = tmp_path / "written" / Path(name).name
+        assert written.read_bytes() == (ROOT / "deploy" / name).read_bytes()
 
 
 def test_a_build_without_one_of_the_folders_fails(with_links):

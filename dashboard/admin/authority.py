@@ -59,7 +59,7 @@ from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.durable import make_folder, write_whole
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.files import advising, how_to_own, read_regular
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
@@ -94,12 +94,14 @@ def _write_private(path: Path, text: str | bytes) -> None:
         before = path.stat()
         if not why_exposed(before.st_mode, before.st_uid, before.st_uid):
             like = before
-    write_whole(path, [data], like=like)
+    with advising(path.parent):
+        write_whole(path, [data], like=like)
 
 
 def _folder(path: Path) -> None:
-    make_folder(path)
-    path.chmod(0o700)
+    with advising(path):
+        make_folder(path)
+        path.chmod(0o700)
 
 
 def _pem(key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
@@ -511,10 +513,13 @@ def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
             found = (folder / name).stat()
             why = why_exposed(found.st_mode, found.st_uid, os.getuid())
             if why:
-                raise ConfigError(f"{folder / name}: {why}")
+                raise ConfigError(f"{folder / name}: {why}. {how_to_own(folder)}")
         certificate = x509.load_pem_x509_certificate(_read(folder / AUTHORITY_FILE))
         key = load_pem_private_key(_read(folder / AUTHORITY_KEY_FILE), None)
         keys = parse_keys(_read(folder / KEYS_FILE).decode(), str(folder / KEYS_FILE))
+    except PermissionError as error:
+        why = f"{folder} cannot be read: {error.strerror}"
+        raise ConfigError(f"{why}. {how_to_own(folder)}") from error
     except OSError as error:
         raise ConfigError(
             f"{folder} cannot be read: {error.strerror}. Run this command where `trex init` made "

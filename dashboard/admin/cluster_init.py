@@ -8,6 +8,7 @@ refuse settings that their version does not know.
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import tempfile
 import textwrap
@@ -34,6 +35,7 @@ from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, Authority, make_authority
 from trex_paxos.dashboard.admin.ports import PORTS_A_VOTER, PortBlock
 from trex_paxos.runtime.durable import make_folder, move_whole, write_whole
+from trex_paxos.runtime.files import advising, reason_of
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import Life, format_files
 
@@ -126,12 +128,15 @@ def cluster_file(
     ports: Sequence[int],
     *,
     mode: str | None = None,
+    data: Path = Path(),
+    listen_host: str = "",
     timing: Mapping[str, object] = MappingProxyType({}),
     journal: Mapping[str, object] = MappingProxyType({}),
 ) -> str:
     """The text of a cluster file with one voter on each of ``hosts``. ``ports`` has three ports for
     each voter, then two for the stream. ``mode`` is the stream mode (None: written only as a
-    comment). ``timing`` and ``journal`` hold the settings that differ from their defaults."""
+    comment). Each voter gets a folder in ``data``, and listens on ``listen_host`` if given.
+    ``timing`` and ``journal`` hold the settings that differ from their defaults."""
     local = all(_is_loopback(host) for host in hosts)
     group = f"239.255.{secrets.randbelow(256)}.{1 + secrets.randbelow(254)}"
     stream: dict[str, object] = {} if local else {"interface": "0.0.0.0", "ttl": 1}
@@ -144,7 +149,10 @@ def cluster_file(
     voters = []
     for voter, host in enumerate(hosts, 1):
         peer, client, archive = ports[(voter - 1) * PORTS_A_VOTER :][:PORTS_A_VOTER]
-        voters.append(VoterEntry(voter, host, peer, client, archive, f"voter-{voter}"))
+        folder = str(data / f"voter-{voter}")
+        voters.append(
+            VoterEntry(voter, host, peer, client, archive, folder, listen_host=listen_host)
+        )
     tables = {"stream": stream, "timing": timing, "journal": journal, "listeners": {}}
     return _file(name, secrets.token_hex(16), tables, voters)
 
@@ -223,13 +231,17 @@ def init_cluster(
     name: str,
     life: Callable[[ClusterConfig], Iterable[bytes]] | None = None,
     mode: str | None = None,
+    *,
+    data: Path | None = None,
+    listen_host: str = "",
 ) -> tuple[Path, ClusterConfig]:
     """Write ``directory/cluster.toml``, and beside it the cluster's authority and the credentials
     of all holders.
 
     ``hosts`` is empty (all voters on 127.0.0.1), one host for all voters, or one for each. ``life``
-    encodes the initial data of the cluster, which is written to LIFE_FILE. ``mode`` is as in
-    :func:`cluster_file`. Never overwrites anything. Raises :class:`ConfigError`.
+    encodes the initial data of the cluster, which is written to LIFE_FILE. ``mode``, ``data`` and
+    ``listen_host`` are as in :func:`cluster_file`. Never overwrites anything. Raises
+    :class:`ConfigError`.
     """
     if voters not in VOTER_COUNTS:
         raise ConfigError(f"--voters must be 1, 3, 5 or 7, not {voters}")
@@ -242,6 +254,11 @@ def init_cluster(
     for host in hosts:
         if why := why_no_host(host):
             raise ConfigError(f"--host {host!r} {why}")
+    if data is not None and not data.is_absolute():
+        raise ConfigError(
+            f"--data-dir {data} is a relative path. Give the whole path that the folder has on the "
+            "voters' machines, such as /var/lib/trex"
+        )
     places = list(hosts) * (voters if len(hosts) == 1 else 1) or ["127.0.0.1"] * voters
     needed = voters * PORTS_A_VOTER + STREAM_PORTS
     if base_port is None and all(_is_loopback(host) for host in places):
@@ -256,7 +273,10 @@ def init_cluster(
                 "port is 65535"
             )
         ports = range(first, first + needed)
-    return write_cluster(directory, cluster_file(name, places, ports, mode=mode), life)
+    text = cluster_file(
+        name, places, ports, mode=mode, data=data or Path(), listen_host=listen_host
+    )
+    return write_cluster(directory, text, life)
 
 
 def write_cluster(
@@ -272,7 +292,7 @@ def write_cluster(
     if life is not None:
         made.insert(0, directory / LIFE_FILE)
     for each in made:
-        if each.exists():
+        if os.path.lexists(each):
             raise ConfigError(f"{each} exists and is not overwritten. Choose another folder")
     try:
         make_folder(directory)
@@ -285,7 +305,7 @@ def write_cluster(
             for each in made:
                 move_whole(Path(draft) / each.name, each)
     except OSError as error:
-        raise ConfigError(f"Cannot write {directory}: {error.strerror}") from error
+        raise ConfigError(f"Cannot write {directory}: {reason_of(error, directory)}") from error
     return path, config
 
 
@@ -294,4 +314,5 @@ def format_voters(path: Path, config: ClusterConfig, life: Life | None = None) -
     ``JournalError``, ``OSError``."""
     for voter in config.voter_ids:
         paths = voter_paths(config, voter, path.parent)
-        format_files(paths, config.cluster_id_bytes, voter, life)
+        with advising(paths.directory, paths.journal):
+            format_files(paths, config.cluster_id_bytes, voter, life)

@@ -42,6 +42,7 @@ from trex_paxos.listeners.sql.queries import (
 )
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.files import how_to_act_as_owner, how_to_own
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.unix import private_socket, remove_own
@@ -342,8 +343,8 @@ def _check_place(path: Path) -> None:
     status = directory.stat()
     if status.st_uid != os.geteuid() or stat.S_IMODE(status.st_mode) & 0o077:
         raise SqlUnavailableError(
-            f"{directory} must belong to the user that runs the listener, with mode 0700; "
-            f"do: chmod 700 {directory}"
+            f"{directory} must belong to the user that runs the listener, with mode 0700. "
+            f"{how_to_own(directory)}"
         )
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
         raise SqlUnavailableError(
@@ -437,6 +438,9 @@ async def answer_from(path: Path, request: Request) -> bytes:
 
 def _no_listener(path: Path, error: Exception) -> SqlUnavailableError:
     why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    if isinstance(error, PermissionError):
+        advice = how_to_act_as_owner(path.parent) or "Run your command as root"
+        return SqlUnavailableError(f"only root and the listener's user may ask at {path}. {advice}")
     return SqlUnavailableError(
         f"no listener answers at {path} ({why}); "
         "is `trex-listener run` running with this directory?"

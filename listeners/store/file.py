@@ -42,6 +42,7 @@ from trex_paxos.listeners.store.schema import (
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
 from trex_paxos.runtime.durable import move_whole
+from trex_paxos.runtime.files import how_to_own
 from trex_paxos.runtime.logs import log_event
 
 FIRST_FORMAT: Final = 1
@@ -708,7 +709,9 @@ def translating_errors(path: Path) -> Iterator[None]:
 def _explained(path: Path, text: str, whole: str) -> StoreError:
     for reason in (*_REFUSALS, *_BY_HAND):
         if reason in text:
-            return StoreDiskError(f"{path} cannot be written: {reason}", by_hand=reason in _BY_HAND)
+            by_hand = reason in _BY_HAND
+            advice = f". {how_to_own(path.parent)}" if by_hand else ""
+            return StoreDiskError(f"{path} cannot be written: {reason}{advice}", by_hand=by_hand)
     if "Could not set lock" in text:
         return StoreDiskError(f"{path} {_IN_USE} ({text})", by_hand=True)
     if any(words in text for words in _OPEN_HERE):

@@ -34,6 +34,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.durable import sync_path, write_whole
+from trex_paxos.runtime.files import advising
 from trex_paxos.runtime.http.binding import HttpOptions, bound
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
@@ -312,20 +313,22 @@ async def open_voter(
         paths = voter_paths(cluster, voter_id, base)
     else:
         paths = directories(Path(directory), Path(journal_directory) if journal_directory else None)
-    refuse_fenced(paths.directory)
+    with advising(paths.directory):
+        refuse_fenced(paths.directory)
     folder = credentials_folder(base, credentials, voter_name(voter_id))
     held = Credentials(folder, cluster.cluster_id_bytes)
     if why := why_not_voter(held.grant, voter_id):
         raise StartError(f"{folder}: {why}")
     if not held.keys.signing:
         raise StartError(f"{folder}: keys.toml holds no key to sign with")
-    journal = Journal.open(
-        paths.journal,
-        cluster.cluster_id_bytes,
-        voter_id,
-        segment_bytes=limits.segment_bytes,
-        retain_bytes=limits.retain_bytes,
-    )
+    with advising(paths.directory, paths.journal):
+        journal = Journal.open(
+            paths.journal,
+            cluster.cluster_id_bytes,
+            voter_id,
+            segment_bytes=limits.segment_bytes,
+            retain_bytes=limits.retain_bytes,
+        )
     voter: Voter | None = None
     is_clean = False
     scope, sockets = anyio.CancelScope(), ExitStack()
@@ -339,10 +342,11 @@ async def open_voter(
         asked = web or HttpOptions(entry.http, entry.health)
         site = sockets.enter_context(bound(asked, cluster, held.folder))
         await check_sockets(cluster, voter_id)
-        snapshots = Snapshots(paths.snapshots)
-        state, replica, results, snapshot_slot = await recover(
-            journal, snapshots, machine, check, accept_new_results=accept_new_results
-        )
+        with advising(paths.directory, paths.journal):
+            snapshots = Snapshots(paths.snapshots)
+            state, replica, results, snapshot_slot = await recover(
+                journal, snapshots, machine, check, accept_new_results=accept_new_results
+            )
         identity = journal.identity
         timing = cluster.timing
         config = Config(

@@ -647,7 +647,7 @@ def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
         path = directory / segment_name(number)
         try:
             return disk.read(path)
-        except FileNotFoundError:
+        except (FileNotFoundError, PermissionError):
             raise
         except OSError as error:
             raise JournalError(path, f"cannot be read ({error.strerror}). {KEEP}") from error

@@ -25,6 +25,7 @@ from trex_paxos.runtime.help import PlainCommand
 
 COMMANDS: Final = {
     "init": "cluster",
+    "deploy-files": "deploy_files",
     "status": "cluster",
     "doctor": "cluster",
     "txn": "txn",
@@ -57,7 +58,7 @@ GROUPS: Final = {
 }
 """Groups of commands, each with the module that has ``NAME_app``."""
 SECTIONS: Final = {
-    "Start": ("dev", "init", "demo"),
+    "Start": ("dev", "init", "deploy-files", "demo"),
     "Read and write": ("config", "txn", "watch", "sql", "members", "ring"),
     "Coordinate": ("lock", "elect", "locks", "lease", "partitions"),
     "Services": ("call", "service", "shards"),
@@ -99,12 +100,22 @@ class LazyCommands(MutableMapping[str, Any]):
         return len(self._builders)
 
 
+def _prepare(parameters: list[Any]) -> None:
+    """Speed up the parameters, and let unreadable folders pass: typer would only say "is not
+    readable", while the error of the command says how to mend the permission."""
+    for each in parameters:
+        if each.name in (*FOLDERS, "folders", "config"):
+            descriptor = getattr(each, "type_descriptor", None)  # only in newer versions of typer
+            (descriptor.parameter_info if descriptor else each.type).readable = False
+    convert_without_pydantic(parameters)
+
+
 class Subcommand(PlainCommand):
     """The class of every command, unless it names a subclass of this."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
         """Parse the words after the command's name."""
-        convert_without_pydantic(self.get_params(ctx))
+        _prepare(self.get_params(ctx))
         rest = super().parse_args(ctx, args)
         named = [ctx.params.get(name) for name in FOLDERS] + list(ctx.params.get("folders") or ())
         if "-" in map(str, named):
@@ -114,7 +125,7 @@ class Subcommand(PlainCommand):
 
 class _LazyGroup(Verbs):
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
-        convert_without_pydantic(self.get_params(ctx))
+        _prepare(self.get_params(ctx))
         return super().parse_args(ctx, args)
 
 

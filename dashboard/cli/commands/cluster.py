@@ -72,6 +72,22 @@ def init(
             "--host", envvar="TREX_HOST", help="Host of all voters, or repeated for each."
         ),
     ] = None,
+    listen_host: Annotated[
+        str,
+        typer.Option(
+            "--listen-host", envvar="TREX_INIT_LISTEN_HOST", show_default=False,
+            help="The address on which each voter listens, such as 0.0.0.0 for all (default: that "
+            "of its host).",
+        ),
+    ] = "",
+    data_dir: Annotated[
+        Path | None,
+        typer.Option(
+            "--data-dir", envvar="TREX_INIT_DATA_DIR", readable=False,
+            help="The folder for data on each voter's machine; for systemd, /var/lib/trex "
+            "(default: beside the cluster file).",
+        ),
+    ] = None,
     base_port: Annotated[
         int | None,
         typer.Option(
@@ -168,7 +184,8 @@ def init(
         )
     sources = {each: context.get_parameter_source(each) for each in context.params}
     typed = {each for each, source in sources.items() if source and source.name == "COMMANDLINE"}
-    if like and (clash := sorted(typed & {"voters", "host", "base_port", "stream"})):
+    from_old_file = {"voters", "host", "listen_host", "data_dir", "base_port", "stream"}
+    if like and (clash := sorted(typed & from_old_file)):
         end(
             USAGE,
             f"--like takes addresses and settings from the old cluster file. Omit "
@@ -181,7 +198,10 @@ def init(
         given = machine_named(service, machine)
         life, runs, witnesses = _seed_encoder(seed, after_slot, accept_loss, given, old)
     if old is None:
-        path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
+        path, config = init_cluster(
+            directory, voters, host or [], base_port, name, life, stream,
+            data=data_dir, listen_host=listen_host,
+        )  # fmt: skip
     else:
         renamed = name if "name" in typed else None
         path, config = _init_like(directory, old, witnesses, renamed, life, format_)

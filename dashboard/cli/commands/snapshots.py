@@ -120,7 +120,7 @@ def _save(
     try:
         files.write_file(file, [data], write_whole)
     except OSError as error:
-        end(BROKEN, f"{name} cannot be written: {error.strerror}")
+        end(BROKEN, f"{name} cannot be written: {files.reason_of(error, file.parent)}")
     with redirect_stdout(report):
         call.show([msgspec.structs.asdict(found)])
 

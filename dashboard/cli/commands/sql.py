@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+import os
+from pathlib import Path
+from typing import Annotated, Final, Literal
 
 import typer
 
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
+    SOCKET,
     Call,
     ListenerDirectory,
     ListenerName,
     end,
     given_text,
     listener_socket,
+    listener_sockets,
     on_cluster,
 )
 
 app = typer.Typer()
+
+UNIT_CONFIG: Final = Path("/etc/trex/cluster.toml")
+UNIT_DATA: Final = Path("/var/lib/trex")
+UNIT_PREFIX: Final = "listener-"
+"""The cluster file of ``trex-listener@NAME.service``, and the parts of its folder's path."""
 
 
 @app.command()
@@ -57,7 +66,7 @@ def sql(
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
     from trex_paxos.listeners.sql.unix_socket import query_socket
 
-    path = listener_socket(call, listener, directory)
+    path = listener_socket(call, listener, directory or _folder_of_unit(call, listener))
     try:
         result = query_socket(
             path,
@@ -80,6 +89,41 @@ def sql(
     ]
     tables.show(rows, call.as_json, f"no rows ({', '.join(columns)})", verbatim=True)
     typer.echo(f"as of slot {result.slot}, {result.lag} behind", err=True)
+
+
+def _folder_of_unit(call: Call, name: str | None) -> Path | None:
+    """The folder of the systemd unit's listener ``name``, or of the only such listener that runs.
+    None if there is no such folder, or if the user means another cluster or listener."""
+    from trex_paxos.runtime.cluster_file import read_cluster
+
+    folders = {
+        folder.name.removeprefix(UNIT_PREFIX): folder
+        for folder in sorted(UNIT_DATA.glob(f"{UNIT_PREFIX}*"))
+    }
+    if not folders or not os.path.lexists(UNIT_CONFIG):
+        return None
+    if call.config or os.path.lexists("cluster.toml"):
+        cluster, base = call.read_cluster()
+        beside = [socket.parent.name for socket in listener_sockets(base)]
+        if beside if name is None else name in beside:
+            return None
+        if cluster.cluster_id != read_cluster(UNIT_CONFIG)[0].cluster_id:
+            return None
+    if name in folders:
+        return folders[name]
+    # Another user cannot see the socket. The query then fails, and says who may ask.
+    running = [
+        each
+        for each, folder in folders.items()
+        if os.path.lexists(folder / SOCKET) or not os.access(folder, os.X_OK)
+    ]
+    if name is not None or len(running) != 1:
+        end(
+            REFUSED,
+            f"The listeners of systemd that run on this machine: {', '.join(running) or 'none'}. "
+            "Name one with --listener NAME, or start one with `systemctl start trex-listener@NAME`",
+        )
+    return folders[running[0]]
 
 
 def _unique(columns: tuple[str, ...]) -> list[str]:

@@ -15,6 +15,7 @@ from trex_paxos.core.credentials import FOLDER, PRIVATE_FILE
 from trex_paxos.runtime.files import (
     SETTINGS_BYTES_MAX,
     check_depth,
+    how_to_read,
     input_name,
     is_stream,
     read_file,
@@ -47,9 +48,11 @@ def read_cluster(
         text = re.sub("\r\n?", "\n", read_file(file, SETTINGS_BYTES_MAX).decode("utf-8-sig"))
         check_depth(text)
     except OSError as error:
+        advice = "Name it with --config or TREX_CONFIG, or make one with `trex init`"
+        if isinstance(error, PermissionError):
+            advice = how_to_read(file)
         raise ConfigError(
-            f"cannot read the cluster file {name}: {error.strerror}. Name it with --config or "
-            "TREX_CONFIG, or make one with `trex init`"
+            f"cannot read the cluster file {name}: {error.strerror}. {advice}"
         ) from error
     except UnicodeDecodeError as error:
         raise ConfigError(f"{name} is not UTF-8 text. Save it again as UTF-8") from error

@@ -26,6 +26,7 @@ from trex_paxos.core.credentials import (
     KEYS_FILE,
     PRIVATE_FILE,
     ExpiredError,
+    ExposedError,
     Keys,
     NotYetValidError,
     assembled,
@@ -33,7 +34,7 @@ from trex_paxos.core.credentials import (
     why_not_good,
 )
 from trex_paxos.core.errors import quoted
-from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.files import how_to_own, read_regular
 from trex_paxos.runtime.logs import log_event
 
 _FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, KEYS_FILE)
@@ -148,10 +149,17 @@ class Credentials:
 
     def _read(self) -> tuple[Holder, Keys]:
         def read(name: str) -> tuple[bytes, int, int]:
-            data, stat = read_regular(self.folder / name)
+            try:
+                data, stat = read_regular(self.folder / name)
+            except PermissionError as error:
+                why = f"{self.folder / name} cannot be read: {error.strerror}"
+                raise ConfigError(f"{why}. {how_to_own(self.folder)}") from error
             return data, stat.st_mode, stat.st_uid
 
-        return assembled(str(self.folder), read, os.getuid(), self._cluster_id)
+        try:
+            return assembled(str(self.folder), read, os.getuid(), self._cluster_id)
+        except ExposedError as error:
+            raise ConfigError(f"{error}. {how_to_own(self.folder)}") from None
 
     def _read_authority_end(self) -> int:
         """When the last certificate in ``ca.pem`` ends; 0 if only OpenSSL can read the file."""

@@ -1,4 +1,5 @@
-"""Files that a user names: reading them within limits, and writing to pipes and devices.
+"""Files that a user names: reading them within limits, writing to pipes and devices, and advice
+where a permission is missing.
 
 ``-`` is standard input or standard output. A pipe or a device is read or written in place, once. A
 file that breaks a rule of this module raises ``OSError`` like one that cannot be opened, with the
@@ -11,7 +12,9 @@ import errno
 import fcntl
 import io
 import os
+import pwd
 import re
+import shlex
 import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -41,6 +44,9 @@ _STRINGS_AND_COMMENTS: Final = (
     r"|#.*"
 )
 """Of TOML, and so of JSON. The closing quotes are optional, so that nothing is scanned twice."""
+
+_SYSTEM_FOLDER: Final = r"/|/(etc|home|mnt|opt|root|run|srv|tmp|usr|var)|/(usr|var)/(lib|local|log)"
+"""Folders that no advice gives to a user."""
 
 _used_input: object = None
 """The standard input that was read already."""
@@ -259,3 +265,80 @@ def drop_output() -> None:
     """Discard what is left to print, after printing has failed. Python would try again when it
     exits, and then change the exit code."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+# --- permissions --------------------------------------------------------------------------------
+
+
+def reason_of(error: OSError, folder: Path) -> str:
+    """Why a file could not be written into ``folder``, with advice if a permission is missing."""
+    if error.errno != errno.EACCES:
+        return error.strerror or str(error)
+    return f"{error.strerror}. {how_to_own(folder, private=False)}"
+
+
+@contextmanager
+def advising(*folders: Path) -> Iterator[None]:
+    """Add :func:`how_to_own` to a ``PermissionError`` about one of these private folders."""
+    try:
+        yield
+    except PermissionError as error:
+        if error.filename is None:
+            raise
+        path = Path(error.filename)
+        for folder in folders:
+            if path.is_relative_to(folder) or folder.is_relative_to(path):
+                why = f"{path}: {error.strerror}. {how_to_own(folder)}"
+                raise PermissionError(error.errno, why) from error
+        raise
+
+
+def how_to_own(folder: Path, *, private: bool = True) -> str:
+    """Sentences with the command that gives ``folder`` to this process's user. A ``private`` folder
+    is given with its content, and is closed to other users."""
+    folder = Path(os.path.realpath(folder))
+    user, quoted = _name_of(os.geteuid()), shlex.quote(str(folder))
+    if re.fullmatch(_SYSTEM_FOLDER, str(folder)):
+        return f"{folder} is not meant for user {user}. Name a folder of that user"
+    steps = [] if os.path.lexists(folder) else [f"mkdir -p {quoted}"]
+    steps += _opening_parents(folder)
+    if private:
+        steps += [f"chown -R {user} {quoted}", f"chmod -R u+rwX,go= {quoted}"]
+    else:
+        steps += [f"chown {user} {quoted}", f"chmod u+rwx {quoted}"]
+    advice = f"If {folder} is meant for user {user}, run as root: `{' && '.join(steps)}`"
+    # Taking the folder from a running service would break that service.
+    return f"{other}. {advice}" if (other := how_to_act_as_owner(folder)) else advice
+
+
+def how_to_act_as_owner(folder: Path) -> str:
+    """A sentence with the way to run a command as the owner of ``folder``. It is empty if the owner
+    is root, this process's user, or unknown."""
+    with suppress(OSError, KeyError):
+        owner = pwd.getpwuid(folder.stat().st_uid)
+        if owner.pw_uid not in (0, os.geteuid()):
+            return (
+                f"{folder} belongs to user {owner.pw_name}, not to {_name_of(os.geteuid())}. To "
+                f"act as the owner, run your command as root behind `runuser -u {owner.pw_name} --`"
+            )
+    return ""
+
+
+def how_to_read(file: Path) -> str:
+    """A sentence with the command that lets this process's user read a file that is no secret."""
+    file = Path(os.path.realpath(file))
+    steps = [*_opening_parents(file), f"chmod a+r {shlex.quote(str(file))}"]
+    return f"To let user {_name_of(os.geteuid())} read it, run as root: `{' && '.join(steps)}`"
+
+
+def _opening_parents(path: Path) -> list[str]:
+    """The command, if one is needed, that lets this process reach ``path``."""
+    closed = [str(each) for each in reversed(path.parents) if not os.access(each, os.X_OK)]
+    return [shlex.join(["chmod", "a+x", *closed])] if closed else []
+
+
+def _name_of(user: int) -> str:
+    try:
+        return pwd.getpwuid(user).pw_name
+    except KeyError:  # usual in a container
+        return str(user)

@@ -243,8 +243,7 @@ class Project:
         programs.mkdir()
         programs.chmod(0o755)
         (programs / "trex").symlink_to(BIN / "trex")
-        install = block("text", "systemctl").splitlines()[0]
-        run_block(install.replace("/opt/trex/bin", str(programs)), ROOT)
+        shutil.copy(BACKUP / "trex-backup", programs)
         os.chown(backups, USER, USER)
         state = re.findall(r"^StateDirectory=(.*)", text, re.MULTILINE)[0]
         mounts = [(programs, "/opt/trex/bin", "ro"), (self.place / "cluster", "/etc/trex", "ro")]

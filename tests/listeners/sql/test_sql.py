@@ -729,7 +729,7 @@ async def test_an_open_directory_or_a_long_path_is_refused(tmp_path):
         raise AssertionError(request)
 
     (tmp_path / "open").mkdir(mode=0o755)
-    with pytest.raises(SqlUnavailableError, match="chmod 700"):
+    with pytest.raises(SqlUnavailableError, match="with mode 0700"):
         await serve_sql(tmp_path / "open" / "sql.sock", answer)
     with pytest.raises(SqlUnavailableError, match="use a shorter directory"):
         await serve_sql(tmp_path / ("d" * 100) / "sql.sock", answer)

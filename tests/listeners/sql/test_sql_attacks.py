@@ -446,7 +446,7 @@ async def test_a_looser_directory_is_refused_at_the_start(tmp_path, mode):
     place = tmp_path / "listener"
     place.mkdir()
     place.chmod(mode)
-    with pytest.raises(SqlUnavailableError, match="chmod 700"):
+    with pytest.raises(SqlUnavailableError, match="with mode 0700"):
         async with Service(tmp_path, answer):
             pass
     assert not (place / "sql.sock").exists()

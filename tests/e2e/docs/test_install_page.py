@@ -1,0 +1,96 @@
+"""docs/install.md works as it is pasted, on empty machines."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.machines.debian import OWN, SERVERS, open_machines, why_not
+from tests.readme import README, blocks
+from trex_paxos.version import VERSION
+
+*INSTALL, UPGRADE, RAISE = blocks("sh", README.parent / "docs" / "install.md")
+NEXT = f"{VERSION}.post1"
+SETTINGS = ". ~/trex/settings.sh"
+
+pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(3000)]
+
+
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory):
+    if reason := why_not():
+        pytest.skip(reason)
+    with open_machines(tmp_path_factory.mktemp("machines")) as made:
+        # One terminal. `set -e` misses a failure in the middle of `a && b`, so tests check results.
+        print(made.output(OWN, "\n".join(["set -e", *INSTALL])))
+        yield made
+
+
+def status(machines):
+    return json.loads(machines.output(OWN, f"{SETTINGS}; trex status --json --deadline 60"))
+
+
+def test_all_units_run_as_their_users_and_systemd_accepts_them(machines):
+    assert [row["problems"] for row in status(machines)] == [[]] * 5
+    for number, host in enumerate(SERVERS[:5], 1):
+        machines.output(host, f"systemctl is-active trex-voter@{number}")
+        assert machines.output(host, "find /var/lib/trex ! -user trex") == ""
+    machines.output("app1", "systemctl is-active trex-listener@app1 trex-backup.timer")
+    machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
+    if machines.run("app1", "command -v systemd-analyze").returncode:
+        pytest.skip("systemd-analyze is not installed")
+    units = "trex-voter@1.service trex-listener@app1.service trex-backup.service trex-backup.timer"
+    assert machines.output("app1", f"systemd-analyze verify {units}") == ""
+
+
+def test_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(machines):
+    def keys(host, user):
+        find = (
+            "find /etc /opt /var/lib /root /home /tmp -readable -name node.key -o -name authority"
+        )
+        lines = machines.run(host, f"runuser -u {user} -- {find} 2>/dev/null").stdout.split()
+        return sorted(line.removeprefix("/etc/trex/credentials/").split("/")[0] for line in lines)
+
+    for number, host in enumerate(SERVERS[:5], 1):
+        assert keys(host, "root") == keys(host, "trex") == [f"voter-{number}"]
+    assert keys("app1", "root") == ["backup", "listener", "shop"]
+    assert keys("app1", "trex") == ["listener"]
+    assert keys("app1", "www-data") == ["shop"]
+
+
+def test_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
+    query = "--read linearizable --deadline 60 'SELECT key FROM config'"
+    for command in (
+        "trex sql",
+        "trex sql --listener app1",
+        "env -u TREX_CONFIG trex sql",
+        "runuser -u trex -- trex sql",
+    ):
+        assert "shop/open" in machines.output("app1", f"{command} {query}")
+    machines.output("app1", "trex init /var/tmp/other --voters 1")
+    for command, words in (
+        ("trex sql --listener typo", "that run on this machine: app1"),
+        ("runuser -u www-data -- trex sql", "`runuser -u trex --`"),
+        ("trex sql --config /var/tmp/other/cluster.toml", "no listener runs in /var/tmp/other"),
+    ):
+        ran = machines.run("app1", f"{command} {query}")
+        assert ran.returncode == 1 and words in ran.stdout, ran.stdout
+
+
+def test_the_upgrade_restarts_the_leader_last(machines):
+    (leader,) = (row["voter"] for row in status(machines) if row["leads"])
+    version = machines.repository / "src" / "trex_paxos" / "version.py"
+    version.write_text(version.read_text().replace(f'"{VERSION}"', f'"{NEXT}"'))
+    machines.commit()
+    print(shown := machines.output(OWN, UPGRADE))
+    assert shown.count(NEXT) >= 6
+    machines.output(OWN, f"{SETTINGS}; {RAISE}")
+
+    def started_at(number):
+        file = f"/run/units/trex-voter@{number}.service"
+        return int(machines.output(f"trex{number}", f"stat --format %Y {file}"))
+
+    assert max(range(1, 6), key=started_at) == leader
+    assert [row["version"] for row in status(machines)] == [NEXT] * 5
+    assert machines.output(OWN, f"{SETTINGS}; trex config get colour").strip() == "green"
