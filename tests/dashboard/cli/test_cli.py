@@ -90,9 +90,22 @@ def test_init_for_other_machines(tmp_path):
     assert (config.stream.ttl, config.stream.interface) == (1, "0.0.0.0")
 
 
+def test_init_writes_the_data_folder_and_the_address_to_listen_on(tmp_path):
+    options = "--voters 3 --host a --data-dir /var/lib/trex --listen-host 0.0.0.0"
+    assert Ran("init", str(tmp_path), *options.split()).code == 0
+    voter = parse_cluster((tmp_path / "cluster.toml").read_text()).voter(3)
+    assert (voter.directory, voter.listen_host) == ("/var/lib/trex/voter-3", "0.0.0.0")
+
+
 @pytest.mark.parametrize(
     "arguments",
-    [("--voters", "4"), ("--host", "a", "--host", "b"), ("--base-port", "65530")],
+    [
+        ("--voters", "4"),
+        ("--host", "a", "--host", "b"),
+        ("--base-port", "65530"),
+        ("--data-dir", "relative"),
+        ("--listen-host", "a:1 b"),
+    ],
 )
 def test_init_refuses_what_cannot_be(arguments, tmp_path):
     ran = Ran("init", str(tmp_path / "x"), *arguments)

@@ -18,18 +18,22 @@ BIN = Path(sys.executable).parent
 USER = "nobody"
 ENVIRONMENT = {"PATH": f"{BIN}:{os.defpath}:/usr/sbin", "TREX_CONFIG": "cluster/cluster.toml"}
 CLIENT = """python -c "
-import trex_paxos
-with trex_paxos.connect_blocking(deadline_s=0.01) as client:
+from trex_paxos.voters import Unavailable, connect_blocking
+with connect_blocking(deadline_s=0.01) as client:
     try:
         client.get('a')
-    except trex_paxos.Unavailable:
+    except Unavailable:
         pass  # no voter runs
 " """
 VOTER = "trex-voter run --id 1"
 LISTENER = "trex-listener run --name a --dir data/a"
 VOTER_KEYS = "cluster/credentials/voter-1"
 
-pytestmark = [pytest.mark.e2e, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.full,
+    pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
+]
 
 
 def attempt(command, place, user=USER):
@@ -69,32 +73,50 @@ def place():
 
 
 CASES = {
-    "cluster file": ("chown root cluster/*.toml; chmod 600 cluster/*.toml", "trex cert show", "cluster"),
+    "cluster file": (
+        "chown root cluster/*.toml; chmod 600 cluster/*.toml",
+        "trex cert show",
+        "cluster",
+    ),
     "folder of the cluster file": ("chown root cluster; chmod 700 cluster", CLIENT, "cluster"),
     "library": ("chown -R root cluster/credentials", CLIENT, "cluster/credentials/admin"),
     "open key": ("chmod 644 cluster/credentials/admin/*", CLIENT, "cluster/credentials/admin"),
     "named credentials": (
-        f"chown -R root {VOTER_KEYS}", f"{VOTER} --credentials {VOTER_KEYS}", VOTER_KEYS,
+        f"chown -R root {VOTER_KEYS}",
+        f"{VOTER} --credentials {VOTER_KEYS}",
+        VOTER_KEYS,
     ),
     "named to trex": (
         "chown -R root cluster/credentials/admin",
         "trex config get a --deadline 0.01 --credentials cluster/credentials/admin || [ $? = 4 ]",
         "cluster/credentials/admin",
     ),
-    "authority": ("chown -R root cluster/authority", "trex cert issue --role reader a", "cluster/authority"),
+    "authority": (
+        "chown -R root cluster/authority",
+        "trex cert issue --role reader a",
+        "cluster/authority",
+    ),
     "new credentials": ("true", "trex cert issue --role reader a --out a/b", "a/b"),
     "init": ("mkdir -m 700 new", "trex init new --voters 1", "new"),
     "deploy-files": ("true", "trex deploy-files 'a b'", "a b"),
     "format": ("rm -r data", "trex-voter format --id 1", "data/voter-1"),
     "root's journal": ("chown -R root data", VOTER, "data/voter-1"),
-    "one segment": ("chown root data/*/journal/*; chmod 600 data/*/journal/*", VOTER, "data/voter-1"),
+    "one segment": (
+        "chown root data/*/journal/*; chmod 600 data/*/journal/*",
+        VOTER,
+        "data/voter-1",
+    ),
     "verify": ("chown root data/*; chmod 700 data/*", "trex-voter verify --id 1", "data/voter-1"),
     "new listener": ("chown root data", LISTENER, "data/a"),
     "root's listener": ("mkdir -m 700 data/a", LISTENER, "data/a"),
-    "root's store": (f"install -d -m 700 -o {USER} data/a; touch data/a/store.duckdb.lock", LISTENER, "data/a"),
+    "root's store": (
+        f"install -d -m 700 -o {USER} data/a; touch data/a/store.duckdb.lock",
+        LISTENER,
+        "data/a",
+    ),
     "no store": ("mkdir data/a", f"{LISTENER} --no-store", "data/a"),
     "open listener": (f"install -d -o {USER} data/a", LISTENER, "data/a"),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("case", CASES)
