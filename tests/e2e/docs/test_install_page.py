@@ -8,6 +8,7 @@ import pytest
 
 from tests.machines.debian import OWN, SERVERS, open_machines, why_not
 from tests.readme import README, blocks
+from tests.waiting import until
 from trex_paxos.version import VERSION
 
 *INSTALL, UPGRADE, RAISE = blocks("sh", README.parent / "docs" / "install.md")
@@ -34,7 +35,12 @@ def status(machines):
 def test_all_units_run_as_their_users_and_systemd_accepts_them(machines):
     assert [row["problems"] for row in status(machines)] == [[]] * 5
     for number, host in enumerate(SERVERS[:5], 1):
-        machines.output(host, f"systemctl is-active trex-voter@{number}")
+        state, pid = machines.output(host, f"cat /run/units/trex-voter@{number}.service").split()
+        assert (state, machines.output(host, f"stat --format %U /proc/{pid}")) == (
+            "active",
+            "trex\n",
+        )
+        assert "Read-only" in machines.run(host, f"touch /proc/{pid}/root/etc/trex/new").stdout
         assert machines.output(host, "find /var/lib/trex ! -user trex") == ""
     machines.output("app1", "systemctl is-active trex-listener@app1 trex-backup.timer")
     machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
@@ -76,6 +82,13 @@ def test_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
     ):
         ran = machines.run("app1", f"{command} {query}")
         assert ran.returncode == 1 and words in ran.stdout, ran.stdout
+
+
+def test_a_renewed_certificate_is_sent_to_a_running_voter(machines):
+    machines.output(OWN, f"{SETTINGS}; trex cert renew && send trex1 trex voter-1")
+    until(
+        lambda: "voter.credentials.read" in machines.output("trex1", "journalctl -u trex-voter@1")
+    )
 
 
 def test_the_upgrade_restarts_the_leader_last(machines):
