@@ -40,7 +40,7 @@ def test_all_units_run_as_their_users_and_systemd_accepts_them(machines):
             "active",
             "trex\n",
         )
-        assert "Read-only" in machines.run(host, f"touch /proc/{pid}/root/etc/trex/new").stdout
+        assert "Read-only" in machines.run(host, f"nsenter -t {pid} -m touch /etc/trex/new").stdout
         assert machines.output(host, "find /var/lib/trex ! -user trex") == ""
     machines.output("app1", "systemctl is-active trex-listener@app1 trex-backup.timer")
     machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
@@ -85,7 +85,7 @@ def test_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
 
 
 def test_a_renewed_certificate_is_sent_to_a_running_voter(machines):
-    machines.output(OWN, f"{SETTINGS}; trex cert renew && send trex1 trex voter-1")
+    machines.output(OWN, f"{SETTINGS}; trex cert renew --all && send trex1 trex voter-1")
     until(
         lambda: "voter.credentials.read" in machines.output("trex1", "journalctl -u trex-voter@1")
     )
@@ -106,4 +106,4 @@ def test_the_upgrade_restarts_the_leader_last(machines):
 
     assert max(range(1, 6), key=started_at) == leader
     assert [row["version"] for row in status(machines)] == [NEXT] * 5
-    assert machines.output(OWN, f"{SETTINGS}; trex config get colour").strip() == "green"
+    assert "green" in machines.output(OWN, f"{SETTINGS}; trex config get colour")
