@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.linear import hosts
@@ -53,12 +53,13 @@ def wheelhouse() -> Path:
         ROOT / "build" / f"wheels-{hashlib.sha256(repr((python, needed)).encode()).hexdigest()[:8]}"
     )
     if not folder.exists():
-        draft = folder.with_suffix(".draft")
+        draft = folder.with_suffix(f".{os.getpid()}")
         pip = [sys.executable, "-m", "pip", "--python", PYTHON]
         if Path(sys.executable).samefile(PYTHON):
             pip = pip[:3]
         subprocess.run([*pip, "download", "--quiet", "--dest", draft, *needed], check=True)
-        draft.rename(folder)
+        with suppress(OSError):  # another run was quicker
+            draft.rename(folder)
     return folder
 
 

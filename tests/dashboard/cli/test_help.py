@@ -50,7 +50,7 @@ def test_every_help_fits_shows_no_python_type_and_cuts_no_name(program):
 
 def test_the_commands_stand_in_groups_with_dev_and_init_first_and_import_last():
     text = help_of("trex").partition("Options:")[0]
-    names = re.findall(r"^  ([a-z]+)  ", text, re.MULTILINE)
+    names = re.findall(r"^  ([a-z-]+)  ", text, re.MULTILINE)
     assert sorted(names) == sorted([*COMMANDS, *GROUPS])
     assert (names[:2], names[-1]) == (["dev", "init"], "import")
     assert "\nStart:\n  dev " in text and "\nResearch:\n  import " in text

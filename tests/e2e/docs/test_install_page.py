@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 
 import pytest
 
@@ -18,21 +19,11 @@ SETTINGS = ". ~/trex/settings.sh"
 pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(3000)]
 
 
-@pytest.fixture(scope="module")
-def machines(tmp_path_factory):
-    if reason := why_not():
-        pytest.skip(reason)
-    with open_machines(tmp_path_factory.mktemp("machines")) as made:
-        # One terminal. `set -e` misses a failure in the middle of `a && b`, so tests check results.
-        print(made.output(OWN, "\n".join(["set -e", *INSTALL])))
-        yield made
-
-
 def status(machines):
     return json.loads(machines.output(OWN, f"{SETTINGS}; trex status --json --deadline 60"))
 
 
-def test_all_units_run_as_their_users_and_systemd_accepts_them(machines):
+def check_all_units_run_as_their_users(machines):
     assert [row["problems"] for row in status(machines)] == [[]] * 5
     for number, host in enumerate(SERVERS[:5], 1):
         state, pid = machines.output(host, f"cat /run/units/trex-voter@{number}.service").split()
@@ -44,13 +35,16 @@ def test_all_units_run_as_their_users_and_systemd_accepts_them(machines):
         assert machines.output(host, "find /var/lib/trex ! -user trex") == ""
     machines.output("app1", "systemctl is-active trex-listener@app1 trex-backup.timer")
     machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
-    if machines.run("app1", "command -v systemd-analyze").returncode:
-        pytest.skip("systemd-analyze is not installed")
+
+
+def check_systemd_accepts_the_units(machines):
+    if not shutil.which("systemd-analyze", path="/usr/bin"):
+        pytest.skip("all else has passed, but systemd-analyze is not installed")
     units = "trex-voter@1.service trex-listener@app1.service trex-backup.service trex-backup.timer"
     assert machines.output("app1", f"systemd-analyze verify {units}") == ""
 
 
-def test_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(machines):
+def check_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(machines):
     def keys(host, user):
         find = (
             "find /etc /opt /var/lib /root /home /tmp -readable -name node.key -o -name authority"
@@ -65,7 +59,7 @@ def test_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(mac
     assert keys("app1", "www-data") == ["shop"]
 
 
-def test_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
+def check_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
     query = "--read linearizable --deadline 60 'SELECT key FROM config'"
     for command in (
         "trex sql",
@@ -84,14 +78,14 @@ def test_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
         assert ran.returncode == 1 and words in ran.stdout, ran.stdout
 
 
-def test_a_renewed_certificate_is_sent_to_a_running_voter(machines):
+def check_a_renewed_certificate_is_sent_to_a_running_voter(machines):
     machines.output(OWN, f"{SETTINGS}; trex cert renew --all && send trex1 trex voter-1")
     until(
         lambda: "voter.credentials.read" in machines.output("trex1", "journalctl -u trex-voter@1")
     )
 
 
-def test_the_upgrade_restarts_the_leader_last(machines):
+def check_the_upgrade_restarts_the_leader_last(machines):
     (leader,) = (row["voter"] for row in status(machines) if row["leads"])
     version = machines.repository / "src" / "trex_paxos" / "version.py"
     version.write_text(version.read_text().replace(f'"{VERSION}"', f'"{NEXT}"'))
@@ -107,3 +101,18 @@ def test_the_upgrade_restarts_the_leader_last(machines):
     assert max(range(1, 6), key=started_at) == leader
     assert [row["version"] for row in status(machines)] == [NEXT] * 5
     assert "green" in machines.output(OWN, f"{SETTINGS}; trex config get colour")
+
+
+def test_the_page_is_pasted_into_empty_machines(tmp_path):
+    """One test, because each worker of pytest would install its own machines."""
+    if reason := why_not():
+        pytest.skip(reason)
+    with open_machines(tmp_path) as machines:
+        # One terminal. `set -e` misses a failure in the middle of `a && b`: the checks see it.
+        print(machines.output(OWN, "\n".join(["set -e", *INSTALL])))
+        check_all_units_run_as_their_users(machines)
+        check_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(machines)
+        check_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines)
+        check_a_renewed_certificate_is_sent_to_a_running_voter(machines)
+        check_the_upgrade_restarts_the_leader_last(machines)
+        check_systemd_accepts_the_units(machines)
