@@ -8,6 +8,7 @@ import subprocess
 import time
 from contextlib import closing
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import aetcd
 import grpc
@@ -258,7 +259,7 @@ def test_a_revoked_certificate_ends_its_watches_and_keep_alives_and_no_others(si
 def showing(folder):
     """A visitor with the certificate in ``folder``."""
     certificate = ssl.PEM_cert_to_DER_cert((folder / "node.pem").read_text())
-    session = SimpleNamespace(getpeercert=lambda **_: certificate)
+    session = Mock(getpeercert=lambda **_: certificate)
     return CallerInfo(session, "node1:2379", None, is_grpc=True)
 
 
@@ -281,7 +282,7 @@ async def test_a_certificate_counts_only_while_it_is_known_to_be_good(monkeypatc
                 guard, "time", SimpleNamespace(time=lambda: time.time() + 10_000 * 365 * 86400)
             )
             assert verdict(keeper, visitor) == Code.PERMISSION_DENIED
-        stranger = SimpleNamespace(getpeercert=lambda **_: None)
+        stranger = Mock(getpeercert=lambda **_: None)
         assert verdict(keeper, visitor._replace(session=stranger)) == Code.PERMISSION_DENIED
         assert verdict(keeper, visitor._replace(session=None)) == Code.PERMISSION_DENIED
 

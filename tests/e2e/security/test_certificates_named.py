@@ -81,7 +81,12 @@ async def test_a_reader_with_a_limit_sees_no_names(cluster):
         assert (await limited.driver.status(1)).ending_certificates is None
 
 
-async def test_a_listener_its_port_and_a_caller_are_named(cluster):
+@pytest.mark.parametrize(
+    ("kind", "request_"),
+    [("http", ("GET", "/v1/config")), ("etcd", ("POST", "/v3/kv/range", b'{"key": "YQ=="}'))],
+    ids=["http", "etcd"],
+)
+async def test_a_listener_its_port_and_a_caller_are_named(cluster, kind, request_):
     own = issue(cluster, Grant("follower", "listener"), "follower", 4)
     shown = issue(cluster, Grant("port", "listener"), "port", 3, for_etcd=True, hosts=["127.0.0.1"])
     caller = issue(cluster, Grant("ann lee", "reader"), "ann", 2)
@@ -92,13 +97,14 @@ async def test_a_listener_its_port_and_a_caller_are_named(cluster):
         listener = cluster.start(
             "web",
             *("trex_paxos.listeners", "run", "--name", "web", "--dir", cluster.directory / "web"),
-            *("--credentials", own, "--http", f"127.0.0.1:{port}", "--http-certificate", shown),
+            *("--credentials", own, f"--{kind}", f"127.0.0.1:{port}"),
+            *(f"--{kind}-certificate", shown),
         )
         async with client_of(cluster, cluster.credentials()) as admin:
             await until_named(admin, ("listener", "web"))
             await until_named(admin, ("port", "web"))
             with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=60)) as web:
-                web.request("GET", "/v1/config")
+                web.request(*request_)
                 assert web.getresponse().status == 200
             await until_named(admin, ("caller", "ann lee"))
             listener.terminate()
