@@ -39,14 +39,14 @@ async def test_a_voter_is_replaced(tmp_path, restarts):
             await operator.until_shown(lambda view: view.voter(3).boots_ms)
         await operator.kill("voter3")
         await operator.type("rm -r old/voter-3")
-        counters = operator.dashboard.feed.listener.counters
-        replays = counters["dropped_replay"]
         await operator.type(f"{format_disk}\n{run}")
         await operator.all_agree(problems={("voter 3", "voter_learns")})
         await operator.type(replace)
         await operator.all_agree()
-        assert counters["dropped_replay"] == replays
+        said = [line.words for line in operator.dashboard.view.log if line.subject == "voter 3"]
+        assert said.count("runs on another disk") == 1
 
+        counters = operator.dashboard.feed.listener.counters
         ignored = counters["earlier_boot"]
         await operator.type(f"trex leader handover --to 3 --deadline {SOON_S}")
         await operator.all_agree()

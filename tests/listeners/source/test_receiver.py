@@ -286,7 +286,7 @@ async def test_a_heartbeat_is_taken_once_and_none_that_is_older(heard, monkeypat
     assert source.counters["dropped_signature_flood"] > 100
 
 
-@pytest.mark.parametrize("old_boot", [2, 7])
+@pytest.mark.parametrize("old_boot", [7, 2])
 async def test_the_heartbeats_of_a_new_disk_are_no_replays_of_the_old_one(heard, old_boot):
     backbone, source = heard
 
