@@ -40,6 +40,7 @@ import anyio.abc
 from trex_paxos.core.quorum import Majority, Tally
 from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOther, Era
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
+from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 
 KEEP_S: Final = 55.0
 """Idle time after which a connection to an archive is closed, in seconds: just before the archive
@@ -221,6 +222,7 @@ class ReadBarrier:
 
     def _ask(self) -> None:
         """Start the next question, if a caller waits for it and none is in flight."""
+        allow_anyio_in_callback()
         if self._asked is None and self._next.waiting and not self._closed:
             question = self._asked = self._newest = self._next
             self._next = _Question()

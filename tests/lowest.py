@@ -53,6 +53,7 @@ SELECTION = (
     "tests/runtime/test_authorities.py",
     "tests/e2e/security/test_cert_auth.py",
     # anyio
+    "tests/listeners/test_sniffio.py",
     "tests/runtime/test_acceptor.py",
     "tests/partitions/test_worker.py::test_a_join_and_a_stop_move_only_what_they_must",
     # duckdb

@@ -1,0 +1,15 @@
+"""Using anyio in a callback of the event loop, which runs outside any task."""
+
+from __future__ import annotations
+
+import sys
+
+
+def allow_anyio_in_callback() -> None:
+    """Let the running callback, and the callbacks that it schedules, make scopes and start tasks.
+
+    If the package sniffio is installed, anyio asks sniffio which loop runs. Outside a task, sniffio
+    knows that only under ``anyio.run``, and not in a program that ``asyncio.run`` has started.
+    """
+    if sniffio := sys.modules.get("sniffio"):
+        sniffio.current_async_library_cvar.set("asyncio")
