@@ -40,6 +40,7 @@ from trex_paxos.listeners.sql.queries import (
     SqlUnavailableError,
     _log,
 )
+from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.files import how_to_act_as_owner, how_to_own
@@ -176,6 +177,7 @@ async def serve_sql(
         connections: set[_Connection] = set()
 
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            allow_anyio_in_callback()
             connection = _Connection(reader, writer, run_query, encoders, counts, connections)
             tasks.start_soon(connection.serve)
 
