@@ -27,7 +27,10 @@ DEVELOPMENT = {
 }
 CLICK = Requirement("click>=8.0")
 """What the lowest typer allows."""
-TOOLS = ("aetcd", "h2", "httpx", "hypothesis", "pytest", "pytest-timeout", "pytest-xdist")
+TOOLS = (
+    *("aetcd", "gunicorn", "h2", "httpx", "hypothesis"),
+    *("pytest", "pytest-timeout", "pytest-xdist"),
+)
 """The development tools that the selection needs."""
 SELECTION = (
     # typer, click and pyyaml
