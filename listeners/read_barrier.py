@@ -224,8 +224,9 @@ class ReadBarrier:
         """Start the next question, if a caller waits for it and none is in flight."""
         allow_anyio_in_callback()
         if self._asked is None and self._next.waiting and not self._closed:
-            question = self._asked = self._newest = self._next
-            self._next = _Question()
+            # In one step: after an error between the two, later callers would get an old answer.
+            question, self._next = self._next, _Question()
+            self._asked = self._newest = question
             self._counters["barriers"] += 1
             loop = asyncio.get_running_loop()
             if loop.time() >= self._all_due_s:
