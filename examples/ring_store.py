@@ -26,6 +26,8 @@ parser.add_argument("--confirm-reads", action="store_true", help="let no read re
 args = parser.parse_args()
 
 database = sqlite3.connect(args.file, check_same_thread=False)
+database.execute("PRAGMA synchronous = EXTRA")  # by default, a power failure can undo a commit
+database.execute("PRAGMA fullfsync = ON")  # macOS needs this too
 database_lock = threading.Lock()
 
 
@@ -104,11 +106,16 @@ class Handler(BaseHTTPRequestHandler):
     """GET and PUT for users, POST for other nodes, and the header Probe for health checks."""
 
     def _handle(self) -> None:
-        path, body = self.path[1:], self.rfile.read(int(self.headers["Content-Length"] or 0))
+        length = int(self.headers["Content-Length"] or 0)
+        path, body = self.path[1:], self.rfile.read(length)
         status, stamp = 200, ""
         result: object
         try:
-            if probe := self.headers["Probe"]:  # not a path, since each path is a key
+            if self.headers["Transfer-Encoding"]:  # http.server does not read chunks
+                status, result = 411, "Send the value with a Content-Length, not in chunks"
+            elif len(body) != length:
+                status, result = 400, "The value is shorter than its Content-Length"
+            elif probe := self.headers["Probe"]:  # not a path, since each path is a key
                 result = node.status
                 status = 200 if probe == "live" or result == "current" else 503
             elif self.command == "GET":
