@@ -65,7 +65,7 @@ def first_to_print(children, pattern):
 @pytest.mark.parametrize("page", PROGRAMS, ids=lambda page: page.name)
 def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
     programs = ["examples/logins.py"] * (page == SERVICE) + [PROGRAMS[page]]
-    shown = blocks("python", page)[:-1] if page == RING else blocks("python", page)  # a gateway
+    shown = blocks("python", page)[:1] if page == RING else blocks("python", page)  # recipes follow
     assert shown == [(ROOT / each).read_text().strip() for each in programs]
     for target, anchor in re.findall(r"\]\(([^)#]+)#?([^)]*)\)", page.read_text()):
         linked = page.parent / target
@@ -150,7 +150,7 @@ def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_pat
         start_nodes(third)
         said = nodes["8003"].wait_for_line(".*on port.*", SOON_S)[0]
         assert [said.replace(ports["8003"], "8003")] == blocks("text", RING)
-        gateway = start("python", "-c", blocks("python", RING)[-1], **cluster)
+        gateway = start("python", "-c", blocks("python", RING)[1], **cluster)
         gateway.wait_for_line("^ripe$", SOON_S)
         nodes["8001"].kill()
         assert typed(read).splitlines() == ['"ripe"'] * 6
