@@ -2,13 +2,17 @@
 
 DETOURS is a JSON file that maps ports to the ports that get their connections instead. It is read
 for each connection. This also prints a line for each request of a copy, in any version of TRex.
+If the file ``stall`` is beside DETOURS, a scan for a copy holds the database for its seconds.
 """
 
 import json
 import os
 import runpy
 import socket
+import sqlite3
 import sys
+import time
+from functools import partial
 from pathlib import Path
 
 detours = Path(sys.argv[1])
@@ -21,6 +25,18 @@ def connect(self: socket.socket, to: tuple[str, int]) -> None:
     connect_directly(self, (host, json.loads(detours.read_text()).get(str(port), port)))
 
 
+class StallingDatabase(sqlite3.Connection):
+    """A database that is slow to scan, as a large one is."""
+
+    def execute(self, statement: str, values: object = (), /) -> sqlite3.Cursor:
+        """Run ``statement``."""
+        stall = detours.with_name("stall")
+        if statement == "SELECT * FROM data" and stall.exists():
+            os.write(1, b"stalls\n")
+            time.sleep(float(stall.read_text()))
+        return super().execute(statement, values)
+
+
 def print_copies(event: str, arguments: tuple[object, ...]) -> None:
     """An audit hook."""
     if event == "http.client.send" and bytes(arguments[1]).startswith(b"POST /copy "):
@@ -28,6 +44,7 @@ def print_copies(event: str, arguments: tuple[object, ...]) -> None:
 
 
 socket.socket.connect = connect
+sqlite3.connect = partial(sqlite3.connect, factory=StallingDatabase)
 sys.modules["uvloop"] = None  # it connects without the module socket
 sys.addaudithook(print_copies)
 del sys.argv[:2]

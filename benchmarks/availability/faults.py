@@ -14,14 +14,17 @@ from anyio.from_thread import start_blocking_portal
 
 from benchmarks.availability.load import figures_of, open_load
 from benchmarks.availability.store import JOINER, NODES, SERVES, Store
+from benchmarks.nodes.fleet import RING
 from tests.e2e.harness import config_of, kill_all
 from tests.e2e.ring_store.store import served
 from tests.voters.client.watch.ports import Relay
+from trex_paxos import connect_blocking
 
 VICTIM, NEIGHBOUR = NODES[:2]
 """Two nodes of one zone, so that no key has both as its owners."""
 LIFE_S = 1.0
 """For how long a node in a crash loop serves."""
+STALL_S = 3.0
 
 
 class Trial:
@@ -127,6 +130,25 @@ def no_stream(trial: Trial) -> None:
         time.sleep(max(0, ends_s - time.monotonic()))
 
 
+def stalling_sources(trial: Trial) -> None:
+    """One node restarts, and each source stalls while it is copied from. ``returns`` counts the
+    new leases of all nodes, and ``whole_s`` is the time until all stay current, or null."""
+    store, returns, whole_s = trial.store, set(), None
+    with trial.measuring(VICTIM), connect_blocking(store.cluster.config_path) as client:
+        first = {each.lease for each in client.members(ring=RING)}
+        (store.cluster.directory / "stall").write_text(str(STALL_S))
+        store.process(VICTIM).terminate()
+        store.start(VICTIM)
+        began_s = time.monotonic()
+        while (now_s := time.monotonic() - began_s) < trial.seconds:
+            members = client.members(ring=RING)
+            returns |= {each.lease for each in members if each.lease} - first
+            is_whole = all(each.state == "up" for each in members)
+            whole_s = (whole_s or now_s) if is_whole else None
+            time.sleep(0.2)
+    trial.figures |= {"returns": len(returns), "whole_s": whole_s, "stalls": len(store.stalled)}
+
+
 def signalled(trial: Trial, number: signal.Signals) -> None:
     """The node does not come back, so nothing happens after two leases."""
     with trial.measuring(VICTIM):
@@ -143,6 +165,7 @@ FAULTS: dict[str, Callable[[Trial], None]] = {
     "joiner-dropped": partial(unreachable_joiner, hangs=True),
     "crash-loop": crash_loop,
     "no-stream": no_stream,
+    "stalling-sources": stalling_sources,
     "sigkill": partial(signalled, number=signal.SIGKILL),
     "sigstop": partial(signalled, number=signal.SIGSTOP),
     "sigterm": partial(signalled, number=signal.SIGTERM),

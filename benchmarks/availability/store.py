@@ -39,6 +39,8 @@ class Store:
         self.cluster_files = dict.fromkeys(self.ports, self.cluster.config_path)
         self.copiers: list[str] = []
         """The node that has sent it, for each request of a copy."""
+        self.stalled: list[str] = []
+        """The source, for each copy that has stalled."""
         self._source = source
         self._has_detours = has_detours
         for name in self.ports:
@@ -56,6 +58,8 @@ class Store:
         def on_line(line: bytes) -> None:
             if line == b"copies\n":
                 self.copiers.append(name)
+            elif line == b"stalls\n":
+                self.stalled.append(name)
 
         folder = self.cluster.directory
         command = [sys.executable, "-P"]

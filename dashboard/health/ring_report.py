@@ -224,6 +224,11 @@ def advice_on_report(view: NodeRing, wait: NodeWait) -> str:
     """What to do about the reported node of ``wait``."""
     if wait.report is not None and wait.report.is_held:
         return ""  # the words of a hold say how it ends
+    if wait.report is not None and wait.report.is_word:
+        return (
+            "Check its disk and its log, and the network between it and that writer. "
+            "The complaint ends by itself when no writer repeats it."
+        )
     if wait.status != "current":
         return (
             "See its log, and remove the cause. It retries by itself; if its program has stopped, "

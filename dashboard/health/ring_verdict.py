@@ -77,7 +77,8 @@ class RingJudge:
             return RingVerdict(name, "unreadable", NOT_FORMED)
         absent = sum(member.state != "up" for member in owners)
         failing = health.failing(view)
-        causes = _causes(len(owners), settings.replication_factor, absent, len(failing))
+        reported = len(failing) + len(health.disputed(view))
+        causes = _causes(len(owners), settings.replication_factor, absent, reported)
         fewest = min(settings.replication_factor, len(owners)) - absent - len(failing)
         if fewest >= view.min_current or only_counts:
             return RingVerdict(name, "degraded" if causes else "healthy", causes)

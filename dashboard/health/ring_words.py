@@ -102,7 +102,10 @@ def _report_cell(wait: NodeWait | None, *, as_json: bool) -> object:
     if fault is None:
         return None
     if as_json:
-        return {"by": fault.by, "why": fault.why, "held": fault.is_held}
+        mark = {"one_writers_word": True} if fault.is_word else {}
+        return {"by": fault.by, "why": fault.why, "held": fault.is_held, **mark}
+    if fault.is_word:
+        return one_line(f"word of {fault.by}")
     return "held out" if fault.is_held else one_line(f"by {fault.by}")
 
 

@@ -64,7 +64,7 @@ class NodeAnswers:
             is_new = complaint.node in view.members and complaint.node not in self._reporting
             if is_of_ring and is_new:
                 self._reporting.add(complaint.node)
-                self._tasks.start_soon(self._pass_on, node, complaint)
+                self._tasks.start_soon(self._pass_on, node, complaint, me.lease)
         ticket = ticket_text(AnswerTicket(node.name, report.lease, begun))
         return BeginAnswer(me.heard, begun.request.version, ticket)
 
@@ -88,10 +88,10 @@ class NodeAnswers:
                 raise RefusalError(f"{me.name} has begun to copy during this read. Ask again")
         return EndAnswer("")
 
-    async def _pass_on(self, node: NodeCaller, complaint: Complaint) -> None:
+    async def _pass_on(self, node: NodeCaller, complaint: Complaint, lease: int) -> None:
         try:
             with suppress(RefusedError, ListenerStoppedError):
-                if step := await node.aside(step_for, node.view(), complaint, now_ms()):
+                if step := await node.aside(step_for, node.view(), complaint, lease, now_ms()):
                     await node.send(step.txn)
         finally:
             self._reporting.discard(complaint.node)

@@ -39,6 +39,8 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
     """``Runner.informed``. The rest of that part is a pause, which a new request may end."""
     watched: tuple[int, int] = (0, 0)
     """``Fitness.watched``. The rest of that part is about a step down, which ends the lease."""
+    words: dict[str, tuple[int, int]] = {}
+    """``Lapsing.watched``."""
     asked: int = 0
     """``Showing.asked``. A program that sends it back has shown that it runs."""
 

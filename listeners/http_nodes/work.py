@@ -20,6 +20,7 @@ from trex_paxos.core.metadata.nodes.view import NodeRing, concerns_nodes, named
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.core.node import actions
 from trex_paxos.core.node.fitness import Fitness
+from trex_paxos.core.node.lapsing import Lapsing
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
@@ -55,7 +56,8 @@ class WorkRequest:
         self._showing = Showing(
             ticket.transfers, shows_copies_at_once=True, lease=ticket.lease, checked=ticket.asked
         )
-        self._parts = self._fitness, self._runner, ticket.transfers, self._showing
+        lapsing = Lapsing(watched=ticket.words)
+        self._parts = self._fitness, lapsing, self._runner, ticket.transfers, self._showing
         self._waits_for: dict[type[Part], str] = {Transfers: ticket.waits_for}
         self._delete = TokenRanges()
         self._is_label_fresh = True

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.core.metadata.commands import ConfigDelete, Member, Txn
-from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes import faults, words
+from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.actions import Action, Outcome, ReadRing, Send, Sent, Wait
+from trex_paxos.core.node.lapsing import LOOK_MS
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 
 STUCK_MS_MIN: Final = 5000
 """A view is stuck after one lease without the stream, and after this time at the earliest."""
 STUCK: Final = "its listener does not follow the log, although it reaches the voters"
+STALL_TIMES: Final = 5
+"""A reported node that gives a copy gets this many times ``report_after_ms`` to end the copy."""
 _EVENT: Final = "node.stepped.down"
 
 
@@ -57,11 +63,41 @@ class Fitness(Part):
         fault = faults.fault_of(view, me.name)
         if fault is None:
             return Wait()
-        if (fault.is_held or fault.lease == me.lease) and faults.can_be_spared(view, row):
-            return self._step_down(
-                me, faults.taking_out(view, row), faults.in_words(me.name, fault)
-            )
+        if fault.is_held:
+            return self._obey(me, view, row, fault) if faults.can_be_spared(view, row) else Wait()
+        if fault.lease == me.lease:
+            return self._while_reported(me, view, row, fault, now_ms)
         return self._outlive(view, row, fault, now_ms)
+
+    def _while_reported(
+        self, me: NodeProcess, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int
+    ) -> Action:
+        """Step down only for a fault that still lasts. Each step down causes copies, and a copy may
+        stall its source, which must not step down in turn."""
+        if fault.by == me.name:  # its view was stuck, and follows again
+            return Send(_deleting(view, row))
+        if me.stored >= fault.slot:
+            return _lapse(view, row, replace(fault, credit=words.CREDIT))
+        is_new = self.watched[0] != fault.slot
+        stood_ms = self._watch(fault.slot, now_ms)
+        is_giving = bool(me.giving) and faults.has_copies(view)
+        may_stall = is_giving and stood_ms < STALL_TIMES * report_after_ms_of(
+            view.config, view.name
+        )
+        if may_stall or not faults.can_be_spared(view, row):
+            return Wait(LOOK_MS)
+        if is_new or is_giving:
+            return self._obey(me, view, row, fault)
+        return _lapse(view, row, fault)  # if the fault still lasts, a writer reports it again
+
+    def _obey(self, me: NodeProcess, view: NodeRing, row: Member, fault: faults.Fault) -> Send:
+        return self._step_down(me, faults.taking_out(view, row), faults.in_words(me.name, fault))
+
+    def _watch(self, slot: int, now_ms: int) -> int:
+        """For how many milliseconds the report of ``slot`` has been watched."""
+        if self.watched[0] != slot or now_ms < self.watched[1]:
+            self.watched = slot, now_ms
+        return now_ms - self.watched[1]
 
     def _live_row(self, me: NodeProcess, view: NodeRing) -> Member | None:
         """The node's row, if ``view`` shows that it has not stepped down."""
@@ -103,16 +139,11 @@ class Fitness(Part):
 
     def _outlive(self, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int) -> Action:
         """Delete a report once the node has been current for long enough without another."""
-        if fault.is_held or status_of(row) != "current":
+        if status_of(row) != "current":
             return Wait()
         slot = max(fault.slot, state_of_node(row).since_slot)
-        if self.watched[0] != slot or now_ms < self.watched[1]:
-            self.watched = slot, now_ms
-        left_ms = self.watched[1] + faults.PROBATION_MS - now_ms
-        if left_ms > 0:
-            return Wait(left_ms)
-        forget = ConfigDelete(faults.fault_key(row.id))
-        return Send(Txn((faults.unchanged(view, row.id),), (forget,)))
+        left_ms = faults.PROBATION_MS - self._watch(slot, now_ms)
+        return Wait(left_ms) if left_ms > 0 else Send(_deleting(view, row))
 
     def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002
         if isinstance(outcome, NodeRing):
@@ -121,3 +152,13 @@ class Fitness(Part):
             self.unsettled, self.settled_slot = None, outcome.slot
             if not outcome.held:
                 self._back_off(me, now_ms)
+
+
+def _deleting(view: NodeRing, row: Member) -> Txn:
+    return Txn((faults.unchanged(view, row.id),), (ConfigDelete(faults.fault_key(row.id)),))
+
+
+def _lapse(view: NodeRing, row: Member, report: faults.Fault) -> Send:
+    """Turn ``report`` into one writer's word, so that a fault which comes and goes stays shown."""
+    deleting, showing = _deleting(view, row), words.showing(view, row, report, row.lease)
+    return Send(Txn(deleting.compare, (*deleting.then, *showing.then)))

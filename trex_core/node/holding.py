@@ -218,7 +218,7 @@ class Holding(Part):
             return None
         if fault.is_held:
             return Wait(why=faults.in_words(me.name, fault))
-        began_ms = min(self.began_ms, now_ms)
+        began_ms = self.began_ms = min(self.began_ms, now_ms)  # the clock may have been set back
         if not self.has_joined:  # its predecessor has begun the pause
             own = view.members.get(me.name)
             began_ms = min(began_ms, max(fault.time_ms, state_of_node(own).since_ms if own else 0))

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from trex_paxos.core.metadata.commands import NodeHold
-from trex_paxos.core.metadata.nodes import copying, faults, notes
+from trex_paxos.core.metadata.nodes import copying, faults, notes, words
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key
 from trex_paxos.core.metadata.plans import fetched_key
 from trex_paxos.core.node.fitness import Fitness
 from trex_paxos.core.node.holding import Holding
+from trex_paxos.core.node.lapsing import Lapsing
 from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.reporting import Reporting
@@ -31,13 +32,15 @@ class NodeMachine:
         self.fitness: Final = Fitness(ttl_ms)
         self.transfers: Final = Transfers(deletes)
         self.reporting: Final = Reporting()
+        self.lapsing: Final = Lapsing()
         self.runner: Final = Runner()
         self.showing: Final = Showing(self.transfers, hold.zone)
 
     @property
     def parts(self) -> tuple[Part, ...]:
         """All parts."""
-        return self.holding, self.fitness, self.transfers, self.reporting, self.runner, self.showing
+        of_faults = self.fitness, self.reporting, self.lapsing
+        return self.holding, *of_faults, self.transfers, self.runner, self.showing
 
     def is_woken(self, before: NodeRing, view: NodeRing) -> bool:
         """Whether a part that waits must look at ``view``, which follows ``before``. In a large
@@ -60,6 +63,7 @@ class NodeMachine:
         """All that the parts of a node at rest read of ``view``."""
         name = self.me.name
         keys = [holder_key(name), faults.fault_key(name), notes.asked_key(name)]
+        keys += map(words.word_key, (name, *self.me.accused))
         if view.started is not None:
             keys.append(fetched_key(view.started, name))
         entries = [view.config.get(key) for key in keys]

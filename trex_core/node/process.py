@@ -80,6 +80,12 @@ class NodeProcess(msgspec.Struct):
     """For how long its listener has not followed the log, although its lease was renewed."""
     complaints: dict[str, Complaint] = {}
     """What writers have told it, and it has not passed on yet; by node."""
+    accused: set[str] = set()
+    """The nodes of which writers have ever complained to this process."""
+    stored: int = 0
+    """The newest stamp of a write that its program has stored."""
+    giving: str = ""
+    """The id of the last request for a copy, until its program has answered that request."""
     deletions: int = 0
     """How often its program has begun to delete ranges."""
     is_deleting: bool = False
@@ -142,6 +148,9 @@ class NodeProcess(msgspec.Struct):
         self.heard = max(self.heard, request.stamp)
         if request.complaint is not None:
             self.complaints[request.complaint.node] = request.complaint
+            self.accused.add(request.complaint.node)
+        if request.kind == "copy":
+            self.giving = request.id
         is_sure = (
             request.kind == "read"
             and not self._why_no_read(view, request.token, sure_lease)
@@ -154,6 +163,10 @@ class NodeProcess(msgspec.Struct):
         with its data. Raises :class:`RefusalError`."""
         self.show_label(label, begun.request.lease)
         self._check_meant(begun.request)
+        if begun.request.kind == "write":
+            self.stored = max(self.stored, begun.request.stamp)
+        elif begun.request.id == self.giving:
+            self.giving = ""
         is_sure = begun.is_sure and begun.deletions == self.deletions
         return answer_text(StampedAnswer(max(self.heard, view.stamp), is_sure), begun.text)
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes import faults, words
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.actions import Action, Send, Wait
 from trex_paxos.core.node.part import Part
@@ -17,19 +18,40 @@ class Reporting(Part):
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         while me.complaints:
             _, complaint = me.complaints.popitem()
-            if (step := step_for(view, complaint, now_ms)) is not None:
+            if (step := step_for(view, complaint, me.lease, now_ms)) is not None:
                 return step
         return Wait()
 
 
-def step_for(view: NodeRing, complaint: Complaint, now_ms: int) -> Send | None:
-    """What ``complaint`` leads to; None if it is out of date, or known already."""
-    member = view.members.get(complaint.node)
-    if member is None or member.node is None or not 0 < member.lease == complaint.lease:
+def step_for(view: NodeRing, complaint: Complaint, own_lease: int, now_ms: int) -> Send | None:
+    """What a node on ``own_lease`` does with ``complaint``; None if the complaint is out of date,
+    or known already."""
+    member, lease = view.members.get(complaint.node), complaint.lease or complaint.lone_lease
+    if member is None or member.node is None or not 0 < member.lease == lease:
         return None
+    if complaint.word_slot is None:
+        return _report(view, member, complaint, now_ms)
+    if complaint.word_slot != words.slot_of(view, member.id):
+        return None
+    known = words.word_of(view, member.id)
+    credit = 0 if known is None else known.credit
+    if known is not None and not credit and not complaint.lone_lease:
+        return _report(view, member, complaint, now_ms)  # the node stores no write of anybody
+    by, why = faults.shortened(complaint.by), faults.shortened(complaint.why)
+    word = faults.Fault(by, why, lease, time_ms=now_ms, is_word=True, credit=max(credit - 1, 0))
+    event = "node.peer.reported" if known is None else ""
+    return Send(
+        words.showing(view, member, word, own_lease), event, faults.in_words(member.id, word)
+    )
+
+
+def _report(view: NodeRing, member: Member, complaint: Complaint, now_ms: int) -> Send | None:
     report = faults.report_on(view, member, complaint.by, complaint.why, now_ms)
     why = faults.in_words(member.id, report)
-    if not faults.may_rely_on_lease(view, member) and faults.can_be_spared(view, member):
+    # Only the node itself knows whether it stalls because it gives a copy.
+    may_be_source = view.is_current(member.id) and faults.has_copies(view)
+    decides_itself = may_be_source or faults.may_rely_on_lease(view, member)
+    if not decides_itself and faults.can_be_spared(view, member):
         return Send(faults.taking_out(view, member, report), "node.peer.taken_out", why)
     known = faults.fault_of(view, member.id)
     if known is not None and (known.is_held or known.lease == member.lease):

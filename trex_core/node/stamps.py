@@ -28,12 +28,18 @@ class StampError(ValueError, BaseTrexError):
 
 class Complaint(msgspec.Struct, frozen=True, array_like=True):
     """The writer ``by`` cannot get a write to ``node`` on ``lease`` (rule 14). It tells the owners
-    that do answer, because a gateway cannot write to the voters."""
+    that do answer, because a gateway cannot write to the voters.
+
+    If too few owners have answered, the lease is in ``lone_lease`` and ``lease`` is 0, so that
+    nodes of 0.4.0 drop the complaint. ``word_slot`` is that of the word which the writer has seen
+    (0: none), or None if the complaint is more than one writer's word."""
 
     node: str
     lease: int
     by: str
     why: str
+    word_slot: int | None = None
+    lone_lease: int = 0
 
 
 class StampedRequest(msgspec.Struct, frozen=True, array_like=True):

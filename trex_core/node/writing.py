@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
+from msgspec import field
+
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes import faults, words
 from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
 from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
@@ -30,23 +33,25 @@ COMPLAIN_MS: Final = 500
 
 
 class Lag(NamedTuple):
-    """For how long, until ``at_ms``, writes have waited for a node on ``lease`` without success."""
+    """For how long, until ``at_ms``, writes have waited in vain for a node under ``mark``."""
 
-    lease: int
+    mark: Mark
     waited_ms: int
     at_ms: int
 
 
-Lags: TypeAlias = dict[tuple[str, Kind], Lag]
-"""What the writes of one process share, by node and kind of call. So a node is also reported if
-each single write gives up earlier."""
+Lags: TypeAlias = dict[tuple[str, Kind, bool], Lag]
+"""What the writes of one process share, by node, kind of call, and whether enough others have
+answered. So a node is also reported if each single write gives up earlier."""
 
 
 class Write(Calls):
     """Call :meth:`step`, carry out its actions, give their outcomes, and repeat."""
 
     watched_ms: int | None = None
-    """The time of the last step, if enough owners had answered by then."""
+    """The time of the last step, if some owner was suspected by then."""
+    waits: dict[str, Mark] = field(default_factory=dict)
+    """For each suspected owner, what must stay the same for the wait so far to count."""
     complained_ms: int | None = None
     ahead: str = ""
     """The version from a newer view, because of which it has asked all owners again."""
@@ -135,55 +140,89 @@ class Write(Calls):
         self, view: NodeRing, members: Sequence[Member], now_ms: int, lags: Lags
     ) -> list[CallAction]:
         """Tell the owners that answer of those that do not. That enough have answered proves that
-        the fault is not the writer's own."""
+        the fault is not the writer's own. Without that proof, a complaint is only shown."""
         answered = [each for each in members if self.owners[each.id].is_answered]
-        for each in answered:
-            lags.pop((each.id, self._kind), None)
-        witnesses = [each for each in answered if view.is_current(each.id)]
-        if len(witnesses) < view.min_current or len(answered) == len(members):
+        for each, is_proven in product(answered, (False, True)):
+            lags.pop((each.id, self._kind, is_proven), None)
+        # While nobody has answered, silence may only mean that the store is slow everywhere.
+        suspects = [
+            each
+            for each in members
+            if not self.owners[each.id].is_answered and (answered or self.owners[each.id].error)
+        ]
+        if not suspects or view.why_too_few(self.key):
             self.watched_ms = None
             return []
+        witnesses = [each for each in answered if view.is_current(each.id)]
+        is_proven = len(witnesses) >= view.min_current
+        if not is_proven:  # an owner that fails writes may still take a complaint
+            witnesses = answered or [suspects[now_ms // COMPLAIN_MS % len(suspects)]]
         passed_ms = 0 if self.watched_ms is None else _counted_ms(now_ms - self.watched_ms)
         self.watched_ms = now_ms
         others_ms = max(self.owners[each.id].took_ms for each in witnesses)
         failing = [
             each
-            for each in members
-            if not self.owners[each.id].is_answered
-            and self._waited_ms(view, each, passed_ms, now_ms, lags)
-            >= max(self._patience_ms(view, each), SLOWER * others_ms)
+            for each in suspects
+            if self._waited_ms(view, each, passed_ms, now_ms, lags, is_proven=is_proven)
+            >= max(self._patience_ms(view, each, is_proven=is_proven), SLOWER * others_ms)
         ]
         is_repeated = self.complained_ms is not None and now_ms < self.complained_ms + COMPLAIN_MS
         if not failing or is_repeated:
             return []
         self.complained_ms = now_ms
         return [
-            self._request(view, witness, "version", self._complaint(each))
+            self._request(
+                view, witness, "version", self._complaint(view, each, is_proven=is_proven)
+            )
             for each in failing
             if not _is_settled(view, each)
             for witness in witnesses
             if view.carries_stamps(witness)
         ]
 
+    def _word_slot(self, view: NodeRing, member: Member, *, is_proven: bool) -> int | None:
+        """``Complaint.word_slot`` for a complaint of ``member``."""
+        is_word = not is_proven or self.sender not in view.members
+        return words.slot_of(view, member.id) if is_word else None
+
     def _waited_ms(
-        self, view: NodeRing, member: Member, passed_ms: int, now_ms: int, lags: Lags
+        self,
+        view: NodeRing,
+        member: Member,
+        passed_ms: int,
+        now_ms: int,
+        lags: Lags,
+        *,
+        is_proven: bool,
     ) -> int:
-        """Count the wait for ``member``. Returns that of this write, or of all if it is longer."""
+        """Count the wait for ``member``. Returns that of this write, or of all if it is longer.
+        The count begins again whenever the report or the word changes. So each complaint shows
+        that the fault has lasted since."""
+        report_slot = faults.unchanged(view, member.id).slot or 0
+        word_slot = self._word_slot(view, member, is_proven=is_proven) or 0
+        mark = member.lease, report_slot, word_slot, int(is_proven)
         attempt, shared_ms = self.owners[member.id], 0
         attempt.waited_ms += passed_ms
-        lag = lags.get((member.id, self._kind))
-        if lag is not None and lag.lease == member.lease:
+        if self.waits.get(member.id) != mark:
+            self.waits[member.id], attempt.waited_ms, self.complained_ms = mark, 0, None
+        lag = lags.get((member.id, self._kind, is_proven))
+        if lag is not None and lag.mark == mark:
             gap_ms = now_ms - lag.at_ms
             if gap_ms <= report_after_ms_of(view.config, view.name):
                 shared_ms = lag.waited_ms + _counted_ms(gap_ms)
-        lags[member.id, self._kind] = Lag(member.lease, shared_ms, now_ms)
+        lags[member.id, self._kind, is_proven] = Lag(mark, shared_ms, now_ms)
         return max(attempt.waited_ms, shared_ms)
 
-    def _patience_ms(self, view: NodeRing, member: Member) -> int:
+    def _patience_ms(self, view: NodeRing, member: Member, *, is_proven: bool) -> int:
         """A node on probation that is only slow may be busy copying. So it gets the whole time,
         unless it was reported for just that. Once its pauses are at their longest, it gets that
         time again: else a store that always stalls while it copies could never return."""
         patience_ms = report_after_ms_of(view.config, view.name)
+        word = words.word_of(view, member.id)
+        if not is_proven:  # a writer with proof must get its turn before the word is repeated
+            return patience_ms if word is None else 2 * patience_ms
+        if word is not None and word.credit:
+            return patience_ms
         fault = faults.fault_of(view, member.id)
         if fault is None or not faults.is_on_probation(view, member):
             return patience_ms
@@ -192,9 +231,15 @@ class Write(Calls):
             return patience_ms // PROBATION_SHARE
         return patience_ms
 
-    def _complaint(self, member: Member) -> Complaint:
-        why = self.owners[member.id].error or NO_ANSWER
-        return Complaint(member.id, member.lease, self.sender, faults.shortened(why))
+    def _complaint(self, view: NodeRing, member: Member, *, is_proven: bool) -> Complaint:
+        return Complaint(
+            node=member.id,
+            lease=member.lease if is_proven else 0,
+            by=self.sender,
+            why=faults.shortened(self.owners[member.id].error or NO_ANSWER),
+            word_slot=self._word_slot(view, member, is_proven=is_proven),
+            lone_lease=0 if is_proven else member.lease,
+        )
 
 
 def _counted_ms(passed_ms: int) -> int:

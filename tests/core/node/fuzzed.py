@@ -41,7 +41,7 @@ def take_request(text):
     me = _LOG.me("a")
     me.end(_VIEW, me.begin(_VIEW, text, me.lease), me.label)
     for complaint in me.complaints.values():
-        step_for(_VIEW, complaint, 1)
+        step_for(_VIEW, complaint, 1, 1)
 
 
 def answer_case(chance):

@@ -172,8 +172,11 @@ def test_an_owner_that_fails_is_called_again_after_growing_pauses():
     for _ in range(8):
         write.machine.answered(write.calls["b"].id, "no stamp", write.now_ms)
         assert not write.step()
-        pauses.append(write.last.ms)
-        assert write.step(write.last.ms) == "b"
+        failed_ms, called = write.now_ms, ""
+        while not called and write.now_ms < ENDS_MS:
+            called = write.step(write.last.ms)
+        assert called == "b"
+        pauses.append(write.now_ms - failed_ms)
     assert 15 <= pauses[0] <= 20 and pauses[:7] == sorted(pauses[:7]) and 750 <= pauses[7] <= 1000
 
 
@@ -238,7 +241,8 @@ def test_nobody_is_blamed_for_a_fault_that_may_be_the_writers_or_everyones():
     slow.step(PATIENCE_MS)
     slow.answer("ab")
     slow.wait(writing.SLOWER * PATIENCE_MS)
-    assert not alone.complaints and not paused.complaints and not slow.complaints
+    assert not any(complaint.lease for _, complaint in alone.complaints), "they are only shown"
+    assert not paused.complaints and not slow.complaints
     slow.wait(writing.TICK_MS)
     assert slow.complaints
 

@@ -125,6 +125,10 @@ def test_a_reported_node_steps_down_unless_writes_need_it(is_held):
     assert log.status("a") == "current"
     log.start("b")
     log.report("b")
+    if not is_held:  # the fault may be over by now
+        process.until(PART)
+        assert log.status("a") == "current" and log.fault("a") is None
+        log.blame("a")
     step = process.next(PART)
     assert not process.me.is_awaited(log.view, process.me.lease), "before the step is sent"
     process.do(PART, step)

@@ -12,7 +12,7 @@ from tests.node.simulation.healing import heal
 from tests.node.simulation.listener import Listener
 from tests.node.simulation.process import Process
 from tests.node.simulation.voters import CLUSTER
-from tests.node.simulation.world import NAMES, World, opened
+from tests.node.simulation.world import NAMES, STALL_MS, World, opened
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.node.labels import Label
 from trex_paxos.core.node.versions import version_after
@@ -27,7 +27,7 @@ POINTS = (
     *(f"{kind} {way}" for kind in KINDS for way in ("request", "answer")),
     *(f"{when} {kind}" for kind in KINDS for when in ("before", "after")),
     *("holding", "fitness", "transfers", "reporting", "runner", "outcome", "barrier", "renewal"),
-    *("label", "copy", "copy", "delete", "delete"),
+    *("lapsing", "label", "copy", "copy", "delete", "delete"),
 )
 """The steps of a process that may hang."""
 
@@ -258,6 +258,11 @@ def fill_disk(history: History, name: str) -> None:
     history.soon(partial(history.world.full.discard, name))
 
 
+def stall_sources(history: History, _: str) -> None:
+    """That is how the program works from now on, and no fault that ends."""
+    history.world.stall_ms = STALL_MS
+
+
 def lose_data(history: History, name: str) -> None:
     history.world.may_need_consent = True
     history.world.running[name].lose_data()
@@ -415,6 +420,7 @@ EVENTS = {
     lose_disk: 0.5,
     forget_to_mount: 0.3,
     fill_disk: 1,
+    stall_sources: 0.3,
     lose_data: 0.3,
     leave: 2,
     leave_together: 1.5,

@@ -20,13 +20,17 @@ def heal(world: World) -> None:
     for _ in range(HEALING_S_MAX):
         slot = world.view.slot
         _start_all(world)
-        world.tasks.run(1000)
+        if world.stall_ms and world.running:  # only writes can turn a stall into the next return
+            world.write_on(list(world.running.values()), 1000)
+        else:
+            world.tasks.run(1000)
         calm_ms = calm_ms + 1000 if world.view.slot == slot else 0
         if calm_ms >= TTL_MS and not _why_not_whole(world):
             break
         if calm_ms > TTL_MS:
             _help(world)
     assert not (why := _why_not_whole(world)), why
+    assert calm_ms >= TTL_MS or not world.stall_ms, "the copies do not end"
     if len(world.view.nodes) >= world.view.min_current:
         sender = world.running[world.chance.choice(world.view.nodes).id]
         assert world.read_all(sender) == len(KEYS), "a read has failed"

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from tests.node.simulation.disks import KEYS, Disk, Row
 from tests.node.simulation.gateway import own_version
 from tests.node.simulation.network import Answer, Request
+from tests.node.simulation.tasks import sleep
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.actions import SourceCopy
@@ -29,6 +30,7 @@ class Program:
         self._name = process.name
         self._copies = 0
         self._is_deleting = False
+        self._stalls_until_ms = 0
 
     @property
     def disk(self) -> Disk:
@@ -88,6 +90,7 @@ class Program:
 
     async def _use(self, disk: Disk, request: Request) -> dict[str, Row]:
         await self._tasks.lag(f"before {request.kind}", self._name)
+        await self._take_turn(request)
         rows = {}
         if request.kind == "write":
             self.check_space()
@@ -99,6 +102,14 @@ class Program:
             rows = {request.key: disk.rows[request.key]}
         await self._tasks.lag(f"after {request.kind}", self._name)
         return rows
+
+    async def _take_turn(self, request: Request) -> None:
+        """A source holds its database while it scans it for a copy."""
+        if request.kind == "copy" and self._world.stall_ms:
+            self._tasks.note("stalled", self._name)
+            self._stalls_until_ms = self._tasks.now_ms + self._world.stall_ms
+        if self._stalls_until_ms > self._tasks.now_ms:
+            await sleep(self._stalls_until_ms - self._tasks.now_ms)
 
     # --- what TRex calls --------------------------------------------------------------------
 

@@ -22,7 +22,8 @@ from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.node.fitness import STUCK_MS_MIN
 
-IN_TIME_MS = REPORT_AFTER_MS + BRIEFLY_MS
+IN_TIME_MS = 2 * (REPORT_AFTER_MS + BRIEFLY_MS)
+"""The first complaint of a gateway is only its word."""
 
 
 def reported(world):
@@ -58,7 +59,7 @@ def test_writes_that_each_give_up_early_report_a_node_together():
     with store() as world:
         gateway = world.gateway()
         world.full.add("c")
-        results = [world.write_all(gateway, REPORT_AFTER_MS // 3) for _ in range(5)]
+        results = [world.write_all(gateway, REPORT_AFTER_MS // 3) for _ in range(9)]
         assert results[0] == 0 and results[-1] == len(KEYS)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -31,6 +31,8 @@ from trex_paxos.voters.driver.errors import Rejected
 
 NAMES = "abcdef"
 REPORT_AFTER_MS = 800
+STALL_MS = 2 * REPORT_AFTER_MS
+"""Long enough for a report."""
 STORY_LINES = 120
 
 
@@ -54,6 +56,8 @@ class World:
         """The disk that the machine of each node has."""
         self.full: set[str] = set()
         """The nodes that cannot write to their disks."""
+        self.stall_ms = 0
+        """For how long a source answers nothing else when it is asked for a copy."""
         self.refused: dict[str, Disk] = {}
         """The last disk with which each node was refused."""
         self.may_need_consent = False
@@ -132,6 +136,13 @@ class World:
 
     def write_all(self, sender: Gateway, deadline_ms: int = DEADLINE_MS) -> int:
         return self.end(self.begin(sender, (sender.write(key, deadline_ms) for key in KEYS)))
+
+    def write_on(self, senders: Sequence[Gateway], for_ms: int) -> None:
+        """Begin a write each 100 ms, without waiting for any."""
+        for _ in range(for_ms // 100):
+            sender = self.chance.choice(senders)
+            self.tasks.start(sender.write(self.chance.choice(KEYS), 2 * STALL_MS), sender)
+            self.tasks.run(100)
 
     def read_all(self, sender: Gateway, deadline_ms: int = DEADLINE_MS) -> int:
         return self.end(self.begin(sender, (sender.read(key, deadline_ms) for key in KEYS)))

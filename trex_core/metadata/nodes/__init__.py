@@ -22,7 +22,8 @@ Feature level 8 adds these, for programs that carry stamps:
     that the sender's view lacks.
 12. A copy tells its source the stamp of its epoch, before the source reads.
 13. A write first asks all live owners for their versions, by rule 11, and takes a greater one.
-14. An owner that fails a write which *m* others answer is reported, and taken out of the writes.
+14. An owner that fails a write which *m* others answer is reported, and taken out of the writes
+    if that fault still lasts. Any other complaint is only shown.
 15. Data that the ring does not know is never served, copied or deleted.
 
 ``transitions`` is the state machine's part. Every other module decides from a ``view``.

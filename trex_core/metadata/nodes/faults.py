@@ -16,6 +16,7 @@ from trex_paxos.core.errors import quoted
 from trex_paxos.core.metadata.commands import (
     Compare,
     ConfigCompare,
+    ConfigEntry,
     ConfigPut,
     Member,
     MemberCompare,
@@ -45,7 +46,10 @@ NEEDED_PAUSE_MS: Final = 2000
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     """The report of ``by`` that a node on ``lease`` does not work, at ``time_ms`` by the reporter's
     clock. ``times`` counts the leases in a row on which it was reported. If it ``is_held``, an
-    operator keeps the node out. ``slot`` has last written the report."""
+    operator keeps the node out. ``slot`` has last written the report.
+
+    If it ``is_word``, it is only one writer's word (see ``words``). Then ``credit`` counts the
+    complaints of gateways that the node still outlasts, because it has stored a write."""
 
     by: str
     why: str
@@ -54,6 +58,8 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     time_ms: int = 0
     is_held: bool = False
     slot: int = 0
+    is_word: bool = False
+    credit: int = 0
 
 
 def fault_key(name: str) -> str:
@@ -64,8 +70,11 @@ def fault_key(name: str) -> str:
 def fault_of(view: NodeRing, name: str) -> Fault | None:
     """The report on the node ``name``, if there is one."""
     entry = view.config.get(fault_key(name))
-    if entry is None:
-        return None
+    return None if entry is None else fault_in(entry)
+
+
+def fault_in(entry: ConfigEntry) -> Fault:
+    """The report that ``entry`` holds."""
     try:
         fault = msgspec.json.decode(entry.raw, type=Fault)
     except (ValueError, RecursionError):  # any writer can put any text there
@@ -78,6 +87,8 @@ def in_words(name: str, fault: Fault) -> str:
     if fault.is_held:
         let_in = f"trex ring let-in {quoted(name)}"
         return f"An operator holds {name} out: {fault.why}. `{let_in}` ends that"
+    if fault.is_word:
+        return f"It is only one writer's word that {fault.by} cannot write to {name}: {fault.why}"
     if fault.by == name:
         return f"{name} has reported itself: {fault.why}"
     return f"{fault.by} has reported {name}: {fault.why}"
@@ -117,6 +128,11 @@ def can_be_spared(view: NodeRing, member: Member) -> bool:
     return status_of(member) != "current" or not is_needed(view, member.id)
 
 
+def has_copies(view: NodeRing) -> bool:
+    """True if some node of the ring may be copying, so that its sources may stall."""
+    return bool(view.returning) or view.started is not None
+
+
 def pause_ms(view: NodeRing, name: str, fault: Fault) -> int:
     """How long the node ``name`` stays down after ``fault``."""
     pause = PAUSES_MS[min(max(fault.times, 1), len(PAUSES_MS)) - 1]
@@ -137,10 +153,11 @@ def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) ->
 
 def unchanged(view: NodeRing, name: str) -> ConfigCompare:
     """The comparison that the report on the node ``name`` is as in ``view``."""
-    return _entry_unchanged(view, fault_key(name))
+    return entry_unchanged(view, fault_key(name))
 
 
-def _entry_unchanged(view: NodeRing, key: str) -> ConfigCompare:
+def entry_unchanged(view: NodeRing, key: str) -> ConfigCompare:
+    """The comparison that ``key`` is as in ``view``."""
     entry = view.config.get(key)
     return ConfigCompare(key, slot=0 if entry is None else entry.slot)
 
@@ -169,7 +186,7 @@ def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> T
         NodesCompare((member.id, *sorted(others)), view.slot),
     )
     if is_current:  # after a plan or with a greater m, they may not be enough
-        compare += (_entry_unchanged(view, key_of(view.name, "min_current")),)
+        compare += (entry_unchanged(view, key_of(view.name, "min_current")),)
         compare += settings_unchanged(view.name, view.slot)
         compare += tuple(places_unchanged(view.own_members, view.specs, view.name))
     then: tuple[Operation, ...] = () if report is None else reporting(view, member, report).then

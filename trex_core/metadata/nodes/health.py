@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.nodes import faults, notes
+from trex_paxos.core.metadata.nodes import faults, notes, words
 from trex_paxos.core.metadata.nodes.copying import Obstacle, no_source
 from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, status_of
 from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting, why_not_removed
@@ -174,7 +174,9 @@ def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str]
         return ""
     why = f"Some keys would lack the {view.min_current} current owners that a write needs"
     if awaited := awaited.difference(names):
-        return f"{why}. Wait for {named(sorted(awaited))}"
+        reports = ((name, report_of(view, name)) for name in sorted(awaited))
+        said = [faults.in_words(name, each) for name, each in reports if each and each.is_word]
+        return ". ".join((why, f"Wait for {named(sorted(awaited))}", *said[:1]))
     return f"{why}. Stop fewer nodes at once, or start more"
 
 
@@ -203,11 +205,11 @@ def _wait_of(view: NodeRing, plan: Plan) -> PlanWait:
 
 
 def _fetching_words(view: NodeRing, names: Collection[str]) -> str:
-    words = f"Waiting for {named(names)} to copy"
+    text = f"Waiting for {named(names)} to copy"
     for name in names:
         if name in view.members and (note := notes.wait_of(view, view.members[name])):
-            return f"{words}. {name}: {note.why}"
-    return words
+            return f"{text}. {name}: {note.why}"
+    return text
 
 
 def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str]) -> PlanWait:
@@ -281,12 +283,15 @@ def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
 
 def report_of(view: NodeRing, name: str) -> faults.Fault | None:
     """The report on the node ``name``, if an operator should know of it. A node that has become
-    current again since is only on probation, which is healthy."""
+    current again since is only on probation, which is healthy. Without a report, this returns one
+    writer's word against the node."""
     fault, member = faults.fault_of(view, name), view.members.get(name)
+    is_current = member is not None and member.state == "up"
+    if fault is None or (
+        is_current and fault.lease != view.members[name].lease and not fault.is_held
+    ):
+        fault = words.word_of(view, name)
     if fault is None:
-        return None
-    is_back = member is not None and member.state == "up" and fault.lease != member.lease
-    if is_back and not fault.is_held:
         return None
     # Any writer can put any text there.
     by, why = faults.shortened(fault.by), faults.shortened(fault.why)
@@ -330,6 +335,8 @@ def report_words(view: NodeRing, wait: NodeWait) -> str:
         now = "was taken out while it was joining"
     elif wait.status != "current":
         now = f"is {wait.status}"
+    elif report.is_word:
+        now = "stays current, and stores other writes" if report.credit else "stays current"
     elif faults.is_needed(view, name):
         now = "stays current, because writes need it"
     else:
@@ -343,9 +350,19 @@ def failing(view: NodeRing) -> list[str]:
     """The nodes that :func:`holds_up_writes` is true of. This needs no layout."""
     current = (each for each in view.nodes if status_of(each) == "current")
     reports = ((each.id, report_of(view, each.id)) for each in current)
-    return [name for name, report in reports if report is not None and not report.is_held]
+    return [name for name, report in reports if _is_failure(report)]
 
 
 def holds_up_writes(wait: NodeWait) -> bool:
     """Whether writes still wait for the node of ``wait``, although it does not work."""
-    return wait.status == "current" and wait.report is not None and not wait.report.is_held
+    return wait.status == "current" and _is_failure(wait.report)
+
+
+def _is_failure(report: faults.Fault | None) -> bool:
+    return report is not None and not report.is_held and not report.credit
+
+
+def disputed(view: NodeRing) -> list[str]:
+    """The current nodes that store writes, although some writer says that they fail."""
+    current = (each.id for each in view.nodes if status_of(each) == "current")
+    return [name for name in current if (report := report_of(view, name)) and report.credit]

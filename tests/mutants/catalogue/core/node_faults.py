@@ -27,8 +27,8 @@ MUTANTS = (
         "faults-too-few-witnesses",
         "a writer reports only if m other current owners have answered",
         WRITING,
-        "len(witnesses) < view.min_current or",
-        "not witnesses or",
+        "is_proven = len(witnesses) >= view.min_current",
+        "is_proven = bool(witnesses)",
         REPORTS + "a_writer_that_is_cut_off_reports_nobody",
     ),
     one(
@@ -66,10 +66,10 @@ MUTANTS = (
     # --- who is taken out
     one(
         "faults-needed-steps-down",
-        "a reported node stays if it is needed",
+        "a node that is held out stays if it is needed",
         FITNESS,
-        " and faults.can_be_spared(view, row):\n            return self._step_down(\n",
-        ":\n            return self._step_down(\n",
+        " if faults.can_be_spared(view, row) else Wait()",
+        "",
         REPORTS + "two_owners_that_are_held_out_at_once_do_not_both_go",
     ),
     one(
@@ -108,8 +108,8 @@ MUTANTS = (
         "faults-taken-out-unseen",
         "writes wait for a node that may be reading by its lease",
         REPORTING,
-        "not faults.may_rely_on_lease(view, member) and faults",
-        "faults",
+        " or faults.may_rely_on_lease(view, member)",
+        "",
         REPORTS + "writes_wait_for_a_reported_node_until_it_has_seen_that_or_its_lease_has_ended",
     ),
     one(

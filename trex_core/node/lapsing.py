@@ -1,0 +1,54 @@
+"""How one writer's word ends: the node stores writes, or no writer repeats the word (rule 14)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import field
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.nodes import words
+from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Action, Send, Wait
+from trex_paxos.core.node.part import Part
+from trex_paxos.core.node.process import NodeProcess
+
+LOOK_MS: Final = 200
+"""The interval at which an accused node looks whether it has stored a write."""
+QUIET_TIMES: Final = 3
+"""A word against a node that stores writes ends after this many times ``report_after_ms``."""
+UNANSWERED_TIMES: Final = 30
+"""Any other word ends after this many times ``report_after_ms``."""
+
+
+class Lapsing(Part):
+    """Answers and deletes words. A node of 0.4.0 does neither, so each node also deletes the words
+    that it has passed on."""
+
+    watched: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """For each node with a word: the slot of that word, and the time of the first look at it."""
+
+    def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
+        row = me.row_in(view)
+        names = [name for name in sorted({me.name, *me.accused}) if words.slot_of(view, name)]
+        if row is None or not names:
+            return Wait()
+        own = words.word_of(view, me.name)
+        if own is not None and own.credit < words.CREDIT and me.stored >= own.slot:
+            return Send(words.showing(view, row, replace(own, credit=words.CREDIT), me.lease))
+        for name in names:
+            if self._has_lapsed(view, name, now_ms):
+                return Send(words.forgetting(view, name))
+        return Wait(LOOK_MS)
+
+    def _has_lapsed(self, view: NodeRing, name: str, now_ms: int) -> bool:
+        word = words.word_of(view, name)
+        if word is None:  # the word is about an earlier lease
+            return True
+        slot, since_ms = self.watched.get(name, (0, 0))
+        if slot != word.slot or now_ms < since_ms:
+            since_ms = now_ms
+        self.watched[name] = word.slot, since_ms
+        times = QUIET_TIMES if word.credit == words.CREDIT else UNANSWERED_TIMES
+        return now_ms - since_ms >= times * report_after_ms_of(view.config, view.name)
