@@ -74,7 +74,7 @@ class Fitness(Part):
     ) -> Action:
         """Step down only for a fault that still lasts. Each step down causes copies, and a copy may
         stall its source, which must not step down in turn."""
-        if fault.by == me.name:  # its view was stuck, and follows again
+        if fault.why == STUCK:  # its view was stuck, and follows again
             return Send(_deleting(view, row))
         if me.stored >= fault.slot:
             return _lapse(view, row, replace(fault, credit=words.CREDIT))

@@ -49,11 +49,16 @@ def _report(view: NodeRing, member: Member, complaint: Complaint, now_ms: int) -
     report = faults.report_on(view, member, complaint.by, complaint.why, now_ms)
     why = faults.in_words(member.id, report)
     # Only the node itself knows whether it stalls because it gives a copy.
-    may_be_source = view.is_current(member.id) and faults.has_copies(view)
-    decides_itself = may_be_source or faults.may_rely_on_lease(view, member)
+    decides_itself = _may_be_source(view, member) or faults.may_rely_on_lease(view, member)
     if not decides_itself and faults.can_be_spared(view, member):
         return Send(faults.taking_out(view, member, report), "node.peer.taken_out", why)
     known = faults.fault_of(view, member.id)
     if known is not None and (known.is_held or known.lease == member.lease):
         return None
     return Send(faults.reporting(view, member, report), "node.peer.reported", why)
+
+
+def _may_be_source(view: NodeRing, member: Member) -> bool:
+    """A returning node may be a source too, if it was among the last to be current (rule 5)."""
+    ranges = view.layout.ranges_of(member.id) if faults.has_copies(view) else ()
+    return any(member in view.sources(each.replicas) for each in ranges)

@@ -9,7 +9,7 @@ from tests.core.node.test_requests import PATIENCE_MS, Request, versioned
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import health, words
 from trex_paxos.core.node.actions import Wait
-from trex_paxos.core.node.fitness import STALL_TIMES
+from trex_paxos.core.node.fitness import STALL_TIMES, STUCK
 from trex_paxos.core.node.lapsing import QUIET_TIMES, UNANSWERED_TIMES
 from trex_paxos.core.node.stamps import Complaint, StampedRequest, request_text
 from trex_paxos.core.node.writing import Write
@@ -125,16 +125,16 @@ def test_a_gateway_gives_a_node_on_probation_the_whole_time_if_it_stores_writes(
     assert bool(write.complaints) != stores
 
 
-@pytest.mark.parametrize("by", ["x", "a"])
-def test_a_report_lapses_if_the_node_stores_a_write_or_has_made_it_itself(by):
+@pytest.mark.parametrize("why", ["slow", STUCK])
+def test_a_report_lapses_if_the_node_stores_a_write_or_is_no_longer_stuck(why):
     log = StampLog()
     process = Process.live(log, "a")
-    log.blame("a", by=by)
-    if by == "x":
+    log.blame("a", by="a", why=why)
+    if why != STUCK:
         answer(process, "write")
     process.until("fitness")
     assert log.status("a") == "current" and log.fault("a") is None
-    assert health.disputed(log.view) == (["a"] if by == "x" else [])
+    assert health.disputed(log.view) == ([] if why == STUCK else ["a"])
 
 
 @pytest.mark.parametrize("ends", [False, True])

@@ -45,6 +45,24 @@ def test_a_source_that_stalls_does_not_go_down_in_turn(min_current, on_probation
         assert not health.node_waits(world.view, ())
 
 
+def test_nodes_that_return_together_may_stall_each_other():
+    with store(2, 1, 3) as world:
+        stop(world, "b")
+        stop(world, "c")
+        world.stall_ms = STALL_MS
+        for name in "bc":
+            world.start(name)
+        world.write_on([world.running["a"]], LONG_MS)
+        assert {status(world, name) for name in "abc"} == {"current"}
+        assert not any(faults.fault_of(world.view, name) for name in "abc")
+
+
+def test_a_node_steps_down_if_its_own_writes_find_its_disk_full():
+    with store() as world:
+        world.full.add("c")
+        assert world.write_all(world.running["c"], 2 * REPORT_AFTER_MS) == len(KEYS)
+
+
 def test_a_source_that_hangs_in_its_copy_steps_down_in_the_end():
     with store(3, 1) as world:
         stop(world, "c")
