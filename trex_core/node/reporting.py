@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import faults, words
+from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.actions import Action, Send, Wait
 from trex_paxos.core.node.part import Part
@@ -59,6 +60,9 @@ def _report(view: NodeRing, member: Member, complaint: Complaint, now_ms: int) -
 
 
 def _may_be_source(view: NodeRing, member: Member) -> bool:
-    """A returning node may be a source too, if it was among the last to be current (rule 5)."""
-    ranges = view.layout.ranges_of(member.id) if faults.has_copies(view) else ()
+    """A returning node may be a source too, if it was among the last to be current (rule 5). A
+    node over HTTP does not count, since it does not remember the copies that it gives."""
+    if not faults.has_copies(view) or not state_of_node(member).listens:
+        return False
+    ranges = view.layout.ranges_of(member.id)
     return any(member in view.sources(each.replicas) for each in ranges)
