@@ -132,6 +132,7 @@ class Holding(Part):
             self._change_phase(Event.WAIT_BEGAN)
         elif self.phase is Phase.WAITING and not isinstance(action, Wait):
             self._change_phase(Event.WAIT_ENDED)
+            self.label = None  # if reading the label fails, the old one must not count
         return action
 
     def _begin_attempt(self, me: NodeProcess, event: Event) -> None:

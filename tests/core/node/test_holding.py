@@ -99,6 +99,30 @@ def test_a_process_waits_for_its_predecessor_and_then_looks_at_the_label_again()
     assert not log.row("a").node.has_data
 
 
+def test_a_label_that_cannot_be_read_after_a_wait_is_read_again():
+    log = StampLog()
+    process = Process.new(log, "a", log.label("a"))
+    process.until(PART)
+    process.label = ""
+    log.expire("a")
+    process.done(PART, process.until(PART, LoadLabel), Failed("the disk is being mounted"))
+    process.sit_out(PART)
+    process.until(PART)
+    assert not log.row("a").node.has_data
+
+
+def test_a_wait_after_the_grant_is_followed_by_a_look_at_the_label():
+    log = StampLog()
+    log.expire("a")
+    process = Process.new(log, "a", log.label("a"))
+    process.do(PART, process.until(PART, Grant))
+    process.me.is_deleting = True
+    process.until(PART)
+    process.label, process.me.is_deleting = "", False
+    process.until(PART)
+    assert not log.row("a").node.has_data
+
+
 def test_a_refusal_is_repeated_until_the_right_disk_is_there():
     log = StampLog()
     log.expire("a")

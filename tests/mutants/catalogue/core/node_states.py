@@ -206,7 +206,7 @@ MUTANTS = (
         HOLDING,
         "if me.carries_stamps and self.phase is Phase.WAITING:",
         "if False:",
-        LOOKS_AGAIN,
+        OF_THE_PART + "a_wait_after_the_grant_is_followed_by_a_look_at_the_label",
     ),
     one(
         "holding-may-label-not-held",
