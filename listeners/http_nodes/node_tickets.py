@@ -43,6 +43,12 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
     """``Lapsing.watched``."""
     asked: int = 0
     """``Showing.asked``. A program that sends it back has shown that it runs."""
+    is_asking: bool = False
+    """True if :attr:`progress` has a question to a peer, in place of copies."""
+    questions: int = 0
+    """How many such questions the program was given."""
+    peer_stamp: int = 0
+    """The newest stamp in the answers to those questions."""
 
 
 def ticket_of(name: str, report: WorkReport) -> WorkTicket:

@@ -19,6 +19,7 @@ from starlette.responses import Response
 from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.calls import Barrier, Call, CallAction, Sleep, Succeeded, TimedOut
+from trex_paxos.core.node.read_pace import ReadPace
 from trex_paxos.core.node.reading import Read
 from trex_paxos.core.node.versions import is_version
 from trex_paxos.core.node.writing import TICK_MS, Lags, Write
@@ -105,6 +106,7 @@ class RingSteps:
     def __init__(self) -> None:
         self._lags: defaultdict[str, Lags] = defaultdict(dict)
         """By the caller's name, so that no caller can have the writes of another report a node."""
+        self._paces: defaultdict[str, ReadPace] = defaultdict(ReadPace)
 
     def operation(self) -> Operation:
         """Its description."""
@@ -130,11 +132,12 @@ class RingSteps:
         for each in report.answers:
             _take(machine, each)
         lags = self._lags[caller.name if caller else ""]
-        *actions, last = _step(machine, seen, lags)
+        pace = self._paces[caller.name if caller else ""]
+        *actions, last = _step(machine, seen, lags, pace)
         if barrier := next((each for each in actions if isinstance(each, Barrier)), None):
             await _ask_voters(watch, machine, barrier)
             seen = view()
-            *more, last = _step(machine, seen, lags)
+            *more, last = _step(machine, seen, lags, pace)
             actions += more
             if any(isinstance(each, Barrier) for each in more):
                 machine.failed(machine.voters.id, "the voters have not answered", _now_ms())
@@ -187,10 +190,10 @@ def _take(machine: Write | Read, result: CallResult) -> None:
     machine.answered(result.call, result.stamp, _now_ms(), version)
 
 
-def _step(machine: Write | Read, view: NodeRing, lags: Lags) -> list[CallAction]:
+def _step(machine: Write | Read, view: NodeRing, lags: Lags, pace: ReadPace) -> list[CallAction]:
     try:
         if isinstance(machine, Read):
-            return machine.step(view, _now_ms())
+            return machine.step(view, _now_ms(), pace)
         return machine.step(view, _now_ms(), lags)
     except OverflowError as error:
         raise bad_ticket() from error

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 import anyio
 
 from trex_paxos.core.metadata.commands import LeaseRevoke
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, concerns_nodes, named
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.core.node import actions
+from trex_paxos.core.node.asking import Asking
 from trex_paxos.core.node.fitness import Fitness
 from trex_paxos.core.node.lapsing import Lapsing
 from trex_paxos.core.node.part import Part
@@ -29,6 +30,7 @@ from trex_paxos.core.node.transfers import Transfers
 from trex_paxos.listeners.http_nodes.caller import NodeCaller, now_ms
 from trex_paxos.listeners.http_nodes.node_tickets import WorkTicket, check_sources
 from trex_paxos.listeners.http_nodes.tickets import ticket_text
+from trex_paxos.listeners.http_nodes.without_voters import ask_peer, take_copies
 from trex_paxos.listeners.writes.parameters import CopyWanted, WorkAnswer, WorkReport
 from trex_paxos.listeners.writes.sender import no_lease
 from trex_paxos.runtime.http.errors import RefusedError
@@ -67,13 +69,14 @@ class WorkRequest:
         """Take the last copies. Then take turns until the program has work or a new status, or the
         wait is over."""
         node, ticket = self._node, self._ticket
-        await node.ask_voters()
+        try:
+            await node.ask_voters()
+        except RefusedError as error:
+            return await self._without_voters(copied, error)
         view = await self._view()
         check_sources(ticket, view)
         me = self._process(view)
-        if offered := ticket.progress.offered:
-            await node.aside(ticket.transfers.done, me, actions.Copy(offered), copied, now_ms())
-            ticket.progress.offered = ()
+        await node.aside(take_copies, ticket, me, copied)
         while True:
             since_slot, waits = node.listener.applied, []
             for part in self._parts:
@@ -87,10 +90,29 @@ class WorkRequest:
                 raise RefusedError(503, "unavailable", why)
             if not me.fault and (has_news or is_over):
                 await self._show_failure(view)
+                ticket.status = status_of(view.members[me.name])
                 answer: WorkAnswer = await node.aside(self._answer, view)
                 return answer
             if all(waits):
                 await self._sleep(since_slot, [each.ms for each in waits if each and each.ms])
+
+    async def _without_voters(self, copied: actions.Copied, error: RefusedError) -> WorkAnswer:
+        """Tell the program whether its node is still current. Else raise ``error``."""
+        node, ticket = self._node, self._ticket
+        if error.reason != "behind" or ticket.status not in ("current", "down"):
+            raise error
+        view = node.view()
+        if node.is_held(view, ticket.lease):
+            check_sources(ticket, view)
+            me = self._process(view)
+            await node.aside(take_copies, ticket, me, copied)
+            if not await node.aside(ask_peer, ticket, me, view):
+                raise error
+        else:  # the stream has brought the end of its lease
+            ticket.status, ticket.progress.offered = "down", ()
+        self._waits_for[Asking] = f"The listener does not reach the voters: {error}"
+        answer: WorkAnswer = await node.aside(self._answer, view)
+        return answer
 
     def _process(self, view: NodeRing) -> NodeProcess:
         report = self._report
@@ -111,12 +133,11 @@ class WorkRequest:
 
     def _answer(self, view: NodeRing) -> WorkAnswer:
         ticket = self._ticket
-        ticket.status = status = status_of(view.members[ticket.name])
         ticket.watched, ticket.informed = self._fitness.watched, self._runner.informed
         ticket.waits_for = self._waits_for[Transfers]
         return WorkAnswer(
             as_of=view.slot,
-            status=status,
+            status=cast("NodeStatus", ticket.status),
             copies=tuple(_wanted(view, each) for each in ticket.progress.offered),
             delete=_as_text(self._delete),
             waits_for=self._why(),

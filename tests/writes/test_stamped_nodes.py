@@ -114,6 +114,40 @@ async def test_the_store_serves_while_the_voters_are_away(store, cluster, secure
     assert (after["lease"], after["node"]) == (before["lease"], before["node"])
 
 
+async def test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer(store, monkeypatch):
+    a, b, c = await store.serve(*"abc")
+    for node in a, b, c:
+        store.pause(node)
+    await a.turn()
+    with monkeypatch.context() as patch:
+        without_voters(patch, store.web)
+        turns = [await a.turn() for _ in range(3)]
+        assert {each["status"] for each in turns} == {"current"}, "all voters may be away"
+        assert {each["copies"][0]["id"] for each in turns} == {b.name, c.name}
+        b.heard = c.heard = store.web.listener.applied + 1
+        await a.turn()
+        for _ in range(2):
+            work = await a.turn()
+            assert work["status"] == "down" and not work["copies"] and "voters" in work["waits_for"]
+    assert (await a.turn())["status"] == "current"
+
+
+async def test_a_listener_that_has_only_the_stream_says_that_its_node_is_down(store, monkeypatch):
+    a, _ = await store.serve("a", "b")
+    await store.stop("a")
+    await store.web.listener.barrier(SOON_S)
+    without_voters(monkeypatch, store.web)
+    assert (await a.turn())["status"] == "down"
+
+
+@pytest.mark.parametrize("silent", "abc")
+async def test_a_read_does_not_wait_for_an_owner_that_hangs(store, silent):
+    await store.serve(*"abc")
+    await store.put("k", "value")
+    store.hung.add(store.stores.id(silent))
+    assert await store.get("k", wait="30s") == "value"
+
+
 async def test_one_ring_has_nodes_in_python_and_over_http(store):
     python = await store.serve_in_python("a")
     b, _ = await store.serve("b", "c")

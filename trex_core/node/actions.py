@@ -85,6 +85,13 @@ class Copied(msgspec.Struct, frozen=True):
     errors: dict[str, str]
 
 
+class AskPeer(msgspec.Struct, frozen=True):
+    """Have the program make the copy ``question``. Outcome, only after the call's real end: the
+    stamp of the answer."""
+
+    question: SourceCopy
+
+
 class Delete(msgspec.Struct, frozen=True):
     """Have the program delete ``ranges``. Outcome, only after its real end: None."""
 
@@ -122,6 +129,7 @@ Action: TypeAlias = (
     | AskVoters
     | ReadRing
     | AskApplied
+    | AskPeer
     | Copy
     | Delete
     | LoadLabel

@@ -8,6 +8,7 @@ from trex_paxos.core.metadata.commands import NodeHold
 from trex_paxos.core.metadata.nodes import copying, faults, notes, words
 from trex_paxos.core.metadata.nodes.view import NodeRing, holder_key
 from trex_paxos.core.metadata.plans import fetched_key
+from trex_paxos.core.node.asking import Asking
 from trex_paxos.core.node.fitness import Fitness
 from trex_paxos.core.node.holding import Holding
 from trex_paxos.core.node.lapsing import Lapsing
@@ -35,12 +36,13 @@ class NodeMachine:
         self.lapsing: Final = Lapsing()
         self.runner: Final = Runner()
         self.showing: Final = Showing(self.transfers, hold.zone)
+        self.asking: Final = Asking(ttl_ms)
 
     @property
     def parts(self) -> tuple[Part, ...]:
         """All parts."""
         of_faults = self.fitness, self.reporting, self.lapsing
-        return self.holding, *of_faults, self.transfers, self.runner, self.showing
+        return self.holding, *of_faults, self.transfers, self.runner, self.showing, self.asking
 
     def is_woken(self, before: NodeRing, view: NodeRing) -> bool:
         """Whether a part that waits must look at ``view``, which follows ``before``. In a large

@@ -8,7 +8,7 @@ this node, so nothing that matters had happened which the view does not show.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -16,7 +16,9 @@ from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.faults import is_on_probation
 from trex_paxos.core.metadata.nodes.layout import RingLayout
+from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.node.freshness import Freshness
 from trex_paxos.core.node.stamps import (
     Complaint,
     StampedAnswer,
@@ -95,6 +97,7 @@ class NodeProcess(msgspec.Struct):
     """The ring's layout, and the slot at which it first saw that."""
     tidied: RingLayout | None = None
     """The layout for which it has nothing more to delete."""
+    freshness: Freshness = msgspec.field(default_factory=Freshness)
 
     @property
     def is_working(self) -> bool:
@@ -112,6 +115,14 @@ class NodeProcess(msgspec.Struct):
             return False
         row = self.row_in(view)
         return row is not None and row.lease == sure_lease
+
+    def status_in(self, view: NodeRing, sure_lease: int) -> NodeStatus | Literal["removed"]:
+        """The status that the program is told. A node whose view is stale is down (rule 16)."""
+        row = self.row_in(view)
+        serves = self.is_working if self.carries_stamps else self.is_awaited(view, sure_lease)
+        if row is not None and serves and not self.freshness.is_stale(view.slot):
+            return status_of(row)
+        return "removed" if self.is_removed else "down"
 
     # --- events -----------------------------------------------------------------------------
 
@@ -134,6 +145,7 @@ class NodeProcess(msgspec.Struct):
         Without a lease the voters may be away, and then nobody can follow."""
         is_stuck = bool(sure_lease) and not is_following
         self.stuck_ms = self.stuck_ms + passed_ms if is_stuck else 0
+        self.freshness.note_stream(passed_ms, has_stream=bool(sure_lease) and is_following)
 
     # --- requests with a stamp --------------------------------------------------------------
 
@@ -146,6 +158,7 @@ class NodeProcess(msgspec.Struct):
             raise RefusalError(str(error)) from error
         self._check_meant(request)
         self.heard = max(self.heard, request.stamp)
+        self.freshness.hear(request.stamp, view.slot)
         if request.complaint is not None:
             self.complaints[request.complaint.node] = request.complaint
             self.accused.add(request.complaint.node)

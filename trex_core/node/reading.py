@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.metadata.nodes.settings import report_after_ms_of
 from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.node.calls import CallAction, Calls, Succeeded
+from trex_paxos.core.node.read_pace import ReadPace
 
 
 class Read(Calls):
@@ -20,14 +20,14 @@ class Read(Calls):
     began_ms: int | None = None
     asks_all: bool = False
 
-    def step(self, view: NodeRing, now_ms: int) -> list[CallAction]:
-        """The next actions."""
-        for attempt in self.owners.values():
+    def step(self, view: NodeRing, now_ms: int, pace: ReadPace) -> list[CallAction]:
+        """The next actions. All reads of a process share one ``pace``."""
+        for owner, attempt in self.owners.items():
             if attempt.is_answered and attempt.is_sure and not self.confirms:  # rule 3
-                return [Succeeded((), attempt.id)]
+                return [self._result(owner, pace)]
         if self.began_ms is None:
             self.began_ms = now_ms
-        readers = self._in_order(view)
+        readers = self._in_order(view, now_ms, pace)
         others = [each for each in view.writers(self.key) if each not in readers]
         members = [*readers, *filter(view.carries_stamps, others if self.carries_stamps else ())]
         # An answer counts as a value only from an owner that is current from before it until now.
@@ -38,45 +38,57 @@ class Read(Calls):
         actions = self._align(marks)
         if not readers:
             return self._waiting(view, actions, "", now_ms, self.ends_ms)
-        if not self.carries_stamps:
-            actions += self._ask_in_turn(view, readers, now_ms)
-            return self._waiting(view, actions, "", now_ms, self.ends_ms)
-        return self._with_stamps(view, readers, members, actions, now_ms)
+        patience_ms = pace.patience_ms(self.ends_ms - self.began_ms, len(readers))
+        pace.note_silences(self.owners, patience_ms, now_ms)
+        has_outcome = any(each.is_answered or each.failures for each in self.owners.values())
+        self.asks_all |= self.carries_stamps and (self.confirms or has_outcome)
+        if not self.asks_all:
+            actions += self._ask_in_turn(view, readers, now_ms, patience_ms)
+            return self._waiting(view, actions, "", now_ms, self._next_turn_ms(patience_ms))
+        late_ms = self.began_ms + patience_ms
+        return self._ask_all(view, readers, members, actions, now_ms, late_ms, pace)
 
-    def _in_order(self, view: NodeRing) -> list[Member]:
-        """The current owners: the sender first, and those that were reported last."""
-        return sorted(
-            view.readers(self.key),
-            key=lambda each: (faults.fault_key(each.id) in view.config, each.id != self.sender),
-        )
+    def _result(self, owner: str, pace: ReadPace) -> Succeeded:
+        pace.note_result(owner, self.owners[owner].took_ms)
+        return Succeeded((), self.owners[owner].id)
+
+    def _in_order(self, view: NodeRing, now_ms: int, pace: ReadPace) -> list[Member]:
+        """The current owners: the sender first, and those that were reported or silent last."""
+
+        def rank(owner: Member) -> tuple[bool, bool, bool]:
+            is_reported = faults.fault_key(owner.id) in view.config
+            return pace.was_silent(owner.id, now_ms), is_reported, owner.id != self.sender
+
+        return sorted(view.readers(self.key), key=rank)
+
+    def _next_turn_ms(self, patience_ms: int) -> int:
+        """When all running calls will have lasted ``patience_ms``; 0 if no call runs."""
+        running = [each for each in self.owners.values() if each.is_running]
+        return max((each.called_ms + patience_ms for each in running), default=0)
 
     def _ask_in_turn(
-        self, view: NodeRing, readers: Sequence[Member], now_ms: int
+        self, view: NodeRing, readers: Sequence[Member], now_ms: int, patience_ms: int
     ) -> list[CallAction]:
-        if any(each.is_running for each in self.owners.values()):
-            return []
+        """Rule 17. Earlier calls run on, and the first answer counts."""
         due = [each for each in readers if self._is_due(self.owners[each.id], now_ms)]
-        if not due:
+        if not due or now_ms < self._next_turn_ms(patience_ms):
             return []
         member = min(due, key=lambda each: self.owners[each.id].failures)
         return [self._call(view, member, "read", now_ms)]
 
-    def _with_stamps(
+    def _ask_all(
         self,
         view: NodeRing,
         readers: Sequence[Member],
         members: Sequence[Member],
         actions: list[CallAction],
         now_ms: int,
+        late_ms: int,
+        pace: ReadPace,
     ) -> list[CallAction]:
-        assert self.began_ms is not None
-        late_ms = self.began_ms + report_after_ms_of(view.config, view.name)
-        attempts = self.owners.values()
-        is_held_up = now_ms >= late_ms or any(each.failures for each in attempts)
-        if self.confirms or is_held_up or any(each.is_answered for each in attempts):
-            self.asks_all = True
-        asked = members if self.asks_all else readers[:1]
-        due = [each for each in asked if self._is_due(self.owners[each.id], now_ms)]
+        """Rule 11. From ``late_ms`` on, the voters may confirm in place of a silent owner."""
+        is_held_up = now_ms >= late_ms or any(each.failures for each in self.owners.values())
+        due = [each for each in members if self._is_due(self.owners[each.id], now_ms)]
         actions += [self._call(view, each, "read", now_ms) for each in due]
         answered = [each for each in readers if self.owners[each.id].is_answered]
         if not answered:
@@ -85,7 +97,7 @@ class Read(Calls):
         why = "" if self.voters.is_answered else unable or self._why_unconfirmed(members)
         why = why or self._why_behind(view)
         if not why:
-            return [*actions, Succeeded((), self.owners[answered[0].id].id)]
+            return [*actions, self._result(answered[0].id, pace)]
         if unable or is_held_up:
             actions += self._ask_voters(now_ms)
         why = f"{answered[0].id} has answered, but nobody has confirmed that: {why}"

@@ -65,9 +65,9 @@ class Gateway:
         deadline_s: float = CALL_S,
     ) -> T:
         """Call ``ask`` for a current owner of ``key``, and return its result. If that owner fails,
-        or is not sure that it is still current, ``ask`` is called for the others too. It carries
-        the :class:`Peer`'s stamps, and must raise if the owner refuses. Raises :class:`NotCurrent`
-        at the deadline."""
+        is slow, or is not sure that it is still current, ``ask`` is called for the others too. It
+        carries the :class:`Peer`'s stamps, and must raise if the owner refuses. Raises
+        :class:`NotCurrent` at the deadline."""
         result: T = await with_tasks(read_request(self._position, key, ask, deadline_s, awaited))
         return result
 

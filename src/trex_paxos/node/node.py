@@ -13,7 +13,7 @@ import anyio
 from trex_paxos.core.levels import NODES_LEVEL, STAMPS_LEVEL
 from trex_paxos.core.metadata.commands import Member, NodeHold, Reason
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
+from trex_paxos.core.metadata.nodes.status import NodeStatus
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.process import BegunRead, NodeProcess
@@ -48,14 +48,10 @@ class Node(Gateway):
     @property
     def status(self) -> NodeStatus | Literal["removed"]:
         """One of "joining", "current", "returning", "down" and "removed", as far as this process
-        knows. A node without stamps is also "down" while it does not surely hold its lease."""
+        knows. A node is also "down" while it cannot catch up with a peer's newer view of the ring.
+        A node without stamps is "down" while it does not surely hold its lease."""
         position = self._position
-        me, view = position.me, position.view
-        row = me.row_in(view)
-        serves = me.is_working if me.carries_stamps else me.is_awaited(view, position.sure_lease)
-        if row is not None and serves:
-            return status_of(row)
-        return "removed" if me.is_removed else "down"
+        return position.me.status_in(position.view, position.sure_lease)
 
     @asynccontextmanager
     async def answering(self, stamp: str | bytes | None) -> AsyncIterator[PeerRequest]:
@@ -163,7 +159,8 @@ async def open_node(
     durably, without overwriting newer versions. If it raises, it is called again, with another
     source if there is one. One that is no longer needed runs on beside the next. ``delete(ranges)``
     is called when the keys in ``ranges`` belong to others, and never beside a ``copy``. Only the
-    end of the block cancels a ``copy``, and it waits for a ``delete``.
+    end of the block cancels a ``copy``, and it waits for a ``delete``. An idle node that is cut off
+    from the voters also calls ``copy`` for a single token, to learn a peer's stamp.
 
     ``save_label(text)`` must store a text durably with the data, and ``load_label()`` must read it
     from there each time, or return None. It is called after each answer, so the node notices when

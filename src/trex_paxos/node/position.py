@@ -16,6 +16,7 @@ from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
+from trex_paxos.core.node.read_pace import ReadPace
 from trex_paxos.core.node.writing import Lags
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.voters.client.leases import HeldLease
@@ -50,6 +51,7 @@ class RingPosition:
         self.cluster: Final = self._replica.cluster_id
         self.view = self._newest_view()
         self.lags: Final[Lags] = {}
+        self.pace: Final = ReadPace()
         self.me: NodeProcess | None = None
         """None for a gateway."""
         self.lease: HeldLease | None = None
@@ -92,6 +94,9 @@ class RingPosition:
 
     def ended(self, failure: Exception | None) -> None:
         """Nothing is left to do: the end of the listener cancels its block."""
+
+    def hear(self, stamp: int) -> None:
+        """Take the newest ``stamp`` in the answers to a write or a read. A gateway needs none."""
 
     @property
     def sure_lease(self) -> int:
@@ -168,6 +173,11 @@ class NodePosition(RingPosition):
         finally:
             if me.fault or me.complaints:
                 self.wake_soon()
+
+    def hear(self, stamp: int) -> None:
+        """Take the newest ``stamp`` in the answers to a write or a read."""
+        with self.lock:
+            self.me.freshness.hear(stamp, self.view.slot)
 
     def begin(self, stamp: str) -> Begun:
         """Begin to answer the request with ``stamp``. Raises :class:`NotCurrent`."""

@@ -94,7 +94,7 @@ class Request:
         position, machine = self.position, self._machine
         view = position.view
         if isinstance(machine, Read):
-            return machine.step(view, _now_ms())
+            return machine.step(view, _now_ms(), position.pace)
         return machine.step(view, _now_ms(), position.lags, position.me, position.sure_lease)
 
     def _take(self, ended: Ended) -> None:
@@ -112,6 +112,8 @@ class Request:
             version = _version_in(result) if action.kind == "version" and action.stamp else ""
         self._results[action.id] = result
         self._machine.answered(action.id, stamp, at_ms, version)
+        if stamp:
+            self.position.hear(self._machine.heard)
 
     def result(self, last: Succeeded | TimedOut) -> Any:  # noqa: ANN401 - what `ask` returns
         """What the program gets. Raises :class:`NotAcknowledged` or :class:`NotCurrent`."""

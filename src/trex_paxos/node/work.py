@@ -25,7 +25,7 @@ from trex_paxos.core.node.part import Part
 from trex_paxos.listeners.listener import DeadlineError, replica_of, report_soon
 from trex_paxos.node.copies import CopyCall
 from trex_paxos.node.lease import NodeLease, log
-from trex_paxos.node.peers import Peer, answer_of, text_of
+from trex_paxos.node.peers import Peer, answer_of, peer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
@@ -154,6 +154,11 @@ class NodeWork:
                 return (await look_at_ring(self._client, position.view.name)).nodes
             case actions.Copy():
                 return await self._copy(action)
+            case actions.AskPeer(question=question):
+                source = position.view.members[question.source]
+                peer = peer_of(source, question.stamp, carries_stamps=True)
+                await calls.copy(peer, TokenRanges(question.ranges))
+                return answer_of(peer, "copy")
             case actions.Delete(ranges=ranges) if calls.delete is not None:
                 # Cancelling it would not stop a thread in which it may be working.
                 with anyio.CancelScope(shield=True):
@@ -235,11 +240,13 @@ class NodeWork:
             is_following = not position.sure_lease or await self._is_following()
             # A pause of the whole process must not count.
             passed_s = min(began_s - asleep_s, STREAM_S) + min(time.monotonic() - began_s, STREAM_S)
+            had_stream = position.me.freshness.behind_ms == 0
             with position.lock:
                 position.me.note_stream(
                     int(1000 * passed_s), is_following=is_following, sure_lease=position.sure_lease
                 )
-            if position.me.stuck_ms:
+            # Without the stream, and when it is back, the status may change by time alone.
+            if position.me.freshness.behind_ms or not had_stream:
                 position.wake()
 
     async def _is_following(self) -> bool:

@@ -9,6 +9,7 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.node import writing
 from trex_paxos.core.node.calls import Abandon, Barrier, Call, Sleep, Succeeded, TimedOut
 from trex_paxos.core.node.process import NO_LEASE
+from trex_paxos.core.node.read_pace import ReadPace
 from trex_paxos.core.node.reading import Read
 from trex_paxos.core.node.stamps import request_in
 from trex_paxos.core.node.versions import version_after
@@ -35,11 +36,13 @@ class Request:
             **fields,
         )
         self.calls, self.complaints, self.barrier = {}, [], None
+        self.pace = ReadPace()
 
     def step(self, after_ms=0, view=None):
         """Returns the names of the owners that are called, in order."""
         self.now_ms += after_ms
-        more = (self.lags, self.me, self.sure_lease) if isinstance(self.machine, Write) else ()
+        is_write = isinstance(self.machine, Write)
+        more = (self.lags, self.me, self.sure_lease) if is_write else (self.pace,)
         *self.actions, self.last = self.machine.step(view or self.log.view, self.now_ms, *more)
         assert isinstance(self.last, Sleep | Succeeded | TimedOut)
         called = []

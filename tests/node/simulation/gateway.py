@@ -11,6 +11,7 @@ from tests.node.simulation.network import Answer, Request
 from tests.node.simulation.tasks import Task
 from tests.node.simulation.voters import BEGAN_MS, CLUSTER
 from trex_paxos.core.node.calls import Abandon, Barrier, Call, CallAction, Sleep, Succeeded
+from trex_paxos.core.node.read_pace import ReadPace
 from trex_paxos.core.node.reading import Read
 from trex_paxos.core.node.writing import Lags, Write
 
@@ -40,6 +41,7 @@ class Gateway:
         """What its clock is ahead of the simulation's."""
         self._confirms = confirms
         self._lags: Lags = {}
+        self._pace = ReadPace()
         world.tasks.start(self.listener.follow(self._report_applied), self)
 
     @property
@@ -75,7 +77,9 @@ class Gateway:
         """Returns whether the read was answered."""
         world, listener, began = self.world, self.listener, self.world.judge.now()
         read = Read(confirms=self._confirms, **self._fields(key, deadline_ms))
-        last, answers = await self._run_request(read, lambda: read.step(listener.view, self.now_ms))
+        last, answers = await self._run_request(
+            read, lambda: read.step(listener.view, self.now_ms, self._pace)
+        )
         if not isinstance(last, Succeeded):
             world.tasks.note("not read", key, "by", self.name, last.why)
             return False
@@ -116,6 +120,8 @@ class Gateway:
                     found = answer.rows.get(key) if world.gives_versions else None
                     version = "" if found is None else found.version
                     machine.answered(action.id, answer.stamp, self.now_ms, version)
+                    if answer.stamp and self.me is not None:
+                        self.me.freshness.hear(machine.heard, self.listener.view.slot)
             except OSError as error:
                 machine.failed(action.id, str(error), self.now_ms)
             woken.set()

@@ -148,6 +148,9 @@ class Process(Gateway):
                 return await voters.ask(name, point, lambda: voters.view)
             case actions.Copy():
                 return await self._copy(action)
+            case actions.AskPeer(question=question):
+                world.tasks.note("asked a peer", name, question.source)
+                return await self.program.copy(question)
             case actions.Delete(ranges=ranges):
                 await self.program.delete(ranges)
             case actions.LoadLabel():
@@ -259,5 +262,5 @@ class Process(Gateway):
             await sleep(STREAM_MS)
             is_following = self.world.tasks.paused.isdisjoint(needs)
             self.me.note_stream(STREAM_MS, is_following=is_following, sure_lease=self.sure_lease)
-            if self.me.stuck_ms:
+            if self.me.freshness.behind_ms:
                 self.listener.wake()

@@ -12,6 +12,7 @@ from tests.node.simulation.tasks import sleep
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.actions import SourceCopy
+from trex_paxos.core.node.asking import ONE_TOKEN
 from trex_paxos.core.node.process import RefusalError
 
 if TYPE_CHECKING:
@@ -126,7 +127,8 @@ class Program:
             self._copies -= 1
         for key, row in answer.rows.items():
             self.disk.store(key, row)
-        self._tasks.note("copied", self._name, "from", copy.source, answer.rows)
+        if copy.ranges != ONE_TOKEN:
+            self._tasks.note("copied", self._name, "from", copy.source, answer.rows)
         return answer.stamp
 
     async def delete(self, ranges: TokenRanges) -> None:

@@ -1,0 +1,39 @@
+"""The answer to a request for work when the voters do not answer (rule 16).
+
+The node's program takes its status from these answers. So each has the program ask a peer, and the
+next says "down" if that peer has a stamp that this listener could not catch up with.
+"""
+
+from __future__ import annotations
+
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.node.actions import Copied, Copy
+from trex_paxos.core.node.asking import question_to_peer, stamp_in
+from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.listeners.http_nodes.caller import now_ms
+from trex_paxos.listeners.http_nodes.node_tickets import WorkTicket
+
+
+def take_copies(ticket: WorkTicket, me: NodeProcess, copied: Copied) -> None:
+    """Take the outcome of what the last answer has offered: copies, or the question to a peer."""
+    offered, ticket.progress.offered = ticket.progress.offered, ()
+    if ticket.is_asking:
+        stamps = [stamp_in(copied.answers.get(each.source, ""), each) for each in offered]
+        ticket.peer_stamp, ticket.is_asking = max([ticket.peer_stamp, *stamps]), False
+    elif offered:
+        ticket.transfers.done(me, Copy(offered), copied, now_ms())
+
+
+def ask_peer(ticket: WorkTicket, me: NodeProcess, view: NodeRing) -> bool:
+    """Put the node's status, and a question if one is needed, into ``ticket``. Returns False if the
+    program has nothing to learn: the node was not current, or has no peer to ask."""
+    if view.slot < ticket.peer_stamp:
+        ticket.status = "down"
+        return True
+    is_current = me.status_in(view, sure_lease=0) == "current"
+    question = question_to_peer(me, view, ticket.questions) if is_current else None
+    if question is None:
+        return False
+    ticket.status, ticket.progress.offered = "current", (question,)
+    ticket.is_asking, ticket.questions = True, ticket.questions + 1
+    return True

@@ -1,0 +1,86 @@
+"""Mutants of stale views (rule 16), and of the pace of reads (rule 17)."""
+
+from tests.mutants.tree import one
+
+PROCESS, FRESHNESS = "trex_core/node/process.py", "trex_core/node/freshness.py"
+ASKING, HOLDING = "trex_core/node/asking.py", "trex_core/node/holding.py"
+READING, PACE = "trex_core/node/reading.py", "trex_core/node/read_pace.py"
+OF_VIEWS = "core/node/test_freshness.py::test_"
+OF_READS = "core/node/test_read_pace.py::test_"
+SIMULATED = "node/simulation/test_stale_views.py::test_"
+LEARNS = SIMULATED + "a_node_that_is_cut_off_learns_so_from_a_peer"
+
+MUTANTS = (
+    one(
+        "views-stale-node-is-current",
+        "a node whose view is stale is not current",
+        PROCESS,
+        " and not self.freshness.is_stale(view.slot)",
+        "",
+        LEARNS,
+    ),
+    one(
+        "views-equal-stamp-is-stale",
+        "all nodes stay current while the voters are away",
+        FRESHNESS,
+        "return slot < self.lacked and ",
+        "return ",
+        SIMULATED + "all_nodes_stay_current_while_the_voters_are_away",
+    ),
+    one(
+        "views-idle-node-never-asks",
+        "an idle node without the stream asks a peer",
+        ASKING,
+        "if not is_idle or",
+        "if True or",
+        LEARNS,
+    ),
+    one(
+        "views-question-beside-deletion",
+        "no question to a peer begins during a deletion",
+        ASKING,
+        " or me.is_deleting",
+        "",
+        OF_VIEWS + "a_question_and_a_deletion_never_overlap",
+    ),
+    one(
+        "views-stale-over-http",
+        "a node over HTTP is told that its view is stale",
+        "listeners/http_nodes/without_voters.py",
+        "view.slot < ticket.peer_stamp",
+        "False",
+        "writes/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",
+    ),
+    one(
+        "views-read-waits-for-silent-owner",
+        "a read asks the next owner after a short time",
+        READING,
+        "now_ms < self._next_turn_ms(patience_ms)",
+        "self._next_turn_ms(patience_ms)",
+        SIMULATED + "only_the_first_reads_wait_for_a_silent_owner",
+    ),
+    one(
+        "views-read-ignores-deadline",
+        "all owners are asked well within a short deadline",
+        PACE,
+        "min(wanted_ms, deadline_ms // (2 * owners))",
+        "wanted_ms",
+        OF_READS + "all_owners_are_asked_in_the_first_half_of_a_short_deadline",
+    ),
+    one(
+        "views-silence-is-forgotten",
+        "reads remember who was silent",
+        PACE,
+        "self.silent_at_ms[owner] = now_ms",
+        "pass",
+        SIMULATED + "only_the_first_reads_wait_for_a_silent_owner",
+    ),
+    one(
+        "views-old-label-after-a-wait",
+        "a label that cannot be read after a wait is not taken from before it",
+        HOLDING,
+        "self.label = None  # if reading the label fails, the old one must not count",
+        "pass",
+        "core/node/test_holding.py::test_a_label_that_cannot_be_read_after_a_wait_is_read_again",
+    ),
+)

@@ -1,0 +1,50 @@
+"""Nodes that are cut off from the voters (rule 16), and reads beside a silent owner (rule 17)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.node.simulation.disks import KEYS
+from tests.node.simulation.scenes import cut_off, store
+from tests.node.simulation.voters import TTL_MS
+from trex_paxos.core.node.asking import IDLE_MS_MIN
+from trex_paxos.core.node.freshness import CATCH_UP_MS
+from trex_paxos.core.node.read_pace import PATIENCE_MS_MIN
+
+IDLE_MS = max(TTL_MS, IDLE_MS_MIN)
+
+
+def shown(process):
+    return process.me.status_in(process.listener.view, process.sure_lease)
+
+
+@pytest.mark.parametrize("is_idle", [True, False])
+def test_a_node_that_is_cut_off_learns_so_from_a_peer(is_idle):
+    with store() as world:
+        process = cut_off(world, "a")
+        if not is_idle:
+            assert world.write_all(process, 100) == 0
+        within_ms = (IDLE_MS if is_idle else 0) + CATCH_UP_MS + 2000
+        world.run_until(lambda: shown(process) == "down", within_ms)
+        world.tasks.run(3 * IDLE_MS)
+        assert world.seen["asked a peer"] == is_idle
+        assert [shown(world.running[name]) for name in "abc"] == ["down", "current", "current"]
+
+
+def test_all_nodes_stay_current_while_the_voters_are_away():
+    with store() as world:
+        world.voters.go_away()
+        nodes = list(world.running.values())
+        assert not world.tasks.run(10 * IDLE_MS, lambda: "down" in map(shown, nodes))
+        assert len(nodes) <= world.seen["asked a peer"] <= 10 * len(nodes)
+
+
+@pytest.mark.parametrize("silent", "abc")
+def test_only_the_first_reads_wait_for_a_silent_owner(silent):
+    with store() as world:
+        gateway = world.gateway()
+        world.network.cuts.add((gateway.name, silent))
+        assert world.read_all(gateway, 6 * PATIENCE_MS_MIN) == len(KEYS)
+        began_ms = world.tasks.now_ms
+        assert world.read_all(gateway) == len(KEYS)
+        assert world.tasks.now_ms - began_ms < PATIENCE_MS_MIN
