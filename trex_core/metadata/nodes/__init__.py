@@ -25,6 +25,8 @@ Feature level 8 adds these, for programs that carry stamps:
 14. An owner that fails a write which *m* others answer is reported, and taken out of the writes
     if that fault still lasts. Any other complaint is only shown.
 15. Data that the ring does not know is never served, copied or deleted.
+16. A node that cannot catch up with a peer's stamp says that it is down. An idle one asks a peer.
+17. A read also asks the next owner after a short time, and asks a silent owner last.
 
 ``transitions`` is the state machine's part. Every other module decides from a ``view``.
 ``core.node`` is the machine that a node's process runs on these.
