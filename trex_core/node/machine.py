@@ -41,8 +41,16 @@ class NodeMachine:
     @property
     def parts(self) -> tuple[Part, ...]:
         """All parts."""
-        of_faults = self.fitness, self.reporting, self.lapsing
-        return self.holding, *of_faults, self.transfers, self.runner, self.showing, self.asking
+        return (
+            self.holding,
+            self.fitness,
+            self.transfers,
+            self.reporting,
+            self.lapsing,
+            self.runner,
+            self.showing,
+            self.asking,
+        )
 
     def is_woken(self, before: NodeRing, view: NodeRing) -> bool:
         """Whether a part that waits must look at ``view``, which follows ``before``. In a large

@@ -184,7 +184,7 @@ def test_after_its_preparation_a_node_computes_no_more_ranges(name, monkeypatch)
     process, view = make(log, name, deletes=False), log.view
     process.machine.prepare(view)
     monkeypatch.setattr(Ring, "ranges_of", pytest.fail)
-    for part in (process.machine.fitness, process.machine.transfers):
+    for part in process.machine.parts[1:3]:
         part.next(process.me, view, 1)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from tests.core.node.processes import CLUSTER, Process, StampLog
 from tests.core.node.test_requests import PATIENCE_MS, Request, versioned
@@ -91,6 +92,16 @@ def test_a_word_about_an_earlier_lease_does_not_count_and_is_deleted():
     assert health.report_of(log.view, "c") is None
     witness.until("lapsing")
     assert not words.slot_of(log.view, "c")
+
+
+def test_a_word_wakes_the_accused_node_and_the_node_that_has_passed_it_on():
+    log = StampLog()
+    before = log.view
+    processes = say(log), Process.live(log, "b"), Process.live(log, "c")
+    after = replace(log.view, layout=before.layout)
+    for each in processes:
+        each.me.tidied = before.layout
+    assert [each.machine.is_woken(before, after) for each in processes] == [True, False, True]
 
 
 def test_no_text_gives_a_node_more_credit_than_a_stored_write():

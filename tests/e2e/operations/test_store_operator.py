@@ -7,6 +7,7 @@ import re
 import signal
 import sqlite3
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -119,6 +120,32 @@ def doctor():
     ran = Ran("doctor", "--seconds", "1.2", "--json")
     found = (each for each in json.loads(ran.out) if each["check"] == "rings")
     return ran.code, " ".join(each["words"] for each in found if each["level"] in ("warn", "bad"))
+
+
+def test_two_full_disks_are_shown_although_nobody_can_be_taken_out(nodes, tmp_path):
+    with running(tmp_path / "cluster", 1, MetadataMachine) as cluster, ThreadPoolExecutor() as pool:
+        nodes.use(cluster)
+        create_ring(2000)
+        nodes.serve("abc")
+        refusal = "SELECT RAISE(ABORT, 'the disk is full')"
+        for name in "bc":
+            nodes.sql(name, f"CREATE TRIGGER no_space BEFORE INSERT ON data BEGIN {refusal}; END")
+        writing = pool.submit(nodes.has_put, "a", "new", KEYS[0])
+        until(lambda: all(nodes.rows()[name]["report"] for name in "bc"), SOON_S, every_s=0.1)
+        assert nodes.rows()["b"]["report"]["one_writers_word"]
+        words, (code, warnings) = "one writer's word that s/a cannot write to s/b", doctor()
+        assert words in said("ring") and words in warnings and code != 0
+        refused = Ran("ring", "may-stop", "s/a")
+        assert refused.code == 1 and words in " ".join(refused.err.split())
+        assert "writes of 100% of the keys need a node that fails" in " ".join(
+            Ran("status").out.split()
+        )
+
+        for name in "bc":
+            nodes.sql(name, "DROP TRIGGER no_space")
+        writing.result()
+        until(lambda: nodes.has_put("a", "new", KEYS[0]), SOON_S)
+        until(lambda: doctor()[1] == "", SOON_S)
 
 
 def test_a_node_that_does_not_work_is_named_held_out_and_let_in(nodes, tmp_path):

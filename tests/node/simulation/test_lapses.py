@@ -49,12 +49,14 @@ def test_nodes_that_return_together_may_stall_each_other():
     with store(2, 1, 3) as world:
         stop(world, "b")
         stop(world, "c")
-        world.stall_ms = STALL_MS
-        for name in "bc":
-            world.start(name)
+        hang(world, "copy", "c")
+        world.start("c")
+        world.settle()
+        lease, world.stall_ms = leases(world)["c"], STALL_MS
+        world.start("b")
         world.write_on([world.running["a"]], LONG_MS)
-        assert {status(world, name) for name in "abc"} == {"current"}
-        assert not any(faults.fault_of(world.view, name) for name in "abc")
+        assert [status(world, name) for name in "bc"] == ["current", "returning"]
+        assert leases(world)["c"] == lease
 
 
 def test_a_node_steps_down_if_its_own_writes_find_its_disk_full():

@@ -18,7 +18,7 @@ from tests.node.simulation.scenes import (
 )
 from tests.node.simulation.voters import TTL_MS
 from tests.node.simulation.world import REPORT_AFTER_MS
-from trex_paxos.core.metadata.nodes import faults
+from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.node.fitness import STUCK_MS_MIN
 
@@ -127,24 +127,23 @@ def test_a_report_that_is_late_does_not_take_out_a_node_that_has_become_current(
         hang(world, "reporting")
         world.start("c")
         reach(world, "c", "returning")
-        gateway = world.gateway()
-        world.network.cuts.add((gateway.name, "c"))
-        assert world.write_all(gateway, IN_TIME_MS) == 0
+        writer = world.running["a"]
+        world.network.cuts.add((writer.name, "c"))
+        assert world.write_all(writer, IN_TIME_MS) == 0
         release(world, "copy")
         reach(world, "c", "current")
         hang(world, "stream", "c")
         release(world, "reporting")
-        world.write_all(gateway, BRIEFLY_MS)
+        world.write_all(writer, BRIEFLY_MS)
         assert read_here(world, world.running["c"]) == len(KEYS)
 
 
 def test_nobody_is_reported_in_a_store_that_is_slow_everywhere():
     with store() as world:
         world.network.slowness_ms = 2 * REPORT_AFTER_MS
-        gateway = world.gateway()
         hang(world, "version answer", "c")
         world.tasks.later(4 * REPORT_AFTER_MS, lambda: release(world, "version answer"))
-        assert world.write_all(gateway) == len(KEYS)
+        assert world.write_all(world.running["a"]) == len(KEYS)
         assert not reported(world)
 
 
@@ -168,7 +167,7 @@ def test_a_writer_that_has_stood_still_reports_nobody():
         world.tasks.resume(gateway)
         world.tasks.run(50)
         release(world, "version answer")
-        assert world.end(writes) and not reported(world)
+        assert world.end(writes) and not health.node_waits(world.view, ())
 
 
 def test_two_owners_that_are_held_out_at_once_do_not_both_go():
