@@ -53,10 +53,11 @@ def _medians(group: Group, asked: Namespace) -> dict[str, dict[str, float]]:
         for _ in range(asked.warm_up):
             group.measure(join)
             group.measure(partial(group.stop, workers.pop(0)))
-        for _ in range(asked.rounds):
+        for _ in range(2 * asked.rounds):
             rounds["join"].append(group.measure(join))
             rounds["stop"].append(group.measure(partial(group.stop, workers.pop(0))))
-            rounds["join"].append(group.measure(join))
+        for _ in range(asked.rounds):  # last, because a join after a death waits for its probation
+            group.measure(join)
             rounds["death"].append(group.measure(partial(group.kill, workers.pop(0))))
     return {
         case: {name: statistics.median(each[name] for each in found) for name in found[0]}

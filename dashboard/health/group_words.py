@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from trex_paxos.core.metadata.partitions.layout import Keys
 from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, WorkerInfo
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
+from trex_paxos.dashboard.health import group_advice
 from trex_paxos.dashboard.health.topics import NAMES_SHOWN, Finding, Level
 
 CHECK: Final = "partitions"
@@ -31,8 +31,15 @@ def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
             f"{plural(total, 'function has', 'functions have')} returned, so nobody works on "
             f"{_some(idle[0].troubles.returned)}"
         )
-        advice = "If that is not meant, let the function raise, or restart its worker."
-        yield _finding(group, "note", words, advice)
+        yield _finding(
+            group, "warn", words, group_advice.RETURNED_ADVICE, "functions have returned"
+        )
+    if waiting := sum(each.troubles.without_thread_count for each in group.workers):
+        words = f"up to {plural(waiting, 'function waits', 'functions wait')} for a thread"
+        yield _finding(group, "warn", words, group_advice.THREAD_ADVICE)
+    if group.deaths >= group_advice.DEATHS_OFTEN:
+        words = group_advice.deaths_words(group)
+        yield _finding(group, "warn", words, group_advice.DEATHS_ADVICE, "workers keep dying")
     if kept := [each for each in group.partitions if each.state == "kept"]:
         words = (
             f"{plural(len(kept), 'partition')} kept for a worker in its grace time, without an "
@@ -57,9 +64,9 @@ def _unowned(group: GroupInfo, unowned: Sequence[PartitionInfo], now_ms: int) ->
         words += ". No worker runs"
         advice = (
             "Start a worker. If the group was stopped on purpose, remove it: "
-            f"`trex config delete --prefix {Keys(group.name).prefix}`."
+            f"`trex partitions delete {group.name}`."
         )
-    elif not any(each.state == "working" for each in group.workers):
+    elif not group_advice.takes_partitions(group):
         words += ". All its workers are drained or leaving"
         advice = f"Start a worker, or undrain one: {_show(group)} lists them."
     level: Level = "warn" if now_ms - oldest.since_ms >= HANDOVER_MS else "note"
@@ -87,7 +94,11 @@ def _failing(group: GroupInfo, workers: Sequence[WorkerInfo]) -> Finding:
     short = words = plural(total, "function fails", "functions fail")
     if example := next(iter(workers[0].troubles.failing.items()), None):
         words += f", such as that of partition {one_line(example[0])}: {one_line(example[1])}"
-    advice = f"Each is started again after a pause. {_show(group)} has the errors."
+    advice = "Each is started again after a pause, and then at another worker."
+    if group.failing_everywhere:
+        words += f". No worker is left to try {_some(group.failing_everywhere)}"
+        advice = group_advice.EVERYWHERE_ADVICE
+    advice += f" {_show(group)} has the errors."
     return _finding(group, "warn", words, advice, short)
 
 

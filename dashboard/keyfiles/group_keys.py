@@ -21,7 +21,7 @@ def is_live(key: str, groups: Collection[str]) -> bool:
     if (name := group_of(key)) not in groups:
         return False
     keys = Keys(name)
-    folders = keys.owners, keys.workers, keys.troubles, keys.assigned
+    folders = keys.owners, keys.workers, keys.troubles, keys.assigned, keys.health
     return key in (keys.planner, keys.changed) or key.startswith(folders)
 
 

@@ -251,6 +251,54 @@ groups:
         annotations:
           summary: A function of group {{ $labels.group }} does not stop
           description: Its partition cannot move. `trex doctor` names the worker, and the command that ends its hold.
+      - alert: TrexPartitionsFailing
+        expr: max by (group) (trex_partitions_failing and on (job, instance) trex_ready == 1) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Functions of group {{ $labels.group }} keep failing
+          description: Nobody works on their partitions. `trex partitions show` has the errors.
+      - alert: TrexPartitionsFailEverywhere
+        expr: max by (group) (trex_partitions_failing_everywhere and on (job, instance) trex_ready == 1) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Partitions of group {{ $labels.group }} fail at every worker
+          description: The cause is not in one worker. `trex partitions show` has the errors.
+      - alert: TrexPartitionsStalled
+        expr: max by (group) (trex_partitions_stalled and on (job, instance) trex_ready == 1) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Functions of group {{ $labels.group }} make no progress
+          description: They were stopped, and have not worked since. `trex partitions show` names them.
+      - alert: TrexPartitionsReturned
+        expr: max by (group) (trex_partitions_returned and on (job, instance) trex_ready == 1) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Functions of group {{ $labels.group }} have returned
+          description: Nobody works on their partitions. If they should run for ever, give the worker restart=True, or --restart.
+      - alert: TrexPartitionsWithoutThread
+        expr: max by (group) (trex_partitions_without_thread and on (job, instance) trex_ready == 1) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Functions of group {{ $labels.group }} wait for a thread
+          description: A pool of threads is full. Use partition.run_in_thread.
+      - alert: TrexWorkersKeepDying
+        expr: max by (group) (trex_partitions_deaths and on (job, instance) trex_ready == 1) > 2
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Workers of group {{ $labels.group }} keep dying
+          description: One is probably in a crash loop. `trex doctor` names the last that has died.
   - name: trex-etcd
     rules:
       - alert: TrexEtcdNotReady

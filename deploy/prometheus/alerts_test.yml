@@ -406,6 +406,78 @@ tests:
             exp_annotations:
               summary: A function of group hangs does not stop
               description: Its partition cannot move. `trex doctor` names the worker, and the command that ends its hold.
+  - name: partitions that are owned, but not worked on
+    interval: 1m
+    input_series:
+      - series: trex_ready{job="trex-listeners", instance="a"}
+        values: 1x20
+      - series: trex_partitions_failing{job="trex-listeners", instance="a", group="bad"}
+        values: 3x20
+      - series: trex_partitions_failing{job="trex-listeners", instance="a", group="blip"}
+        values: 0x5 1 0x14
+      - series: trex_partitions_failing_everywhere{job="trex-listeners", instance="a", group="bad"}
+        values: 3x20
+      - series: trex_partitions_failing_everywhere{job="trex-listeners", instance="a", group="blip"}
+        values: 0x5 1 0x14
+      - series: trex_partitions_stalled{job="trex-listeners", instance="a", group="bad"}
+        values: 3x20
+      - series: trex_partitions_stalled{job="trex-listeners", instance="a", group="blip"}
+        values: 0x5 1 0x14
+      - series: trex_partitions_returned{job="trex-listeners", instance="a", group="bad"}
+        values: 3x20
+      - series: trex_partitions_returned{job="trex-listeners", instance="a", group="blip"}
+        values: 0x5 1 0x14
+      - series: trex_partitions_without_thread{job="trex-listeners", instance="a", group="bad"}
+        values: 3x20
+      - series: trex_partitions_without_thread{job="trex-listeners", instance="a", group="blip"}
+        values: 0x5 1 0x14
+      - series: trex_partitions_deaths{job="trex-listeners", instance="a", group="bad"}
+        values: 3x20
+      - series: trex_partitions_deaths{job="trex-listeners", instance="a", group="blip"}
+        values: 2x20
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TrexPartitionsFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, group: bad}
+            exp_annotations:
+              summary: Functions of group bad keep failing
+              description: Nobody works on their partitions. `trex partitions show` has the errors.
+      - eval_time: 6m
+        alertname: TrexPartitionsFailEverywhere
+        exp_alerts:
+          - exp_labels: {severity: critical, group: bad}
+            exp_annotations:
+              summary: Partitions of group bad fail at every worker
+              description: The cause is not in one worker. `trex partitions show` has the errors.
+      - eval_time: 6m
+        alertname: TrexPartitionsStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, group: bad}
+            exp_annotations:
+              summary: Functions of group bad make no progress
+              description: They were stopped, and have not worked since. `trex partitions show` names them.
+      - eval_time: 6m
+        alertname: TrexPartitionsReturned
+        exp_alerts:
+          - exp_labels: {severity: warning, group: bad}
+            exp_annotations:
+              summary: Functions of group bad have returned
+              description: Nobody works on their partitions. If they should run for ever, give the worker restart=True, or --restart.
+      - eval_time: 6m
+        alertname: TrexPartitionsWithoutThread
+        exp_alerts:
+          - exp_labels: {severity: warning, group: bad}
+            exp_annotations:
+              summary: Functions of group bad wait for a thread
+              description: A pool of threads is full. Use partition.run_in_thread.
+      - eval_time: 6m
+        alertname: TrexWorkersKeepDying
+        exp_alerts:
+          - exp_labels: {severity: warning, group: bad}
+            exp_annotations:
+              summary: Workers of group bad keep dying
+              description: One is probably in a crash loop. `trex doctor` names the last that has died.
   - name: the disk of a store fills up
     interval: 1m
     input_series:

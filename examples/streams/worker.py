@@ -37,7 +37,8 @@ async def main() -> None:
     with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with connect() as client, Redis.from_url(REDIS_URL, decode_responses=True) as redis:
             work = partial(count_entries, client, redis)
-            async with client.partitions.worker("streams", work, count=STREAMS) as worker:
+            member = client.partitions.worker("streams", work, count=STREAMS, restart=True)
+            async with member as worker:
                 print(worker.name, "has joined", flush=True)
                 await anext(signals)
 

@@ -65,6 +65,11 @@ def _vitals(group: GroupInfo) -> GroupVitals:
         workers=sum(each.is_running for each in group.workers),
         failing=sum(_bounded(each.troubles.failing_count) for each in group.workers),
         overdue=sum(_bounded(each.troubles.overdue_count) for each in group.workers),
+        stalled=sum(_bounded(each.troubles.stalled_count) for each in group.workers),
+        returned=sum(_bounded(each.troubles.returned_count) for each in group.workers),
+        without_thread=sum(_bounded(each.troubles.without_thread_count) for each in group.workers),
+        failing_everywhere=len(group.failing_everywhere),
+        deaths=group.deaths,
     )
 
 
@@ -76,7 +81,8 @@ def _bounded(count: int) -> int:
 def reported(groups: Iterable[GroupInfo]) -> tuple[GroupVitals, ...]:
     """The figures of at most GROUPS_MAX of ``groups``, those with problems first."""
 
-    def urgency(group: GroupVitals) -> tuple[bool, bool, bool]:
-        return not group.overdue, not group.partitions["unowned"], not group.failing
+    def urgency(group: GroupVitals) -> tuple[bool, ...]:
+        idle = group.failing, group.without_thread, group.returned, group.deaths
+        return tuple(not count for count in (group.overdue, group.partitions["unowned"], *idle))
 
     return tuple(sorted(map(_vitals, groups), key=urgency)[:GROUPS_MAX])

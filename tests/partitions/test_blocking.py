@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from tests.waiting import SOON_S, until
+from trex_paxos.core.metadata.partitions import failures
 from trex_paxos.voters import Behind
-from trex_paxos.voters.client.partitions import runs
 
 
 def test_a_partition_stays_until_its_thread_has_ended(trex_client):
@@ -40,7 +40,7 @@ def test_a_partition_stays_until_its_thread_has_ended(trex_client):
 
 
 def test_a_thread_that_raises_or_exits_is_started_again(trex_client, monkeypatch):
-    monkeypatch.setattr(runs, "PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr(failures, "PAUSE_S_MIN", 0.001)
     errors = [StopIteration(), SystemExit(1), OSError("disk")]
     works = threading.Event()
 

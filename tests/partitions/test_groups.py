@@ -90,3 +90,31 @@ async def test_a_drained_worker_gets_nothing_also_after_a_restart(client):
             assert await client.partitions.undrain("mail", "b")
             await crew.reaches(a=2, b=2)
             assert not await client.partitions.undrain("mail", "b")
+
+
+async def test_a_group_is_announced_and_can_be_deleted_once_no_worker_runs(client, caplog):
+    await client.partitions.add("mail", "acme ")
+    await client.partitions.add("mail", "globex")
+    assert caplog.text.count("`trex partitions delete mail`") == 1
+    assert caplog.text.count("begins or ends with a space") == 1
+    async with Crew().worker(client, "a"):
+        with pytest.raises(Rejected, match="has workers"):
+            await client.partitions.delete("mail")
+    await client.partitions.delete("mail")
+    assert not (await client.list("partitions/")).rows
+    with pytest.raises(Rejected, match="there is no group"):
+        await client.partitions.delete("mail")
+
+
+async def test_end_hold_revokes_no_lease_that_holds_something_else(client):
+    await client.partitions.add("mail", "acme")
+    async with client.lease(60_000) as lease:
+        await client.put("partitions/other/workers/w", "", lease=lease.id)
+        for key, record in (
+            ("workers/x", layout.Presence(lease.id, "", 1, 0, 0, 0)),
+            ("owners/acme", layout.Owner("x", "", 0)),
+        ):
+            await client.put(f"partitions/mail/{key}", layout.text_of(record))
+        with pytest.raises(Rejected, match="Nothing was revoked"):
+            await client.partitions.end_hold("mail", "x")
+        assert await client.lease_info(lease.id) and lease.held

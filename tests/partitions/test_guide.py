@@ -50,7 +50,7 @@ def worked_on(log):
 
 
 def test_the_first_example_is_short_and_the_last_is_the_tested_one():
-    assert len(MAIL.splitlines()) <= 15
+    assert len(MAIL.splitlines()) <= 16  # with the loop that asks `stopping`
     assert (README.parent / "examples" / "streams" / "worker.py").read_text().strip() == STREAMS
 
 

@@ -12,11 +12,12 @@ import pytest
 
 from tests.partitions.crew import Crew, info_when
 from tests.waiting import until_async
-from trex_paxos.core.metadata.partitions import layout
+from trex_paxos.core.metadata.partitions import failures, layout
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected, do
 from trex_paxos.voters.client.base import keeper_of
 from trex_paxos.voters.client.partitions import owning, runs, worker
+from trex_paxos.voters.client.partitions.partition import Grant, Partition
 
 pytestmark = pytest.mark.anyio
 
@@ -105,7 +106,7 @@ async def test_a_thread_that_outlives_its_cancelled_task_keeps_the_partition(
 
 
 async def test_a_failed_function_is_not_called_again_while_its_thread_runs(client, monkeypatch):
-    monkeypatch.setattr(runs, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr(failures, "PAUSE_S_MIN", 0)
     has_begun, may_end, calls = threading.Event(), threading.Event(), []
 
     def slow():
@@ -132,8 +133,9 @@ async def test_a_failed_function_is_not_called_again_while_its_thread_runs(clien
 
 
 async def test_a_function_that_raises_is_shown_and_called_again(client, monkeypatch):
-    monkeypatch.setattr(runs, "PAUSE_S_MIN", 0.001)
-    monkeypatch.setattr(runs, "RECOVERED_S", 0.05)
+    monkeypatch.setattr(failures, "PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr(failures, "PROOF_S_MIN", 0.05)
+    monkeypatch.setattr(runs, "LOOK_S", 0.01)
     is_broken, tokens = True, []
 
     async def work(partition):
@@ -256,8 +258,8 @@ async def test_a_function_is_not_called_again_on_a_lease_that_may_have_ended():
         lease.held = False  # as after a blocked event loop, before anybody has stopped the run
         raise ValueError
 
-    partition = runs.Partition(layout.Keys("mail"), "0", 1, lease, asyncio.Event())
-    await runs.Run(partition, work, stop_s=1, on_change=lambda _: None).task
+    partition = Partition(layout.Keys("mail"), "0", 1, Grant(lease), asyncio.Event())
+    await runs.Run(partition, runs.Job(work, stop_s=1), None, on_change=lambda _: None).task
     assert calls == [True]
 
 
@@ -281,8 +283,8 @@ async def test_another_count_is_refused_and_the_advice_works(client, crew):
             with pytest.raises(Rejected, match=f"has 4 numbered partitions, not {asked}") as raised:
                 async with crew.worker(client, "b", count=count):
                     pass
-    assert "`trex config delete --prefix partitions/mail/`" in str(raised.value)
-    await client.txn(then=[do.delete_all("partitions/mail/")])
+    assert "`trex partitions delete mail`" in str(raised.value)
+    await client.partitions.delete("mail")
     async with crew.worker(client, "b", count=8):
         await crew.reaches(b=8)
 

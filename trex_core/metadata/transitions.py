@@ -60,7 +60,7 @@ from trex_paxos.core.metadata.kv.keys import strays_in
 from trex_paxos.core.metadata.kv.transitions import apply_kv
 from trex_paxos.core.metadata.nodes import asked_settings
 from trex_paxos.core.metadata.nodes import transitions as nodes
-from trex_paxos.core.metadata.partitions.guard import check_deletions
+from trex_paxos.core.metadata.partitions import guard as groups
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, TOKEN_MAX
 from trex_paxos.core.metadata.rings.rules import check_settings
 from trex_paxos.core.metadata.rings.specs import key_fault
@@ -107,12 +107,12 @@ def apply(
             asked_settings.check_not_asked_again(after, decoded)
         if before.nodes or after.nodes:
             nodes.check_changes(before, after, decoded, changes)
-        deleted = tuple([each.key for each in keys if each.new is None])
-        if deleted and before.level >= GROUP_GUARD_LEVEL:
-            check_deletions(before, decoded, keys)
+        if before.level >= GROUP_GUARD_LEVEL:
+            groups.check_changes(before, after, decoded, keys)
     except Rejection as rejection:
         return before, encode_result(rejection.result), ()
     if after.level >= ETCD_LEVEL and keys:
+        deleted = tuple([each.key for each in keys if each.new is None])
         kept = deleted if len(deleted) <= limits.TXN_ROWS_MAX else None
         after = msgspec.structs.replace(after, revision=slot, deleted=kept)
     return after, encode_result(done), changes

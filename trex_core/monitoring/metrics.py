@@ -485,7 +485,24 @@ LISTENER: Final = (
         lambda group: None if group.unowned_since_ms is None else group.unowned_since_ms / 1000,
     ),
     _by_group("workers", "Workers that run", lambda group: group.workers),
-    _by_group("failing", "Functions that have lately raised", lambda group: group.failing),
+    _by_group(
+        "failing",
+        "Functions that have raised or stalled, and have not worked since",
+        lambda group: group.failing,
+    ),
+    _by_group(
+        "failing_everywhere",
+        "Failing partitions that no worker is left to try",
+        lambda group: group.failing_everywhere,
+    ),
+    _by_group("stalled", "Functions that have missed a sign of progress", lambda g: g.stalled),
+    _by_group("returned", "Functions that have returned for good", lambda group: group.returned),
+    _by_group(
+        "without_thread",
+        "Functions that have no thread while a pool of threads is full",
+        lambda group: group.without_thread,
+    ),
+    _by_group("deaths", "Workers that have lately died one after another", lambda g: g.deaths),
     _by_group(
         "overdue",
         "Functions that were told to stop, and have not within their time",

@@ -248,6 +248,11 @@ class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
     """How many run."""
     failing: int
     overdue: int
+    stalled: int = 0
+    returned: int = 0
+    without_thread: int = 0
+    failing_everywhere: int = 0
+    deaths: int = 0
 
 
 class StoreVitals(msgspec.Struct, frozen=True, kw_only=True):

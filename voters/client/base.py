@@ -326,14 +326,8 @@ class BaseClient:
         gets Unauthorized if the lease holds anything outside them."""
         if not (prefixes := grant_held_by(self.driver).prefixes):
             return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
-        ends_s = clock_s() + (self.driver.deadline_s if deadline_s is None else deadline_s)
-        if (found := await self.lease_info(lease, deadline_s=deadline_s)) is None:
-            with self._keeper.revoking((lease,)):
-                raise Rejected(rows.Reason.LEASE_NOT_FOUND, "no such lease")
-        # The state machine checks in the same slot that the lease holds nothing else.
-        data = encode_command(KvRevoke(found.etcd_id, prefixes))
         try:
-            return await self._revoking(data, [{lease}], ends_s - clock_s())
+            return await revoke_within(self, lease, prefixes, deadline_s)
         except Rejected as error:
             # The command is well formed, so a leader can have "refused" it only for its level.
             refusals = rows.Reason.DENIED, rows.Reason.LEVEL, rows.Reason.MALFORMED, "refused"
@@ -512,6 +506,20 @@ class BaseClient:
             if not page.more:
                 return Rows(at_least, tuple(found))
             question = msgspec.structs.replace(question, after=cursor_of(rows_of(page)[-1]))
+
+
+async def revoke_within(
+    client: BaseClient, lease: int, prefixes: tuple[str, ...], deadline_s: float | None = None
+) -> Done:
+    """End ``lease``, if it holds only names that begin with ``prefixes``. Rejected: denied,
+    lease_not_found."""
+    ends_s = clock_s() + (client.driver.deadline_s if deadline_s is None else deadline_s)
+    if (found := await client.lease_info(lease, deadline_s=deadline_s)) is None:
+        with keeper_of(client).revoking((lease,)):
+            raise Rejected(rows.Reason.LEASE_NOT_FOUND, "no such lease")
+    # The state machine checks in the same slot that the lease holds nothing else.
+    data = encode_command(KvRevoke(found.etcd_id, prefixes))
+    return await client._revoking(data, [{lease}], ends_s - clock_s())  # noqa: SLF001
 
 
 def keeper_of(client: BaseClient) -> LeaseKeeper:

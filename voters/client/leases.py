@@ -209,6 +209,7 @@ class LeaseKeeper:
 
     async def _renew(self, now_s: float) -> None:
         asked = list(self._held)
+        late_s = max(0.0, now_s - min(each.renew_at_s for each in asked))
         patience_s = min(
             min(each.lost_at_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
         )
@@ -225,6 +226,8 @@ class LeaseKeeper:
                 self.lose(lease)
             elif not lease.lost.is_set():
                 self._extend(lease, now_s)
+                # Busy threads that have delayed this renewal will probably delay the next one too.
+                lease.renew_at_s -= min(late_s, lease.ttl_ms / 1000 * RENEW_AT / 2)
 
     def _extend(self, lease: HeldLease, asked_s: float) -> None:
         """Record a successful grant or renewal of ``lease`` that was requested at ``asked_s``."""

@@ -7,9 +7,11 @@ import logging
 import math
 import os
 import signal
+import tempfile
 import traceback
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
+from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 import anyio
@@ -22,9 +24,10 @@ from trex_paxos.dashboard.cli.wrapper.keeper import VARIABLE, FrontLine, is_fata
 from trex_paxos.dashboard.cli.wrapper.trees import KILLED_S, Tree, Trees
 from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr
 from trex_paxos.voters.client import Client
+from trex_paxos.voters.client.partitions import pool_threads
 from trex_paxos.voters.client.partitions.groups import STOP_S
-from trex_paxos.voters.client.partitions.runs import Partition
-from trex_paxos.voters.client.partitions.waiting import LOG
+from trex_paxos.voters.client.partitions.partition import Partition, grant_of
+from trex_paxos.voters.client.partitions.waiting import LOG, despite_cancellation
 from trex_paxos.voters.client.partitions.worker import Worker
 
 _NOTICES: Final = {
@@ -33,9 +36,14 @@ _NOTICES: Final = {
     "client.worker.lost": "worker {worker!r} ends its commands and joins again: {why}",
     "client.worker.failed": "worker {worker!r} gives up its lease: {why}",
     "client.worker.refused": "a request of worker {worker!r} has failed, and is repeated: {why}",
+    "client.worker.probation": "worker {worker!r} is on probation: {why}",
+    "client.group.created": "the group {group!r} was created: {why}",
+    "client.name.spaces": "warning: {why}",
+    "client.partition.stalled": "partition {partition!r}: {why}, so the command is ended",
     "client.partition.overdue": "partition {partition!r}: the command has not ended in time",
 }
 """The worker's events that the command prints."""
+PROGRESS_VARIABLE: Final = "TREX_PROGRESS_FILE"
 
 Join: TypeAlias = Callable[
     [Client, Callable[[Partition], Awaitable[None]]], AbstractAsyncContextManager[Worker]
@@ -43,10 +51,23 @@ Join: TypeAlias = Callable[
 
 
 class PartitionJob(NamedTuple):
-    """The command for each partition, and the seconds from its SIGTERM to SIGKILL."""
+    """The command for each partition, and the seconds from its SIGTERM to SIGKILL. With
+    ``touch_s``, the command must touch a file within each such time."""
 
     command: list[str]
     kill_after_s: float
+    restart: bool = False
+    touch_s: float | None = None
+
+    @property
+    def look_s(self) -> float:
+        """Seconds between two looks at the file."""
+        return min(1.0, (self.touch_s or math.inf) / 4)
+
+    @property
+    def progress_s(self) -> float | None:
+        """The worker's deadline for a sign of progress. A touch is seen only at the next look."""
+        return None if self.touch_s is None else self.touch_s + self.look_s
 
     @property
     def stop_s(self) -> float:
@@ -89,6 +110,7 @@ class PartitionKeeper:
         os.setsid()  # no signal to the job may stop or end it
         processes.set_title(b"worker-keeper")
         processes.adopt_orphans()
+        pool_threads.are_probed.set(False)
         if not logs_to_stderr():
             LOG.addHandler(_Notices(self._front))
             LOG.setLevel(logging.INFO)
@@ -137,29 +159,49 @@ class PartitionKeeper:
 
     async def _work(self, partition: Partition) -> None:
         """Run the command. The partition is released only when this has returned."""
-        tree = await self._start(partition)
+        if self._job.touch_s is None:
+            await self._run_command(partition, {})
+            return
+        with tempfile.TemporaryDirectory(prefix="trex-", ignore_cleanup_errors=True) as folder:
+            file = Path(folder, "progress")
+            watching = asyncio.create_task(_watch_touches(file, partition, self._job.look_s))
+            try:
+                await self._run_command(partition, {PROGRESS_VARIABLE: str(file)})
+            finally:
+                watching.cancel()
+
+    async def _run_command(self, partition: Partition, variables: dict[str, str]) -> None:
+        tree = await self._start(partition, variables)
         try:
             await tree.ended.wait()
         finally:
-            await self._trees.end(tree)
-            if tree.was_killed:
-                self._tell(partition, "the command still ran after SIGTERM, and was killed")
+            await despite_cancellation(asyncio.create_task(self._end(partition, tree)))
         if tree.code:
             why = _ending_of(tree.code)
             self._tell(partition, f"{why}. It is started again")
             raise CommandError(why)
-        self._tell(partition, "the command has ended with exit code 0. It is not started again")
+        then = "It is started again" if self._job.restart else "It is not started again"
+        self._tell(partition, f"the command has ended with exit code 0. {then}")
 
-    async def _start(self, partition: Partition) -> Tree:
+    async def _end(self, partition: Partition, tree: Tree) -> None:
+        await self._trees.end(tree)
+        if tree.was_killed:
+            self._tell(partition, "the command still ran after SIGTERM, and was killed")
+
+    async def _start(self, partition: Partition, more_variables: dict[str, str]) -> Tree:
         # A start takes milliseconds. Hundreds in one turn of the loop would delay the renewals.
         async with self._turn:
             await asyncio.sleep(0)
-            variables = self._variables | {
-                "TREX_PARTITION_GROUP": partition.group,
-                "TREX_PARTITION": partition.name,
-                VARIABLE: str(partition.ensure()),
-            }
-            lease = partition._lease  # noqa: SLF001 - SIGKILL must come before it can have ended
+            variables = (
+                self._variables
+                | more_variables
+                | {
+                    "TREX_PARTITION_GROUP": partition.group,
+                    "TREX_PARTITION": partition.name,
+                    VARIABLE: str(partition.ensure()),
+                }
+            )
+            lease = grant_of(partition).lease  # SIGKILL must come before it can have ended
             try:
                 return self._trees.start(self._job.command, variables, lease)
             except OSError as error:
@@ -168,6 +210,17 @@ class PartitionKeeper:
 
     def _tell(self, partition: Partition, text: str) -> None:
         self._front.report(JobEvent.NOTICE, f"partition {partition.name!r}: {text}")
+
+
+async def _watch_touches(file: Path, partition: Partition, look_s: float) -> None:
+    """Give a sign of progress whenever the time of ``file`` has changed, until cancelled."""
+    seen_ns = 0
+    while True:
+        await asyncio.sleep(look_s)
+        with suppress(OSError):  # the first touch makes the file
+            if (touched_ns := file.stat().st_mtime_ns) != seen_ns:  # noqa: ASYNC240 - it is local
+                seen_ns = touched_ns
+                partition.alive()
 
 
 def _ending_of(code: int) -> str:

@@ -31,7 +31,10 @@ DETAIL_LINES: Final = 4
 _STATES: Final[dict[str, Level]] = {
     "unowned": "warn",
     "does not stop": "warn",
+    "fails everywhere": "warn",
+    "stalled": "warn",
     "fails": "warn",
+    "returned": "warn",
     "kept": "note",
     "moving": "note",
 }
@@ -60,7 +63,10 @@ group are those that are not simply owned, up to 8 of each kind:
 - **unowned**: nobody works on it. The worker beside it should. "up to" means that all workers died
   before this dashboard started, so nobody knows the time.
 - **does not stop**: its function was told to stop, and has not. So it cannot move.
-- **fails**: its function raises, and is started again after a pause.
+- **fails**: its function raises, and is started again: after a pause, and then at another worker.
+  If it **fails everywhere**, no worker is left to try.
+- **stalled**: its function has missed a promised sign of progress, and was stopped.
+- **returned**: its function has returned, and is not called again.
 - **kept**: it waits for a worker in its grace time.
 - **moving**: its owner has been told to stop.
 
@@ -144,6 +150,9 @@ def _findings_on(group: str, view: View) -> list[Finding]:
 def _rows_of(group: GroupInfo) -> Iterator[tuple[_Key, _Row]]:
     """The row of ``group``, and then those of its partitions that need attention."""
     troubled = {name: "fails" for each in group.workers for name in each.troubles.failing}
+    troubled |= {name: "returned" for each in group.workers for name in each.troubles.returned}
+    troubled |= {name: "stalled" for each in group.workers for name in each.troubles.stalled}
+    troubled |= dict.fromkeys(group.failing_everywhere, "fails everywhere")
     troubled |= {name: "does not stop" for each in group.workers for name in each.troubles.overdue}
     by_state: dict[str, list[PartitionInfo]] = {state: [] for state in _STATES}
     for each in group.partitions:

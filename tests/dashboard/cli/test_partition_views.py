@@ -61,3 +61,8 @@ def test_sigkill_comes_before_a_lost_lease_ends(monkeypatch, held, sure_until_s,
         monkeypatch.setattr(trees, "clock_s", lambda now_s=now_s: now_s)
         tree.signal([5], 10)
     assert sent[:2] == [(signal.SIGTERM, 100), (signal.SIGKILL, kill_at_s)]
+
+
+def test_a_name_of_5000_digits_is_only_a_name():
+    group = GroupInfo("g", 2, (), (worker("a", returned=("1", "9" * 5000), returned_count=2),))
+    assert "has returned" in list(views.paragraphs(group, is_cut=False))[1][0]

@@ -1,6 +1,7 @@
 """``trex partitions``, with real processes and one real voter for all tests."""
 
 import itertools
+import json
 import os
 import re
 import shlex
@@ -15,6 +16,7 @@ import pytest
 
 from tests.command import TREX, Ran, trex
 from tests.waiting import SOON_S, until
+from trex_paxos.core.metadata.kv.commands import KvRevoke
 from trex_paxos.dashboard.cli import common
 from trex_paxos.dashboard.cli.wrapper.job import LOST
 from trex_paxos.dashboard.local import LocalCluster
@@ -144,8 +146,11 @@ def test_each_partition_has_a_command_until_a_signal_ends_all(group, send, numbe
     send(worker.pid, signal.Signals[number])
     assert worker.wait(SOON_S) == 0
     assert group.read("terms") == "term\n" * 3 and not any(each.lives for each in starts)
-    assert group.read("a.err") == f"trex: worker 'a' has joined '{group.name}'\n"
+    created, joined = group.read("a.err").splitlines()
+    assert joined == f"trex: worker 'a' has joined '{group.name}'"
     assert group.column("state") == ["unowned"] * 3
+    follow_advice(created)
+    assert "there is no group" in group.do("show").err
 
 
 def test_a_partition_moves_only_when_its_whole_tree_has_ended(group):
@@ -300,6 +305,10 @@ def test_a_writer_may_be_limited_to_its_group(cluster, group, monkeypatch, optio
     assert group.column("owner") == [None]
     follow_advice(drained.out)
     group.starts(2)
+    lease = json.loads(cluster.client.get(f"partitions/{group.name}/workers/a").value)["lease"]
+    with connect_blocking() as limited:  # as `end-hold` does
+        limited.execute(KvRevoke(lease, (f"partitions/{group.name}/",)))
+    group.starts(3)
     worker.terminate()
     assert worker.wait(SOON_S) == 0 and group.column("owner") == [None]
 
@@ -310,3 +319,23 @@ def test_a_writer_may_be_limited_to_its_group(cluster, group, monkeypatch, optio
         assert ran.code == common.REFUSED and f"partitions/{group.name}/" in ran.err, words
     ran = trex("partitions", "run", "first", "--", "true")
     assert ran.returncode == common.REFUSED and f"partitions/{group.name}/" in ran.stderr
+
+
+def test_a_daemon_that_ends_with_0_is_started_again_if_asked(group):
+    group.run("a", NOTE, "--count", "1", "--restart")
+    assert len({each.token for each in group.starts(3)}) == 1
+
+
+def test_a_command_that_stops_touching_its_file_is_ended_and_tried_elsewhere(group):
+    touching = f'{NOTE}; while sleep 0.1; do touch "$TREX_PROGRESS_FILE"; done'
+    group.run("a", PLAIN, "--count", "1", "--progress", "1", "--kill-after", "0")
+    (stalled,) = group.starts(1)[:1]
+    until(lambda: "1 stalled" in group.do("show").out)
+    group.run("b", touching, "--count", "1", "--progress", "30")
+    until(lambda: group.column("owner") == ["b"])
+    assert not stalled.lives and "no sign of progress" in group.read("a.err")
+    until(
+        lambda: (
+            not Ran("config", "list", f"partitions/{group.name}/health/failures/", "--json").rows
+        )
+    )

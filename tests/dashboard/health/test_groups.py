@@ -11,7 +11,7 @@ from tests.core.metadata.partitions.records import (
     working,
 )
 from tests.dashboard.health.evidence import evidence, said
-from trex_paxos.core.metadata.partitions.layout import Mark, Troubles
+from trex_paxos.core.metadata.partitions.layout import Deaths, Mark, Troubles
 from trex_paxos.core.metadata.partitions.view import info_of
 from trex_paxos.dashboard.health import doctor, group_words
 
@@ -30,7 +30,7 @@ def examined(values):
         (HALF | assigned("g", "v", "1", is_away=True), "note", "1 partition kept", "show g`"),
         (HALF, "warn", "1 of 2 partitions without an owner for", "`trex partitions show g`"),
         (HALF | below("g", {"drained/w": Mark(1)}), "warn", "are drained or leaving", "undrain"),
-        (group("g", 1) | assigned("g", "w", "0"), "warn", "for up to", "--prefix partitions/g/`"),
+        (group("g", 1) | assigned("g", "w", "0"), "warn", "for up to", "partitions delete g`"),
         (
             WELL | below("g", {"troubles/-a b": Troubles(overdue=("1",), overdue_count=1)}),
             "warn",
@@ -45,9 +45,21 @@ def examined(values):
         ),
         (
             WELL | below("g", {"troubles/-a b": Troubles(returned=("1",), returned_count=1)}),
-            "note",
+            "warn",
             "1 function has returned, so nobody works on partition 1",
-            "restart its worker",
+            "restart=True",
+        ),
+        (
+            WELL | below("g", {"troubles/-a b": Troubles(without_thread_count=2)}),
+            "warn",
+            "up to 2 functions wait for a thread",
+            "run_in_thread",
+        ),
+        (
+            WELL | below("g", {"health/deaths": Deaths(3, "mail-7", 0)}),
+            "warn",
+            "3 workers have died one after another, the last was mail-7",
+            "probation",
         ),
     ],
 )

@@ -15,6 +15,16 @@ OF_PLANNING = "core/metadata/partitions/test_planning.py::test_"
 OF_STEPS = "core/metadata/partitions/test_partition_steps.py::test_"
 SIMULATED = "partitions/simulation/test_scenes.py::test_"
 
+DEATHS = "trex_core/metadata/partitions/deaths.py"
+FAILURES = "trex_core/metadata/partitions/failures.py"
+LAYOUT = "trex_core/metadata/partitions/layout.py"
+SUSPECTS = "trex_core/metadata/partitions/suspects.py"
+GROUPS = "voters/client/partitions/groups.py"
+HEALTH = "voters/client/partitions/health.py"
+PARTITION = "voters/client/partitions/partition.py"
+POOLS = "voters/client/partitions/pool_threads.py"
+OF_RULES = "core/metadata/partitions/test_half_working.py::test_"
+HALF = "partitions/simulation/test_half_working.py::test_"
 GUARD = "trex_core/metadata/partitions/guard.py"
 OF_GUARD = "core/metadata/partitions/test_guard.py::test_"
 
@@ -94,9 +104,9 @@ MUTANTS = (
     one(
         "partitions-1-held-without-lease",
         "a partition is not held after its lease",
-        RUNS,
-        "self._lease.held and not self._has_ended",
-        "not self._has_ended",
+        PARTITION,
+        "self._grant.lease.held and not self._grant.has_ended",
+        "not self._grant.has_ended",
         f"{SIMULATED}a_paused_worker_writes_no_checkpoint_when_it_wakes",
     ),
     one(
@@ -126,7 +136,7 @@ MUTANTS = (
     one(
         "partitions-2-fence-of-the-group",
         "a former owner writes no checkpoint",
-        RUNS,
+        PARTITION,
         "steps.fence(keys, name, token)",
         "ConfigCompare(keys.owners + name, exists=True)",
         f"{SIMULATED}a_paused_worker_writes_no_checkpoint_when_it_wakes",
@@ -158,8 +168,8 @@ MUTANTS = (
     one(
         "partitions-3-nothing-given-up",
         "a worker stops what is no longer assigned to it",
-        OWNING,
-        "self._runs.stop(name for name in self._runs.by_name if name not in self._assigned)",
+        RUNS,
+        "self.stop(name for name in self.by_name if name not in names)",
         "pass",
         f"{SIMULATED}one_change[join]",
     ),
@@ -182,9 +192,9 @@ MUTANTS = (
     one(
         "partitions-4-all-stop",
         "partitions that do not move work on",
-        OWNING,
-        "self._runs.stop(name for name in self._runs.by_name if name not in self._assigned)",
-        "self._runs.stop()",
+        RUNS,
+        "self.stop(name for name in self.by_name if name not in names)",
+        "self.stop()",
         f"{SIMULATED}one_change[join]",
     ),
     one(
@@ -247,16 +257,16 @@ MUTANTS = (
         "partitions-6-not-started-again",
         "a function that raises is started again",
         RUNS,
-        "if error is None:",
+        "if self.has_returned:",
         "if True:",
         f"{SIMULATED}one_change[fail]",
     ),
     one(
         "partitions-6-same-pause",
         "the pause after a failure grows",
-        RUNS,
-        "min(2 * pause_s, PAUSE_S_MAX)",
-        "PAUSE_S_MIN",
+        FAILURES,
+        "min(self.failures - 1, 64)",
+        "0",
         f"{SIMULATED}one_change[fail]",
     ),
     one(
@@ -330,5 +340,165 @@ MUTANTS = (
         "if level >= PARTITIONS_LEVEL else",
         "if level >= PARTITIONS_LEVEL - 1 else",
         f"{OF_STEPS}a_lease_holds_more_keys_from_the_level_of_partitions_on",
+    ),
+    one(
+        "partitions-1-guard-lets-owners-go",
+        "an owner key goes only by a release",
+        GUARD,
+        "        if (entry.key, entry.slot) in fences:",
+        "        if True:",
+        f"{OF_GUARD}an_owner_key_changes_only_by_a_release_or_with_its_lease",
+    ),
+    one(
+        "partitions-1-cancelled-once",
+        "a function is cancelled again once its lease can have ended",
+        RUNS,
+        'self._set_timer("cancel", CANCEL_S, cancel)',
+        "pass",
+        f"{HALF}a_function_that_loses_a_cancellation_is_cancelled_again_once_the_lease_can_have_ended",
+    ),
+    one(
+        "partitions-1-own-thread-abandoned",
+        "a partition is kept while its own thread runs",
+        RUNS,
+        "while self._grant.threads:",
+        "while False:",
+        "partitions/test_threads.py::test_the_partition_moves_only_when_its_thread_has_ended",
+    ),
+    one(
+        "partitions-1-any-lease-revoked",
+        "end-hold revokes only a lease of its group",
+        GROUPS,
+        "lease, (keys.prefix,))",
+        "lease, ())",
+        "partitions/test_groups.py::test_end_hold_revokes_no_lease_that_holds_something_else",
+    ),
+    one(
+        "partitions-6-hidden-threads-unseen",
+        "a worker warns if it cannot see its threads",
+        POOLS,
+        "if not (trial.result() or has_warned):",
+        "if False:",
+        "partitions/test_threads.py::test_a_worker_warns_if_a_tracer_hides_its_threads",
+    ),
+    one(
+        "partitions-6-daemon-stays-ended",
+        "a daemon that ends is started again if asked",
+        RUNS,
+        "= True, not restart",
+        "= True, True",
+        f"{HALF}a_daemon_that_ends_is_started_again",
+    ),
+    one(
+        "partitions-8-never-given-up",
+        "a partition that keeps failing moves",
+        FAILURES,
+        "now_s - before.since_s >= GIVE_UP_S",
+        "False",
+        f"{HALF}the_only_partition_moves_to_a_worker_that_waits",
+    ),
+    one(
+        "partitions-8-moves-for-ever",
+        "a partition that fails everywhere stops moving",
+        SUSPECTS,
+        "if not has_given_up(intake, failure):",
+        "if True:",
+        f"{OF_RULES}a_partition_that_is_given_up_goes_round_once_and_moves_no_other",
+    ),
+    one(
+        "partitions-8-moves-to-the-broken",
+        "nothing moves while all workers fail",
+        HEALTH,
+        "is_broken = 0 < len(streaks) ==",
+        "is_broken = 0 > len(streaks) ==",
+        f"{HALF}nothing_moves_while_all_workers_fail_and_one_that_recovers_takes_over",
+    ),
+    one(
+        "partitions-8-goes-back",
+        "a partition stays where it works",
+        PLANNING,
+        "suspected[worker] + share",
+        "share + suspected[worker]",
+        f"{OF_RULES}a_partition_that_works_elsewhere_is_not_the_one_that_goes_back",
+    ),
+    one(
+        "partitions-8-no-limit",
+        "a worker that has failed gets its share by steps",
+        PLANNING,
+        "if intake.limit is not None:",
+        "if False:",
+        f"{OF_RULES}a_partition_that_is_given_up_goes_round_once_and_moves_no_other",
+    ),
+    one(
+        "partitions-8-same-rest",
+        "the rests of a worker that keeps failing grow",
+        FAILURES,
+        "min(2 * self._rest_s, REST_S_MAX)",
+        "REST_S_MIN",
+        f"{OF_RULES}a_share_returns_by_steps_after_rests_that_grow",
+    ),
+    one(
+        "partitions-9-stall-unseen",
+        "a function that misses its sign of progress is stopped",
+        RUNS,
+        "now_s >= self._grant.sign_s + progress_s:  # rule 9",
+        "False:",
+        f"{HALF}a_function_that_stalls_is_stopped_and_tried_elsewhere",
+    ),
+    one(
+        "partitions-10-first-sign-proves",
+        "a sign before the first round is no evidence",
+        RUNS,
+        "if self._ended_well or self._grant.signs > 1:",
+        "if self._ended_well or self._grant.signs:",
+        f"{HALF}the_only_partition_moves_to_a_worker_that_waits",
+    ),
+    one(
+        "partitions-10-short-proof",
+        "a failure stands until a call has outlasted the failed ones",
+        FAILURES,
+        "max(PROOF_S_MIN, 2 * lasted_s)",
+        "PROOF_S_MIN",
+        f"{HALF}a_partition_that_fails_everywhere_stops_moving_and_harms_no_other",
+    ),
+    one(
+        "partitions-11-no-probation",
+        "a crash loop gets nothing",
+        WORKER,
+        "is_newcomer=probation_s > 0",
+        "is_newcomer=False",
+        f"{HALF}a_crash_loop_gets_nothing",
+    ),
+    one(
+        "partitions-11-proven-by-another",
+        "a newcomer is proven only by its own report",
+        LAYOUT,
+        " and stored.record.lease == presence.lease",
+        "",
+        f"{OF_RULES}a_newcomer_gets_nothing_until_its_own_report",
+    ),
+    one(
+        "partitions-11-every-death-counts",
+        "workers that die together count once",
+        DEATHS,
+        "if health.lives[youngest].slot > counted_slot:",
+        "if True:",
+        f"{OF_RULES}only_generations_of_deaths_count_and_all_share_one_timer",
+    ),
+    one(
+        "partitions-11-clean-stop-is-a-death",
+        "a clean restart does not wait",
+        STEPS,
+        "if not has_crashed:",
+        "if False:",
+        f"{HALF}a_clean_restart_is_no_death",
+    ),
+    one(
+        "partitions-11-share-inherited",
+        "a name gets no dead worker's share",
+        STEPS,
+        "own is None and assigned is not None and not assigned.grace_ms",
+        "False",
+        f"{OF_RULES}a_quick_successor_inherits_a_share_only_in_a_grace_time",
     ),
 )

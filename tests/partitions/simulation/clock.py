@@ -6,9 +6,12 @@ import asyncio
 import heapq
 import math
 from contextlib import contextmanager
+from contextvars import ContextVar
 from itertools import count
 from random import Random, SystemRandom
 from unittest.mock import patch
+
+from trex_paxos.voters.client.partitions import pool_threads
 
 TURNS_MAX = 2000
 """A loop that takes more turns at one moment would never sleep."""
@@ -48,6 +51,7 @@ class Clock:
         with (
             patch("time.clock_gettime", lambda _: self.now_s),
             patch("time.time_ns", lambda: int(self.now_s * 1e9)),
+            patch.object(pool_threads, "are_probed", ContextVar("no threads", default=False)),
             patch.object(
                 SystemRandom, "uniform", lambda _, *ends: self.chance_for().uniform(*ends)
             ),

@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from tests.partitions.simulation.voters import LEADER
-from trex_paxos.core.metadata.commands import LeaseRevoke, decode_command
+from trex_paxos.core.metadata.commands import decode_command
+from trex_paxos.core.metadata.kv.commands import KvRevoke
 from trex_paxos.core.metadata.partitions.layout import Keys
 
 GROUP = "work"
@@ -115,7 +116,7 @@ class Judge:
                     self._grant_ends(grant, sender, decode_command(command))
 
     def _grant_ends(self, grant, sender, command):
-        if sender is not LEADER and sender.name == OPERATOR and isinstance(command, LeaseRevoke):
+        if sender is not LEADER and sender.name == OPERATOR and isinstance(command, KvRevoke):
             self._taken_away.add(grant)
             self._world.seen["an operator ends a grant"] += 1
             return

@@ -8,25 +8,43 @@ from contextlib import suppress
 from tests.partitions.simulation.judge import CHECKPOINTS, GROUP
 from tests.partitions.simulation.process import Process
 from trex_paxos.voters import do
+from trex_paxos.voters.client.base import keeper_of
 from trex_paxos.voters.driver.errors import TrexError
 
 TTL_S = 3
 STOP_S = 2
+PROGRESS_S = 45
+"""Longer than a round of work, with a checkpoint that runs into its deadline."""
 
 
 class Worker(Process):
     """A process that is a worker until :meth:`stop`."""
 
-    def __init__(self, world, name, weight=1, grace_s=0):
+    def __init__(self, world, name, weight=1, grace_s=0, *, is_older=False, **options):
         super().__init__(world, name, self._be_worker)
         self.weight = weight
         self.grace_s = grace_s
+        self.is_older = is_older
+        self.options = options
+        """Further arguments of the worker, which an older one lacks."""
         self.must_stop = asyncio.Event()
         self.hangs = False
         """Its functions ignore that they must stop."""
         self.raises = False
         """Its functions raise as soon as they begin, or have written a checkpoint."""
+        self.fails_after_s = 0
+        """How long its functions take to raise."""
+        self.fails_on = set()
+        """The partitions whose function raises at this worker alone."""
+        self.stalls = False
+        """Its functions wait for ever, without a sign of progress, but can be cancelled."""
+        self.crashes = False
+        """Its program raises where it would stop."""
         self._is_for_good = False
+
+    def can_do(self, name):
+        """Whether its function works on the partition ``name``."""
+        return not (self.raises or self.stalls or name in self.fails_on | self._world.poisoned)
 
     def stop(self, *, for_good=False):
         self._is_for_good = for_good
@@ -39,7 +57,14 @@ class Worker(Process):
             with self._world.judge.calling(self, partition):
                 await self._work(client, partition)
 
-        async with client.partitions.worker(
+        partitions = client.partitions
+        if self.is_older:
+            partitions = self._world.older_partitions(client, keeper_of(client))
+        with suppress(ZeroDivisionError):
+            await self._join(partitions, work)
+
+    async def _join(self, partitions, work):
+        async with partitions.worker(
             GROUP,
             work,
             count=self._world.count,
@@ -48,27 +73,41 @@ class Worker(Process):
             grace_s=self.grace_s,
             stop_s=STOP_S,
             ttl_ms=TTL_S * 1000,
+            **self.options,
         ) as worker:
             await self.must_stop.wait()
             if self._is_for_good:
                 worker.leave_for_good()
+            if self.crashes:
+                raise ZeroDivisionError
 
     async def _work(self, client, partition):
         world = self._world
         chance = world.clock.chance_for(self.name, partition.name)
         try:
-            while not self.raises and not (world.is_stormy and chance.random() < 0.05):
+            while True:
+                if not self.is_older:
+                    partition.alive()  # before the work, where it proves the least
+                if self.stalls:
+                    await asyncio.Event().wait()
+                if not self.can_do(partition.name) or (world.is_stormy and chance.random() < 0.05):
+                    break
                 await self._checkpoint(client, partition)
                 await asyncio.sleep(chance.uniform(0.1, 3 if world.is_stormy else 10))
+            await asyncio.sleep(self.fails_after_s)
             world.seen["a function raises"] += 1
             raise RuntimeError("the function has failed")
         except asyncio.CancelledError:
             slow_s = chance.choice((0, 0, 0.5, 3 * TTL_S)) if world.is_stormy else 0
-            await asyncio.sleep(slow_s + chance.uniform(0, 0.05))
-            await self._checkpoint(client, partition)
-            while self.hangs:
-                await asyncio.sleep(1)
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(slow_s + chance.uniform(0, 0.05))
                 await self._checkpoint(client, partition)
+            while self.hangs:
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(1)
+                    await self._checkpoint(client, partition)
+                if not self.is_alive:
+                    break
             raise
 
     async def _checkpoint(self, client, partition):

@@ -11,7 +11,7 @@ from itertools import pairwise
 
 from tests.core.metadata.partitions.oracle import fewest_moves
 from tests.partitions.simulation.judge import KEYS
-from tests.partitions.simulation.program import STOP_S, TTL_S, Worker
+from tests.partitions.simulation.program import PROGRESS_S, STOP_S, TTL_S, Worker
 from tests.partitions.simulation.world import QUIET_S, opened
 
 WORKERS = "abcde"
@@ -23,9 +23,11 @@ AT_ONCE_S = 1
 """A change without faults is over in this time, which is shorter than a lease or a grace time."""
 
 
-def simulate(seed, tell=None):
-    """Play ``seed``. Returns how often each case has occurred."""
+def simulate(seed, tell=None, older_partitions=None):
+    """Play ``seed``. Returns how often each case has occurred. With ``older_partitions``, half of
+    the workers are of that release."""
     with opened(seed, None if seed % 3 == 0 else 1 + seed % 13, tell) as world:
+        world.older_partitions = older_partitions
         try:
             begin(world)
             for _ in range(2):
@@ -51,8 +53,10 @@ def begin(world):
 
 def start(world, name):
     weight, grace_s = world.chance.choice((1, 1, 1, 2, 5)), world.chance.choice((0, GRACE_S))
-    world.trace("# starts:", name, weight, grace_s)
-    return Worker(world, name, weight, grace_s)
+    is_older = world.older_partitions is not None and world.chance.random() < 0.5
+    options = {} if is_older else {"progress_s": world.chance.choice((None, PROGRESS_S))}
+    world.trace("# starts:", name, weight, grace_s, is_older, options)
+    return Worker(world, name, weight, grace_s, is_older=is_older, **options)
 
 
 def unused_name(world):
@@ -71,13 +75,16 @@ def storm(world):
         # Short times let the next fault hit the steps that this one has caused.
         world.clock.run(world.chance.uniform(0, world.chance.choice((0.02, 0.2, 3))))
     world.is_stormy = False
+    world.poisoned = set()
     for worker in world.workers:
-        worker.hangs = False
+        worker.hangs = worker.raises = worker.stalls = False
     world.clock.run(max(FAULT_S) + QUIET_S)
     by_name = {worker.name: worker for worker in world.workers}
     for worker in world.workers:
         if by_name[worker.name] is not worker:
             worker.kill()  # it would wait for its name for ever
+    if any(worker.options.get("progress_s") for worker in world.workers):
+        world.clock.run(PROGRESS_S)  # a function that has stalled is found
     world.settle()
     for name in world.below(KEYS.drained):
         world.ask("undrain", name)
@@ -89,12 +96,17 @@ def storm(world):
 def fault(world):
     chance = world.chance
     seconds = chance.uniform(0, chance.choice(FAULT_S))
-    kind = chance.choice(("worker",) * 6 + ("join", "join", "leader", "operator", "names"))
+    kind = chance.choice(
+        ("worker",) * 6 + ("join", "join", "leader", "operator", "names", "poison")
+    )
     if kind == "leader":
         world.note("the leader is lost", seconds)
         world.lose_leader(seconds)
     elif kind == "operator":
         world.operate(chance.choice(("drain", "undrain", "end_hold")), chance.choice(WORKERS))
+    elif kind == "poison" and world.names:
+        world.note("a partition fails everywhere")
+        world.poisoned.add(chance.choice(world.names))
     elif kind == "names" and world.count is None:
         world.operate(chance.choice(("add", "remove")), chance.sample(NAMES, 3))
     elif kind == "worker" and world.workers:
@@ -110,7 +122,21 @@ def harm(world, worker, seconds):
     def hang():
         worker.hangs = True
 
+    def fail_all():
+        worker.raises = True
+
+    def stall():
+        worker.stalls = bool(worker.options.get("progress_s"))
+
+    def crash():
+        worker.crashes = True
+        worker.stop()
+        replace()
+
     harms = {
+        "fails at all its partitions": fail_all,
+        "makes no progress": stall,
+        "crashes and is restarted": crash,
         "is killed": worker.kill,
         "is killed and restarted": lambda: (worker.kill(), replace()),
         "stops": worker.stop,
@@ -186,7 +212,7 @@ def restart(world):
         before, calls = world.owners, len(world.judge.calls)
         world.chance.choice((worker.stop, worker.kill))()
         world.clock.run(world.chance.uniform(0.2, GRACE_S - AT_ONCE_S))
-        Worker(world, worker.name, worker.weight, worker.grace_s)
+        Worker(world, worker.name, worker.weight, worker.grace_s, is_older=worker.is_older)
         world.settle()
         others = [call for call in world.judge.calls[calls:] if call.process.name != worker.name]
         assert world.owners == before and not others, f"rule 5: a restart has moved {others}"
@@ -202,7 +228,7 @@ def fail(world):
         return
     worker, partition, _ = min(world.judge.running, key=lambda call: call.grant)
     calls, worker.raises = len(world.judge.calls), True
-    world.clock.run(QUIET_S + 2)
+    world.clock.run(QUIET_S)  # no partition is given up yet
     assert partition.name in troubles_of(world, worker).failing, "rule 6: no failure is reported"
     times = [call.began_s for call in world.judge.calls[calls:] if call.partition is partition]
     pauses = [later - earlier for earlier, later in pairwise(times)]

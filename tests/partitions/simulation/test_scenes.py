@@ -8,8 +8,10 @@ from contextlib import contextmanager
 import pytest
 
 from tests.partitions.simulation import scenes
+from tests.partitions.simulation.older import older_partitions
 from tests.partitions.simulation.program import STOP_S, TTL_S, Worker
 from tests.partitions.simulation.world import opened
+from tests.releases import LAST, check_out
 from trex_paxos.voters.driver.driver import DEADLINE_S
 
 pytestmark = pytest.mark.computes
@@ -86,7 +88,10 @@ def test_a_lost_lease_is_revoked_only_when_its_functions_have_ended():
         worker.hangs = True
         world.lose_leader(TTL_S)
         world.clock.run(TTL_S + 2 * scenes.AT_ONCE_S)
-        assert len(world.voters.state.leases) == len(world.workers) + 1
+        leases = [
+            each for each in world.voters.state.leases.values() if each.ttl_ms == TTL_S * 1000
+        ]
+        assert len(leases) == len(world.workers) + 1
         worker.hangs = False
         world.settle()
 
@@ -124,6 +129,13 @@ def test_seeds():
         "a fence fails",
     ):
         assert seen[case], f"it has not occurred that {case}"
+
+
+@pytest.mark.full
+def test_seeds_with_workers_of_the_last_release(tmp_path):
+    with older_partitions(check_out(LAST, tmp_path / "release"), tmp_path / "modules") as older:
+        for seed in range(SEEDS):
+            scenes.simulate(seed, older_partitions=older)
 
 
 def test_a_seed_repeats_itself():

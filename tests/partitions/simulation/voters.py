@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from trex_paxos.core.levels import PARTITIONS_LEVEL
+from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata.commands import LeaseExpire, LevelRaise, encode_command
 from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.metadata.state import EMPTY
@@ -18,7 +18,7 @@ class Voters:
     """``on_applied`` gets the sender, the command and the changes of each slot."""
 
     def __init__(self, clock, on_applied):
-        self.state, _, _ = apply(EMPTY, 1, encode_command(LevelRaise(PARTITIONS_LEVEL)))
+        self.state, _, _ = apply(EMPTY, 1, encode_command(LevelRaise(LEVEL)))
         self.leader = 1
         self.has_leader = True
         self._clock = clock
@@ -58,6 +58,11 @@ class Voters:
         self.leader = self.leader % 5 + 1
         self.has_leader = True
         self.renew(sorted(self.state.leases))
+
+    def end_timer(self, key):
+        """Let the time of the lease of ``key`` be over now, to spare minutes of simulated rest."""
+        if (entry := self.state.config.get(key)) and entry.lease:
+            self.apply(LEADER, encode_command(LeaseExpire(entry.lease)))
 
     def _expire(self, lease):
         is_due = self._clock.now_s >= self._expires_s[lease]

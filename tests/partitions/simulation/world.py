@@ -12,13 +12,14 @@ from tests.partitions.simulation.judge import GROUP, KEYS, OPERATOR, Judge
 from tests.partitions.simulation.process import Process
 from tests.partitions.simulation.program import Worker
 from tests.partitions.simulation.voters import Voters
+from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MAX, PROOF_S_MIN, REST_S_MAX
 from trex_paxos.core.metadata.partitions.layout import numbered
-from trex_paxos.voters.client.partitions.runs import PAUSE_S_MAX, RECOVERED_S
+from trex_paxos.core.metadata.partitions.planning import DRAINED_MS
 
 DELAY_S_MIN = 0.001
-QUIET_S = RECOVERED_S + 2
+QUIET_S = PROOF_S_MIN + 2
 """Longer than every lease, grace time and delay of a message."""
-SETTLE_S = PAUSE_S_MAX + 4 * QUIET_S
+SETTLE_S = PAUSE_S_MAX + REST_S_MAX + 10 * QUIET_S
 
 
 class World:
@@ -32,6 +33,10 @@ class World:
         self.voters = Voters(self.clock, self.judge.applied)
         self.processes = []
         self.is_stormy = False
+        self.poisoned = set()
+        """The partitions whose function raises at every worker."""
+        self.older_partitions = None
+        """The class ``Partitions`` of an older release, if some workers are to run that."""
         self.slow_share = 0.0
         """The share of messages that take seconds in a storm."""
         self.seen = Counter()
@@ -84,7 +89,7 @@ class World:
         """As :meth:`operate`, to its end. Returns the result."""
         process = self.operate(verb, *arguments)
         self.until(lambda: not process.is_alive, QUIET_S, verb)
-        assert process.error is None
+        assert process.error is None, process.error
         return process.result
 
     # --- the group ----------------------------------------------------------------------------
@@ -112,6 +117,19 @@ class World:
         """The worker whose function runs, for each partition."""
         return {call.partition.name: call.process.name for call in self.judge.running}
 
+    @property
+    def worked_on(self):
+        """The worker of each partition whose function runs, and does its work."""
+        calls = (call for call in self.judge.running if not call.partition.stopping.is_set())
+        return {
+            c.partition.name: c.process.name for c in calls if c.process.can_do(c.partition.name)
+        }
+
+    def calm_down(self):
+        """Let the group forget its deaths, and the drained names that are gone."""
+        for key in (KEYS.deaths, *(KEYS.drained + name for name in self.below(KEYS.drained))):
+            self.voters.end_timer(key)
+
     def why_not_even(self):
         """Why it is not so that each partition is worked on, in even shares; "" if it is."""
         working = [call for call in self.judge.running if not call.partition.stopping.is_set()]
@@ -132,13 +150,24 @@ class World:
         while True:
             self.clock.run(2)
             is_quiet = self.clock.now_s > max(began_s, self.judge.last_change_s) + QUIET_S
-            if is_quiet and not self.why_not_even():
+            if is_quiet and not self.why_not_even() and not self._limited():
                 break
             is_late = self.clock.now_s > began_s + SETTLE_S
             assert not is_late, self.why_not_even() or "the group does not come to rest"
         names = sorted(worker.name for worker in self.workers)
         assert self.below(KEYS.workers) == names, "a worker has not joined again"
-        assert len(self.voters.state.leases) == len(names), "rule 7: one lease for each worker"
+        if not all(worker.is_older for worker in self.workers):
+            assert not self.below(KEYS.failures), "rule 10: a partition that works stays a suspect"
+            assert set(self.below(KEYS.lives)) <= set(names), "rule 11: a death is not recorded"
+        self.calm_down()
+        # A timer outlives its key if an operator undoes a drain, or a grace time ends early.
+        ttls_ms = [lease.ttl_ms for lease in self.voters.state.leases.values()]
+        held = [ttl_ms for ttl_ms in ttls_ms if ttl_ms != DRAINED_MS]
+        assert len(held) == len(names), f"rule 7: one lease for each worker, not {held}"
+
+    def _limited(self):
+        entries = map(self.voters.state.config.get, (KEYS.intakes + w.name for w in self.workers))
+        return any(entry and '"limit":null' not in entry.value for entry in entries)
 
 
 @contextmanager

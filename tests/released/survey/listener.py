@@ -58,6 +58,9 @@ def _partitions(session: Session, cluster: Any) -> None:
     session.trex("partitions")
     session.trex("partitions show", "jobs")
     session.trex("partitions owner", "jobs first")
+    if session.has("trex partitions delete"):
+        session.trex("partitions add", "typo first")
+        session.trex("partitions delete", "typo")
 
 
 def _requests(session: Session, web: Port) -> None:

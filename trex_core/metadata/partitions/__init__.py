@@ -20,4 +20,15 @@ The code cites these rules:
 6. Seen. A function that raises is started again. One that fails or does not stop is reported, and
    so is a partition without an owner.
 7. Any worker may die at any step. Each step is one transaction, and a worker has one lease.
+
+Rules 8 to 11 get partitions worked on, not only owned. They win over rules 3 and 4, and they only
+change the assignment, so rule 1 does not depend on them:
+
+8. Tried elsewhere. A partition that keeps failing goes to a worker that has yet to try it, and
+   stays when none is left (``suspects``). The worker that failed gets its share back by steps.
+9. Progress. A function that misses its promised sign of progress is stopped, and counts as failing.
+10. Evidence. A failure stands until a call gives signs of progress, or lasts well beyond the failed
+    calls (``failures``).
+11. Probation. After a death, a worker that joins takes nothing from the others until it has itself
+    reported that it has lived for a while (``deaths``).
 """

@@ -7,10 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import TypeAlias
+from types import MappingProxyType
+from typing import NamedTuple, TypeAlias
 
 Assignment: TypeAlias = dict[str, tuple[str, ...]]
 """The partitions of each worker, in the order in which it got them."""
+
+
+class Room(NamedTuple):
+    """The workers that get no partitions beyond their ``limits`` (rules 8 and 11). If that leaves
+    partitions without a worker, the ``reserves`` share those."""
+
+    limits: Mapping[str, int] = MappingProxyType({})
+    reserves: Collection[str] = ()
 
 
 def assign(
@@ -18,6 +27,7 @@ def assign(
     weights: Mapping[str, int],
     before: Mapping[str, Sequence[str]],
     away: Collection[str] = (),
+    room: Room = Room(),  # noqa: B008 - it cannot be changed
 ) -> Assignment:
     """The assignment of ``partitions`` to the workers in ``weights`` that follows ``before``.
 
@@ -25,16 +35,16 @@ def assign(
     (rule 5). ``before`` may name other workers and partitions, or a partition twice.
     """
     wanted = frozenset(partitions)
-    held = _held(wanted, weights, before)
-    even = _evened(wanted, weights, held)
+    held = held_by(wanted, weights, before)
+    even = _evened(wanted, weights, held, room)
     if all(len(even[worker]) <= len(held[worker]) for worker in away):
         return even
     kept = {worker: held[worker] for worker in away}
     present = {worker: weight for worker, weight in weights.items() if worker not in away}
-    return _evened(wanted.difference(*kept.values()), present, held) | kept
+    return _evened(wanted.difference(*kept.values()), present, held, room) | kept
 
 
-def _held(
+def held_by(
     partitions: frozenset[str], workers: Iterable[str], before: Mapping[str, Sequence[str]]
 ) -> Assignment:
     """What each of ``workers`` has had of ``partitions``. A planner that died between two
@@ -48,14 +58,37 @@ def _held(
     return held
 
 
-def _evened(partitions: frozenset[str], weights: Mapping[str, int], held: Assignment) -> Assignment:
-    shares = _shares(len(partitions), weights, held)
+def _evened(
+    partitions: frozenset[str], weights: Mapping[str, int], held: Assignment, room: Room
+) -> Assignment:
+    shares = _limited_shares(len(partitions), weights, held, room)
     # A worker gives up what it got last, which it may not even have begun.
     kept = {worker: held[worker][:share] for worker, share in shares.items()}
     free = iter(sorted(partitions.difference(*kept.values())))
     return {
         worker: own + tuple(islice(free, shares[worker] - len(own))) for worker, own in kept.items()
     }
+
+
+def _limited_shares(
+    count: int, weights: Mapping[str, int], held: Assignment, room: Room
+) -> dict[str, int]:
+    """As :func:`_shares`, but what a worker has no room for is shared by the others."""
+    most = {worker: max(limit, len(held[worker])) for worker, limit in room.limits.items()}
+    full: dict[str, int] = {}
+    while True:
+        others = {worker: weight for worker, weight in weights.items() if worker not in full}
+        shares = _shares(count - sum(full.values()), others, held)
+        over = {
+            worker: most[worker] for worker in shares if shares[worker] > most.get(worker, count)
+        }
+        if not over:
+            break
+        full |= over
+    shares |= full
+    reserves = {worker: weights[worker] for worker in room.reserves}
+    extra = _shares(count - sum(shares.values()), reserves, held)
+    return {worker: shares[worker] + extra.get(worker, 0) for worker in sorted(shares)}
 
 
 def _shares(count: int, weights: Mapping[str, int], held: Assignment) -> dict[str, int]:

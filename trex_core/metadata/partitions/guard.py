@@ -1,8 +1,8 @@
-"""The one check that the voters make for groups of workers: no deletion of a group by accident.
+"""The one check that the voters make for groups of workers: no damage by accident.
 
-A command that clears "all keys" also deletes the owner keys, and a second worker then takes each
-partition (rule 1). Such commands come from older versions and from etcd's clients, which know
-nothing of groups. So only the state machine can refuse them.
+If an owner key goes while its function runs, a second worker takes the partition (rule 1). Commands
+that clear "all keys" come from older versions and from etcd's clients, which know nothing of
+groups. So only the state machine can refuse them.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from trex_paxos.core.metadata.commands import (
     Change,
     Command,
     ConfigCas,
+    ConfigCompare,
     ConfigDelete,
     ConfigDeleteRange,
     ConfigEntry,
@@ -31,32 +32,61 @@ def is_group_key(key: str) -> bool:
     return bool(name := group_of(key)) and key == Keys(name).group
 
 
-def check_deletions(before: MetadataState, command: Command, changes: Iterable[Change]) -> None:
-    """Raise :class:`Rejection` if ``command`` deletes a group that has workers, or deletes a group
-    of names among other keys. A numbered group without workers holds nothing to lose."""
+def check_changes(
+    before: MetadataState, after: MetadataState, command: Command, changes: Iterable[Change]
+) -> None:
+    """Raise :class:`Rejection` if ``command``, which has made ``changes`` of keys, harms a group.
+    The texts of the rejections are results in the log, so they never change."""
+    owners = []
     for change in changes:
         entry = change.old
-        if change.new is not None or not isinstance(entry, ConfigEntry):
+        if not isinstance(entry, ConfigEntry) or not (name := group_of(entry.key)):
             continue
-        # The end of a lease cannot be refused. Workers never put a group's record on one.
-        if entry.lease or not is_group_key(entry.key):
-            continue
-        if (group := record_of(entry, Group)) is None:
+        if entry.lease and entry.lease not in after.leases:
+            continue  # the end of a lease cannot be refused
+        folder = f"{PREFIX}{name}/"
+        if change.new is None and entry.key == folder + "group":
+            _check_deletion(before, command, entry)
+        elif entry.lease and entry.key.startswith(folder + "owners/"):
+            owners.append(entry)
+    if owners:
+        _check_releases(before, command, owners)
+
+
+def _check_deletion(before: MetadataState, command: Command, entry: ConfigEntry) -> None:
+    """Refuse to delete a group that has workers, or a group of names among other keys. A numbered
+    group without workers holds nothing to lose."""
+    if (group := record_of(entry, Group)) is None:
+        return
+    keys = Keys(group_of(entry.key))
+    if _has_keys(before, keys.workers) or _has_keys(before, keys.owners):
+        raise Rejection(
+            Reason.INVALID,
+            f"this would delete the group of partitions {keys.name!r}, whose workers run. "
+            f"Leave out the keys below {keys.prefix}, or stop the workers first",
+        )
+    if group.names and not _aims_at_groups(command):
+        raise Rejection(
+            Reason.INVALID,
+            f"this would also delete the group of partitions {keys.name!r}, with its names. "
+            f"Leave out the keys below {keys.prefix}, or first run "
+            f"`trex partitions delete {keys.name}`",
+        )
+
+
+def _check_releases(before: MetadataState, command: Command, owners: list[ConfigEntry]) -> None:
+    """Refuse to change an owner key, except by a transaction that compares the grant's token."""
+    compares = command.compare if isinstance(command, Txn) else ()
+    fences = {(each.key, each.slot) for each in compares if isinstance(each, ConfigCompare)}
+    for entry in owners:
+        if (entry.key, entry.slot) in fences:
             continue
         keys = Keys(group_of(entry.key))
-        # These texts are results in the log, so they never change.
-        if _has_keys(before, keys.workers) or _has_keys(before, keys.owners):
+        if record_of(before.config.get(keys.group), Group) is not None:
             raise Rejection(
                 Reason.INVALID,
-                f"this would delete the group of partitions {keys.name!r}, whose workers run. "
-                f"Leave out the keys below {keys.prefix}, or stop the workers first",
-            )
-        if group.names and not _aims_at_groups(command):
-            raise Rejection(
-                Reason.INVALID,
-                f"this would also delete the group of partitions {keys.name!r}, with its names. "
-                f"Leave out the keys below {keys.prefix}, or first run "
-                f"`trex partitions delete {keys.name}`",
+                f"a worker of the group of partitions {keys.name!r} owns the key {entry.key!r}. To "
+                "take partitions from a worker, use `trex partitions drain` or `end-hold`",
             )
 
 

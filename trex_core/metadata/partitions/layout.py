@@ -6,17 +6,23 @@ All keys of the group G begin with ``partitions/G/``::
     names/P        Mark        in a group of names: the partition P exists
     workers/W      Presence    the worker W runs; on its lease
     troubles/W     Troubles    its functions that do not work as they should; on its lease
-    drained/W      Mark        an operator keeps work away from it
+    drained/W      Drain       an operator keeps work away from it
     assigned/W     Assigned    what it should own; on a lease of its own during a grace time
     owners/P       Owner       who owns P; on the owner's lease. Its slot is the fencing token
     planner        Planning    the worker that writes ``assigned/``; on its lease
     changed        Mark        written by each step after which the planner must look again
+
+    health/intakes/W   Intake    how much W can take; on its lease
+    health/failures/P  Failure   the workers that have given P up, until P works somewhere
+    health/lives/W     Mark      W has joined, and has not stopped cleanly
+    health/deaths      Deaths    the recent deaths; on a lease of its own
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Annotated, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -35,10 +41,13 @@ WORKERS_MAX: Final = 1_000
 NAMES_BYTES_MAX: Final = 960 << 10
 """The most bytes of all names of a group, by :func:`listed_bytes`. One value can list them all."""
 GROUP_CHARS_MAX: Final = 128
+RULES: Final = 11
+"""The last rule that this version follows. The workers of 0.4.0 follow the rules up to 7."""
 _GROUP_NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{GROUP_CHARS_MAX - 1}}}")
 
 _Weight = Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)]
 _GraceMs = Annotated[int, msgspec.Meta(ge=0, le=LEASE_TTL_MS_MAX)]
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 47)]
 _TimeMs = Annotated[int, msgspec.Meta(ge=0, le=1 << 47)]
 """Milliseconds since 1970, by the writer's clock. Times are only shown, and decide nothing."""
 
@@ -59,9 +68,18 @@ class Mark(msgspec.Struct, frozen=True):
     time_ms: _TimeMs
 
 
+class Drain(msgspec.Struct, frozen=True):
+    """The mark of a drained worker. While that worker does not run, the mark ``is_timed``: it is on
+    the lease that was granted in the mark's slot, and which nobody renews."""
+
+    time_ms: _TimeMs
+    is_timed: bool = False
+
+
 class Presence(msgspec.Struct, frozen=True):
     """A running worker. Its functions get ``stop_ms`` to end. One that ``is_leaving`` wants no
-    partitions, now or later."""
+    partitions, now or later. One that ``is_newcomer`` has joined on probation. ``rules`` is the
+    worker's RULES."""
 
     lease: int
     address: str
@@ -70,11 +88,16 @@ class Presence(msgspec.Struct, frozen=True):
     stop_ms: int
     since_ms: _TimeMs
     is_leaving: bool = False
+    is_newcomer: bool = False
+    rules: int = 7
 
 
 class Troubles(msgspec.Struct, frozen=True):
     """A worker's functions that have lately raised (with the error), that were told to stop and
-    have not, and that have returned by themselves. Each list may be only a part of its count."""
+    have not, and that have returned by themselves. Each list may be only a part of its count.
+
+    Those that are ``stalled`` have missed their sign of progress, and are among the failing too.
+    ``without_thread_count`` counts the functions that have no thread while a pool is full."""
 
     failing: dict[str, str] = {}
     failing_count: int = 0
@@ -82,6 +105,44 @@ class Troubles(msgspec.Struct, frozen=True):
     overdue_count: int = 0
     returned: tuple[str, ...] = ()
     returned_count: int = 0
+    stalled: tuple[str, ...] = ()
+    stalled_count: int = 0
+    without_thread_count: int = 0
+
+
+class Intake(msgspec.Struct, frozen=True):
+    """How much the worker on ``lease`` can take: no partitions beyond ``limit`` (None: its share).
+    A limit never takes partitions away. The worker ``is_broken`` while all its partitions fail, and
+    ``recoveries`` counts how often it has worked again after that."""
+
+    lease: int
+    limit: _Count | None = None
+    is_proven: bool = True
+    is_broken: bool = False
+    recoveries: int = 0
+
+    @property
+    def attempt(self) -> tuple[int, int]:
+        """The worker's mark in a :class:`Failure`. A restart or a recovery changes the mark, so the
+        worker then tries again what it had given up."""
+        return self.lease, self.recoveries
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """The ``attempts`` that have given a partition up, and the longest of their failed calls."""
+
+    attempts: tuple[tuple[int, int], ...]
+    lasted_ms: _Count
+
+
+class Deaths(msgspec.Struct, frozen=True):
+    """How many generations of workers have died lately, and the last ``worker`` of them. The record
+    is on the lease ``timer`` (0: the lease that was granted in the record's slot)."""
+
+    count: Annotated[int, msgspec.Meta(ge=1, le=1 << 47)]
+    worker: str
+    time_ms: _TimeMs
+    timer: _Count = 0
 
 
 class Assigned(msgspec.Struct, frozen=True):
@@ -90,7 +151,9 @@ class Assigned(msgspec.Struct, frozen=True):
 
     A worker that ``is_away`` is in its grace time, which began at ``time_ms``. The record is then
     on the lease ``timer``, which nobody renews (0: the lease that was granted in the record's
-    slot). So the voters measure the time, whichever worker is the planner."""
+    slot). So the voters measure the time, whichever worker is the planner.
+
+    The first ``suspects`` of the partitions have a :class:`Failure`."""
 
     partitions: tuple[str, ...]
     weight: _Weight
@@ -98,13 +161,15 @@ class Assigned(msgspec.Struct, frozen=True):
     time_ms: _TimeMs
     is_away: bool = False
     timer: int = 0
+    suspects: _Count = 0
 
 
 class Planning(msgspec.Struct, frozen=True):
-    """The planner of a group."""
+    """The planner of a group, with that worker's RULES."""
 
     worker: str
     lease: int
+    rules: int = 7
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -140,6 +205,20 @@ class Keys:
         self.owners: Final = self.prefix + "owners/"
         self.planner: Final = self.prefix + "planner"
         self.changed: Final = self.prefix + "changed"
+        self.health: Final = self.prefix + "health/"
+        self.intakes: Final = self.health + "intakes/"
+        self.failures: Final = self.health + "failures/"
+        self.lives: Final = self.health + "lives/"
+        self.deaths: Final = self.health + "deaths"
+
+
+class Health(NamedTuple):
+    """The keys below ``health/`` of a group."""
+
+    intakes: Mapping[str, Stored[Intake]] = MappingProxyType({})
+    failures: Mapping[str, Stored[Failure]] = MappingProxyType({})
+    lives: Mapping[str, Stored[Mark]] = MappingProxyType({})
+    deaths: ConfigEntry | None = None
 
 
 def group_of(key: str) -> str:
@@ -174,6 +253,26 @@ def records_below(
         if entry.key.startswith(prefix) and (record := record_of(entry, kind)) is not None:
             found[entry.key.removeprefix(prefix)] = Stored(record, entry.slot)
     return found
+
+
+def health_in(keys: Keys, entries: Sequence[ConfigEntry]) -> Health:
+    """The records below ``health/`` among ``entries``."""
+    return Health(
+        intakes=records_below(keys.intakes, entries, Intake),
+        failures=records_below(keys.failures, entries, Failure),
+        lives=records_below(keys.lives, entries, Mark),
+        deaths=next((entry for entry in entries if entry.key == keys.deaths), None),
+    )
+
+
+def intake_of(presence: Presence, stored: Stored[Intake] | None) -> Intake:
+    """The intake of the worker with ``presence``. ``stored`` may be that of a former worker with
+    the same name. A newcomer is proven only by its own report (rule 11)."""
+    if stored is not None and stored.record.lease == presence.lease:
+        return stored.record
+    if presence.is_newcomer:
+        return Intake(presence.lease, limit=0, is_proven=False)
+    return Intake(presence.lease)
 
 
 def numbered(count: int) -> tuple[str, ...]:

@@ -1,14 +1,16 @@
-"""The planner's work: the transactions that bring the ``assigned/`` keys up to date."""
+"""The planner's work: the transactions that bring the ``assigned/`` keys up to date, and those
+that clear away what is left of workers and partitions that are gone."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import (
     GRANTED,
+    LEASE_TTL_MS_MAX,
     LEASE_TTL_MS_MIN,
     Compare,
     ConfigCompare,
@@ -19,12 +21,27 @@ from trex_paxos.core.metadata.commands import (
     Operation,
     Txn,
 )
-from trex_paxos.core.metadata.partitions.assignment import assign
-from trex_paxos.core.metadata.partitions.layout import Assigned, Keys, Presence, Stored, text_of
+from trex_paxos.core.metadata.partitions import suspects
+from trex_paxos.core.metadata.partitions.assignment import Assignment, Room, assign, held_by
+from trex_paxos.core.metadata.partitions.layout import (
+    RULES,
+    Assigned,
+    Drain,
+    Failure,
+    Health,
+    Intake,
+    Keys,
+    Presence,
+    Stored,
+    intake_of,
+    text_of,
+)
 
 BATCH_WRITES: Final = 128
 BATCH_BYTES: Final = 256 << 10
 """A transaction takes no further record beyond these. One record alone always fits."""
+DRAINED_MS: Final = LEASE_TTL_MS_MAX
+"""A drained name under which no worker runs is forgotten after this time."""
 
 
 class Seen(NamedTuple):
@@ -32,8 +49,9 @@ class Seen(NamedTuple):
 
     partitions: Sequence[str]
     workers: Mapping[str, Stored[Presence]]
-    drained: Collection[str]
+    drained: Mapping[str, Stored[Drain]]
     assigned: Mapping[str, Stored[Assigned]]
+    health: Health = Health()
 
 
 class _Write(NamedTuple):
@@ -64,12 +82,13 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
     dies halfway leaves partitions unassigned, which the next one gives out without a move."""
     old = {worker: stored.record for worker, stored in seen.assigned.items()}
     takers = _takers(seen)
-    weights = {worker: record.weight for worker, record in takers.items()}
-    away = [worker for worker, record in takers.items() if record.is_away]
     before = {worker: record.partitions for worker, record in old.items()}
     writes = [_Write(worker, None) for worker in sorted(old) if worker not in takers]
-    for worker, partitions in assign(seen.partitions, weights, before, away).items():
-        record = replace(takers[worker], partitions=partitions)
+    suspected, shared = _assignments(seen, takers, before)
+    for worker, share in shared.items():
+        # Suspects go first. Once they work, their worker then gives them away last (rule 8).
+        partitions = suspected[worker] + share
+        record = replace(takers[worker], partitions=partitions, suspects=len(suspected[worker]))
         known = old.get(worker)
         if record == known:
             continue
@@ -86,6 +105,49 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
     return sorted(writes, key=gains)
 
 
+def _assignments(
+    seen: Seen, takers: Mapping[str, Assigned], before: Mapping[str, Sequence[str]]
+) -> tuple[Assignment, Assignment]:
+    """The suspects of each worker, and its share of the other partitions."""
+    weights = {worker: record.weight for worker, record in takers.items()}
+    away = [worker for worker, record in takers.items() if record.is_away]
+    intakes = {worker: _intake(seen, worker) for worker in takers if worker in seen.workers}
+    failures = _failures(seen)
+    held = held_by(frozenset(seen.partitions), takers, before)
+    suspected = suspects.placed(failures, held, weights, intakes)
+    limits = {}
+    for worker, intake in intakes.items():
+        if intake.limit is not None:
+            tried = (suspects.has_given_up(intake, failures[name]) for name in suspected[worker])
+            limits[worker] = intake.limit - (len(suspected[worker]) - sum(tried))
+    others = set(seen.partitions).difference(*suspected.values())
+    return suspected, assign(others, weights, held, away, Room(limits, _reserves(intakes)))
+
+
+def _intake(seen: Seen, worker: str) -> Intake:
+    return intake_of(seen.workers[worker].record, seen.health.intakes.get(worker))
+
+
+def _reserves(intakes: Mapping[str, Intake]) -> list[str]:
+    """The workers that are the most likely to do the work for which nobody has room."""
+
+    def promise(intake: Intake) -> tuple[bool, bool, bool]:
+        return not intake.is_broken, intake.is_proven, intake.limit != 0
+
+    best = max(map(promise, intakes.values()), default=None)
+    return [worker for worker, intake in intakes.items() if promise(intake) == best]
+
+
+def _failures(seen: Seen) -> dict[str, Failure]:
+    """The records of the suspects. A worker of 0.4.0 would never delete a record, so the partitions
+    of such a worker are no suspects."""
+    names = set(seen.partitions) if seen.health.failures else set()
+    for worker, (presence, _) in seen.workers.items():
+        if presence.rules < RULES and worker in seen.assigned:
+            names.difference_update(seen.assigned[worker].record.partitions)
+    return {name: stored.record for name, stored in seen.health.failures.items() if name in names}
+
+
 def _takers(seen: Seen) -> dict[str, Assigned]:
     """The workers that get a share, each with its record as it should be, but for its partitions
     and its time."""
@@ -97,7 +159,9 @@ def _takers(seen: Seen) -> dict[str, Assigned]:
         if not presence.is_leaving:
             known = seen.assigned.get(worker)
             time_ms = known.record.time_ms if known else 0
-            takers[worker] = Assigned((), presence.weight, presence.grace_ms, time_ms)
+            # Rule 11: a grace time would keep a share for a crash loop for ever.
+            grace_ms = presence.grace_ms if _intake(seen, worker).is_proven else 0
+            takers[worker] = Assigned((), presence.weight, grace_ms, time_ms)
     return {worker: record for worker, record in takers.items() if worker not in seen.drained}
 
 
@@ -144,3 +208,23 @@ def _operations(keys: Keys, write: _Write) -> list[Operation]:
     if record.is_away:
         return [KeyPut(key, text_of(record), record.timer)]
     return [ConfigPut(key, text_of(record))]
+
+
+def tidying(keys: Keys, seen: Seen) -> list[Txn]:
+    """The transactions that delete needless records of failures, and that keep the mark of a
+    drained worker on a timer just while that worker does not run."""
+    transactions = []
+    if needless := sorted(seen.health.failures.keys() - _failures(seen).keys())[:BATCH_WRITES]:
+        slots = {keys.failures + name: seen.health.failures[name].slot for name in needless}
+        compares = tuple(ConfigCompare(key, slot=slot) for key, slot in slots.items())
+        transactions.append(Txn(compares, tuple(map(ConfigDelete, slots))))
+    for worker, (drain, slot) in seen.drained.items():
+        is_gone = worker not in seen.workers
+        if drain.is_timed == is_gone:
+            continue
+        key, value = keys.drained + worker, text_of(replace(drain, is_timed=is_gone))
+        operations: tuple[Operation, ...] = (ConfigPut(key, value),)
+        if is_gone:
+            operations = LeaseGrant(DRAINED_MS), KeyPut(key, value, GRANTED)
+        transactions.append(Txn((ConfigCompare(key, slot=slot),), operations))
+    return transactions

@@ -15,21 +15,27 @@ from trex_paxos.core.metadata.commands import (
     ConfigEntry,
     ConfigGet,
     ConfigPut,
+    ConfigRangeCompare,
     KeyPut,
     Operation,
     OperationResult,
     Reason,
     Rejection,
     Txn,
+    prefix_end,
 )
 from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.core.metadata.partitions.layout import (
+    Assigned,
+    Failure,
     Group,
+    Intake,
     Keys,
     Mark,
     Owner,
     Planning,
     Presence,
+    Stored,
     listed_bytes,
     record_of,
     text_of,
@@ -75,7 +81,7 @@ def checked_group(keys: Keys, entry: ConfigEntry | None, count: int, time_ms: in
             Reason.INVALID,
             f"the group {keys.name!r} has {_kind(group.count)}, not {_kind(count)}. All its users "
             "must agree, since a key's partition depends on it. To change it, stop all its workers "
-            f"and run `trex config delete --prefix {keys.prefix}`",
+            f"and run `trex partitions delete {keys.name}`",
         )
     return group
 
@@ -132,10 +138,12 @@ def joining(
     count: int,
     group: ConfigEntry | None,
     workers: Sequence[ConfigEntry],
+    assigned: Assigned | None = None,
 ) -> Txn:
     """The step by which ``worker`` joins, and creates the group if there is none. ``group`` and
     ``workers`` are the entries that it has read. If its own is among them, that must be from its
-    own earlier lease. Raises :class:`Rejection`."""
+    own earlier lease. A newcomer also passes what is ``assigned`` to its name. Raises
+    :class:`Rejection`."""
     key, time_ms = keys.workers + worker, presence.since_ms
     record = checked_group(keys, group, count, time_ms)
     own = next((entry for entry in workers if entry.key == key), None)
@@ -148,19 +156,34 @@ def joining(
         is_same_group = ConfigCompare(keys.group, slot=_slot_of(group))
     operations: list[Operation] = [
         KeyPut(key, text_of(presence), presence.lease),
+        ConfigPut(keys.lives + worker, text_of(Mark(time_ms))),
         _delete_if_there(keys.troubles + worker),
         _changed(keys, time_ms),
     ]
+    # Rule 11: a successor that is quicker than the planner must not inherit a dead worker's share.
+    if own is None and assigned is not None and not assigned.grace_ms:
+        operations.append(_delete_if_there(keys.assigned + worker))
     if group is None:
         operations.append(ConfigPut(keys.group, text_of(record)))
     return Txn((is_same_group, ConfigCompare(key, slot=_slot_of(own))), tuple(operations))
 
 
-def leaving(keys: Keys, worker: str, presence: Presence, is_for_good: bool, time_ms: int) -> Txn:
+def leaving(
+    keys: Keys,
+    worker: str,
+    presence: Presence,
+    is_for_good: bool,
+    time_ms: int,
+    *,
+    has_crashed: bool = False,
+) -> Txn:
     """The step by which ``worker`` says that it stops. If that is for good, the planner gives its
-    partitions to others while its functions still clean up (rule 5)."""
+    partitions to others while its functions still clean up (rule 5). A stop because the program
+    ``has_crashed`` counts as a death (rule 11)."""
     key = keys.workers + worker
     operations: list[Operation] = [_changed(keys, time_ms)]
+    if not has_crashed:
+        operations.append(_delete_if_there(keys.lives + worker))
     if is_for_good:
         operations += [
             KeyPut(key, text_of(replace(presence, is_leaving=True)), presence.lease),
@@ -169,10 +192,35 @@ def leaving(keys: Keys, worker: str, presence: Presence, is_for_good: bool, time
     return Txn((ConfigCompare(key, value=text_of(presence)),), tuple(operations))
 
 
-def becoming_planner(keys: Keys, planning: Planning) -> Txn:
-    """The step by which a worker becomes the planner, if there is none."""
+def becoming_planner(keys: Keys, planning: Planning, replaced_slot: int = 0) -> Txn:
+    """The step by which a worker becomes the planner: if there is none, or in place of the planner
+    whose key has ``replaced_slot``."""
     put = KeyPut(keys.planner, text_of(planning), planning.lease)
-    return Txn((ConfigCompare(keys.planner, exists=False),), (put,))
+    return Txn((ConfigCompare(keys.planner, slot=replaced_slot),), (put,))
+
+
+def reporting_intake(keys: Keys, worker: str, intake: Intake, time_ms: int) -> Txn:
+    """The step by which ``worker`` tells the planner how much it can take."""
+    put = KeyPut(keys.intakes + worker, text_of(intake), intake.lease)
+    return Txn((), (put, _changed(keys, time_ms)))
+
+
+def reporting_failures(
+    keys: Keys,
+    changes: Mapping[str, Failure | None],
+    known: Mapping[str, Stored[Failure]],
+    time_ms: int,
+) -> Txn:
+    """The step that writes the records of up to BATCH partitions (None: deletes the record), if the
+    records are still as ``known``."""
+    compares: list[Compare] = []
+    operations: list[Operation] = [_changed(keys, time_ms)]
+    for name, failure in changes.items():
+        key = keys.failures + name
+        if name in known:
+            compares.append(ConfigCompare(key, slot=known[name].slot))
+        operations.append(ConfigPut(key, text_of(failure)) if failure else ConfigDelete(key))
+    return Txn(tuple(compares), tuple(operations))
 
 
 def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_names: bool) -> Txn:
@@ -226,6 +274,13 @@ def lost(tokens: Mapping[str, int], results: Sequence[OperationResult]) -> list[
 
 
 # --- an operator --------------------------------------------------------------------------------
+
+
+def deleting(keys: Keys) -> Txn:
+    """The step that deletes a group, unless the group has a worker or an owner."""
+    folders = keys.workers, keys.owners
+    compares = tuple(ConfigRangeCompare(each, prefix_end(each), exists=False) for each in folders)
+    return Txn(compares, (ConfigDeleteRange(keys.prefix, prefix_end(keys.prefix)),))
 
 
 def draining(keys: Keys, worker: str, is_drained: bool, time_ms: int) -> Txn:

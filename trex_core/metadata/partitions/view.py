@@ -13,6 +13,7 @@ import msgspec
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.partitions.layout import (
     Assigned,
+    Deaths,
     Group,
     Keys,
     Mark,
@@ -20,13 +21,16 @@ from trex_paxos.core.metadata.partitions.layout import (
     Presence,
     Troubles,
     group_of,
+    health_in,
+    intake_of,
     numbered,
     record_of,
     records_below,
 )
+from trex_paxos.core.metadata.partitions.suspects import Tries, has_given_up
 
 PartitionState: TypeAlias = Literal["owned", "moving", "kept", "unowned"]
-WorkerState: TypeAlias = Literal["working", "leaving", "drained", "away", "gone"]
+WorkerState: TypeAlias = Literal["working", "probation", "leaving", "drained", "away", "gone"]
 
 UNTOUCHED_LISTED: Final = 64
 """How many partitions that are neither owned nor assigned an overview of a group lists."""
@@ -62,8 +66,9 @@ class PartitionInfo(msgspec.Struct, frozen=True):
 
 
 class WorkerInfo(msgspec.Struct, frozen=True):
-    """One worker. Its ``state`` is "working"; "leaving"; "drained"; "away" in its grace time; or
-    "gone" until another worker has noticed that. ``owns`` and ``assigned`` count partitions."""
+    """One worker. Its ``state`` is "working"; on "probation" after a death in the group; "leaving";
+    "drained"; "away" in its grace time; or "gone" until another worker has noticed that. ``owns``
+    and ``assigned`` count partitions. After failures, the worker takes none beyond ``limit``."""
 
     name: str
     state: WorkerState
@@ -73,6 +78,7 @@ class WorkerInfo(msgspec.Struct, frozen=True):
     owns: int
     assigned: int
     troubles: Troubles
+    limit: int | None = None
 
 
 class GroupInfo(msgspec.Struct, frozen=True):
@@ -80,13 +86,19 @@ class GroupInfo(msgspec.Struct, frozen=True):
     its owner has released it.
 
     ``unlisted`` counts further partitions, all "unowned", that TRex's own overviews leave out of
-    ``partitions``. It is 0 in the results of ``client.partitions``."""
+    ``partitions``. It is 0 in the results of ``client.partitions``.
+
+    The partitions in ``failing_everywhere`` have no worker left to try. ``deaths`` counts the
+    workers that have died one after another in the last minutes; the last was ``last_dead``."""
 
     name: str
     count: int
     partitions: tuple[PartitionInfo, ...]
     workers: tuple[WorkerInfo, ...]
     unlisted: int = 0
+    failing_everywhere: tuple[str, ...] = ()
+    deaths: int = 0
+    last_dead: str | None = None
 
     @property
     def total(self) -> int:
@@ -166,7 +178,17 @@ def info_of(
     partitions = tuple(map(reading.partition, names))
     owned = Counter(each.owner for each in partitions)
     workers = tuple(reading.worker(name, owned[name]) for name in reading.worker_names())
-    return GroupInfo(group, record.count, partitions, workers, max(0, record.count - len(names)))
+    deaths = record_of(by_key.get(keys.deaths), Deaths)
+    return GroupInfo(
+        name=group,
+        count=record.count,
+        partitions=partitions,
+        workers=workers,
+        unlisted=max(0, record.count - len(names)),
+        failing_everywhere=reading.failing_everywhere(),
+        deaths=deaths.count if deaths else 0,
+        last_dead=deaths.worker if deaths else None,
+    )
 
 
 class _Reading:
@@ -183,6 +205,13 @@ class _Reading:
         self._drained = records_below(keys.drained, entries, Mark)
         self._assigned = records_below(keys.assigned, entries, Assigned)
         self._owners = records_below(keys.owners, entries, Owner)
+        health = health_in(keys, entries)
+        self._failures = health.failures
+        self._intakes = {
+            name: intake_of(presence, health.intakes.get(name))
+            for name, (presence, _) in self._workers.items()
+            if name not in self._drained and not presence.is_leaving
+        }
         self._assigned_to = {
             partition: worker
             for worker, stored in self._assigned.items()
@@ -208,6 +237,15 @@ class _Reading:
         """Whether ``name``, which any writer may have stored, is one of the numbered partitions."""
         is_number = name.isdecimal() and len(name) <= len(str(self._count))
         return is_number and name == str(int(name)) and int(name) < self._count
+
+    def failing_everywhere(self) -> tuple[str, ...]:
+        tries = Tries(self._intakes)
+        return tuple(
+            name
+            for name, (failure, _) in sorted(self._failures.items())
+            if has_given_up(self._intakes.get(self._assigned_to.get(name, "")), failure)
+            and not any(tries.left_for(failure))
+        )
 
     def worker_names(self) -> list[str]:
         return sorted({*self._workers, *self._assigned, *self._drained})
@@ -245,6 +283,7 @@ class _Reading:
             owns=owns,
             assigned=len(assigned.partitions) if assigned else 0,
             troubles=self._troubles[name].record if name in self._troubles else Troubles(),
+            limit=self._intakes[name].limit if name in self._intakes else None,
         )
 
     def _state_of(
@@ -252,6 +291,8 @@ class _Reading:
     ) -> WorkerState:
         if name in self._drained:
             return "drained"
+        if name in self._intakes:
+            return "working" if self._intakes[name].is_proven else "probation"
         if presence is not None:
-            return "leaving" if presence.is_leaving else "working"
+            return "leaving"
         return "away" if assigned is not None and assigned.is_away else "gone"

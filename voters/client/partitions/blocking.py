@@ -11,8 +11,14 @@ from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.voters.client.base import BaseClient, keeper_of
 from trex_paxos.voters.client.locks import TTL_MS
-from trex_paxos.voters.client.partitions.groups import STOP_S, Partitions, checked_settings
-from trex_paxos.voters.client.partitions.runs import BlockingPartition, Runs
+from trex_paxos.voters.client.partitions.groups import (
+    STOP_S,
+    Partitions,
+    check_callable,
+    checked_settings,
+)
+from trex_paxos.voters.client.partitions.partition import BlockingPartition
+from trex_paxos.voters.client.partitions.runs import Job, Runs
 from trex_paxos.voters.client.partitions.worker import Worker, worker
 from trex_paxos.voters.client.threaded import Threaded, blocking
 
@@ -43,35 +49,38 @@ class BlockingPartitions:
         grace_s: float = 0,
         stop_s: float = STOP_S,
         ttl_ms: int = TTL_MS,
+        progress_s: float | None = None,
+        restart: bool = False,
     ) -> AbstractContextManager[Worker]:
         """As :meth:`Partitions.worker`. ``work`` runs in a thread for each partition, and must
         return soon after ``partition.stopping`` is set."""
         if inspect.iscoroutinefunction(work):
             raise TypeError("work is an `async def`, which no thread would await. Use connect()")
+        check_callable(work)
+
+        async def in_thread(partition: BlockingPartition) -> None:
+            await call_aside(lambda: work(partition), awaits_start=False)
+
+        job = Job(in_thread, stop_s, progress_s, restart, in_threads=True)
         thread = self._thread()
         client, keeper = thread.value, keeper_of(thread.value)
         settings = checked_settings(
             client,
             keeper,
             group,
-            work,
+            job,
             count=count,
             name=name,
             address=address,
             weight=weight,
             grace_s=grace_s,
-            stop_s=stop_s,
             ttl_ms=ttl_ms,
         )
-
-        async def in_thread(partition: BlockingPartition) -> None:
-            await call_aside(lambda: work(partition))
-
-        runs = Runs(settings.keys, in_thread, stop_s, in_threads=True)
-        return thread.within(worker(client, keeper, settings, runs))
+        return thread.within(worker(client, keeper, settings, Runs(settings.keys, job)))
 
     add = blocking(Partitions.add)
     remove = blocking(Partitions.remove)
+    delete = blocking(Partitions.delete)
     info = blocking(Partitions.info)
     list = blocking(Partitions.list)
     drain = blocking(Partitions.drain)

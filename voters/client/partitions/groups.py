@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import math
 import os
 import socket
@@ -24,12 +25,20 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.partitions import layout, steps
 from trex_paxos.core.metadata.partitions.layout import Keys, Presence, record_of
 from trex_paxos.core.metadata.partitions.view import GroupInfo, WorkerInfo, info_of
-from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.base import BaseClient, revoke_within
 from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS
-from trex_paxos.voters.client.partitions.runs import Partition, Runs
-from trex_paxos.voters.client.partitions.waiting import pause
-from trex_paxos.voters.client.partitions.worker import Settings, Worker, refusals, worker
+from trex_paxos.voters.client.partitions.partition import Partition
+from trex_paxos.voters.client.partitions.runs import Job, Runs
+from trex_paxos.voters.client.partitions.waiting import LOG, pause
+from trex_paxos.voters.client.partitions.worker import (
+    Settings,
+    Worker,
+    announce_group,
+    refusals,
+    worker,
+)
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauthorized
@@ -62,13 +71,17 @@ class Partitions:
         grace_s: float = 0,
         stop_s: float = STOP_S,
         ttl_ms: int = TTL_MS,
+        progress_s: float | None = None,
+        restart: bool = False,
     ) -> AbstractAsyncContextManager[Worker]:
         """Be a worker of ``group`` for the block, and run ``work`` in a task for each partition
         that it owns. The partitions are "0" to ``count - 1``, or else the names from :meth:`add`.
 
         The task is cancelled when the partition moves, and before the lease can have ended. The
-        partition is released when the task has ended. ``work`` is started again if it raises, but
-        not if it returns. It is reported if it takes over ``stop_s`` to stop.
+        partition is released when the task has ended. ``work`` is started again if it raises, and
+        with ``restart`` also if it returns. It is reported if it takes over ``stop_s`` to stop.
+        With ``progress_s``, it must call ``partition.alive()`` within each such time, or is
+        stopped. A partition that keeps failing or stalls is tried at another worker.
 
         Shares follow ``weight``. Routers send to ``address``. The partitions of a dead worker move
         after ``ttl_ms``, and those of a dead or stopped one wait another ``grace_s`` for a worker
@@ -77,6 +90,7 @@ class Partitions:
         The end of the block waits for all functions while the lease lasts, and raises Behind if one
         never stops. Rejected: invalid (another ``count``), exists (the name), quota, level.
         """
+        check_callable(work)
         named = inspect.unwrap(work)
         is_plain = inspect.isroutine(named) and not inspect.iscoroutinefunction(named)
         if is_plain and not inspect.iscoroutinefunction(work) and named.__name__ != "<lambda>":
@@ -84,28 +98,29 @@ class Partitions:
                 f"{named.__name__} is no `async def`, and would block the event loop. For a "
                 "function that runs in a thread, use connect_blocking()"
             )
+        job = Job(work, stop_s, progress_s, restart)
         settings = checked_settings(
             self._client,
             self._keeper,
             group,
-            work,
+            job,
             count=count,
             name=name,
             address=address,
             weight=weight,
             grace_s=grace_s,
-            stop_s=stop_s,
             ttl_ms=ttl_ms,
         )
-        runs = Runs(settings.keys, work, stop_s, in_threads=False)
-        return worker(self._client, self._keeper, settings, runs)
+        return worker(self._client, self._keeper, settings, Runs(settings.keys, job))
 
     async def add(
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
     ) -> int:
         """Add one partition or several to a group of names, which is created if necessary. Returns
         how many were new. It may be repeated. Rejected: invalid (the group has a count), quota."""
-        return await self._rename(_keys_of(group), _checked_names(names), True, deadline_s)
+        keys, unique = _keys_of(group), _checked_names(names)
+        _warn_of_spaces(keys, unique)
+        return await self._rename(keys, unique, True, deadline_s)
 
     async def remove(
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
@@ -113,6 +128,18 @@ class Partitions:
         """Remove one partition or several from a group of names. Their functions are told to stop
         soon after. Returns how many there were. Rejected: not_found (the group), invalid."""
         return await self._rename(_keys_of(group), _checked_names(names), False, deadline_s)
+
+    async def delete(self, group: str, *, deadline_s: float | None = None) -> None:
+        """Delete ``group`` with all its names. Rejected: not_found; invalid, if a worker runs."""
+        await _read_group(self._client, group, deadline_s, is_overview=True)
+        done = await self._client.execute(steps.deleting(Keys(group)), deadline_s=deadline_s)
+        assert isinstance(done, TxnDone)
+        if not done.held:
+            raise Rejected(
+                Reason.INVALID,
+                f"the group {group!r} has workers. Stop them first: `trex partitions show {group}` "
+                "lists them. A worker that was killed counts until its lease has ended",
+            )
 
     async def info(self, group: str, *, deadline_s: float | None = None) -> GroupInfo:
         """The partitions and workers of ``group``. Rejected: not_found."""
@@ -124,8 +151,8 @@ class Partitions:
 
     async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
         """Move all partitions away from the worker ``name``, and wait until it has released them.
-        It gets none until :meth:`undrain`, also after a restart. Raises Behind at the deadline
-        (None: no limit); the worker stays drained. Rejected: not_found."""
+        It gets none until :meth:`undrain`, also after a restart within a day. Raises Behind at the
+        deadline (None: no limit); the worker stays drained. Rejected: not_found."""
         ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
         await self._mark(group, name)
         if owns := await self._wait_for(group, name, ends_s, lambda found: found.owns):
@@ -146,7 +173,8 @@ class Partitions:
     async def end_hold(self, group: str, name: str) -> int:
         """Take all partitions from the worker ``name``, which hangs. It is drained first, and its
         functions get their ``stop_s``. Then its lease is ended. Functions that still run are then
-        kept from writing only by their tokens. Returns their number. Rejected: not_found."""
+        kept from writing only by their tokens. Returns their number. Rejected: not_found; denied,
+        if the worker's record names a lease that holds anything outside the group."""
         await self._mark(group, name)
         entry = await self._client.get(Keys(group).workers + name)
         presence = record_of(entry, Presence)
@@ -158,9 +186,21 @@ class Partitions:
         )
         owns = _worker_in(await self.info(group), name).owns
         if owns:
-            with suppress(Rejected):  # it has ended meanwhile
-                await self._client.revoke(presence.lease)
+            await self._end_lease(Keys(group), name, presence.lease)
         return owns
+
+    async def _end_lease(self, keys: Keys, name: str, lease: int) -> None:
+        """Revoke the worker's lease. Any writer of the group can name any lease in a record."""
+        try:
+            await revoke_within(self._client, lease, (keys.prefix,))
+        except Rejected as error:
+            if error.reason != Reason.LEASE_NOT_FOUND:  # else it has ended meanwhile
+                raise Rejected(
+                    error.reason,
+                    f"the key {keys.workers + name!r} names a lease that holds more than this "
+                    "group's keys, so no worker has written that key. Nothing was revoked. Check "
+                    "who writes there",
+                ) from error
 
     async def _mark(self, group: str, name: str) -> None:
         _worker_in(await self.info(group), name)
@@ -206,6 +246,8 @@ class Partitions:
                 assert isinstance(done, TxnDone)
                 if not done.held:
                     break
+                if entry is None:
+                    announce_group(keys.name)
                 entry, changed = steps.group_after(done.results), changed + len(some)
                 ends_s = anyio.current_time() + patience_s
             else:
@@ -229,26 +271,25 @@ def checked_settings(
     client: BaseClient,
     keeper: LeaseKeeper,
     group: str,
-    work: object,
+    job: Job,
     *,
     count: int | None,
     name: str | None,
     address: str,
     weight: int,
     grace_s: float,
-    stop_s: float,
     ttl_ms: int,
 ) -> Settings:
     """The arguments of :meth:`Partitions.worker`. Raises ``TypeError``, ``ValueError``, and
     :class:`Unauthorized` if the client may not read the group."""
     keys = _keys_of(group)
-    if not callable(work):
-        raise TypeError(f"work must be a function that takes a partition, not {work!r:.100}")
     if count is not None:
         _check_range("count", count, (int,), 1, layout.PARTITIONS_MAX)
     _check_range("weight", weight, (int,), 1, WEIGHT_MAX)
     _check_range("grace_s", grace_s, (int, float), 0, LEASE_TTL_MS_MAX // 1000)
-    _check_range("stop_s", stop_s, (int, float), 0, LEASE_TTL_MS_MAX // 1000)
+    _check_range("stop_s", job.stop_s, (int, float), 0, LEASE_TTL_MS_MAX // 1000)
+    if job.progress_s is not None:
+        _check_range("progress_s", job.progress_s, (int, float), 0.1, LEASE_TTL_MS_MAX // 1000)
     _check_range("ttl_ms", ttl_ms, (int,), 1, LEASE_TTL_MS_MAX)
     keeper.check_renewable(ttl_ms)
     if name is None and grace_s:
@@ -259,14 +300,15 @@ def checked_settings(
     if name is None:
         name = f"{socket.gethostname()}-{os.getpid()}"
     _check_name(name, "the name of a worker")
+    _warn_of_spaces(keys, [name])
     if address != "":
         _check_name(address, "an address")
     _check_readable(client, keys)
     grace_ms = math.ceil(grace_s * 1000)
-    return Settings(keys, name, count or 0, address, weight, grace_ms, ttl_ms, stop_s)
+    return Settings(keys, name, count or 0, address, weight, grace_ms, ttl_ms)
 
 
-def _check_range(name: str, value: float, kinds: tuple[type, ...], least: int, most: int) -> None:
+def _check_range(name: str, value: float, kinds: tuple[type, ...], least: float, most: int) -> None:
     if type(value) not in kinds:
         raise TypeError(f"{name} must be {kinds[-1].__name__}, not {value!r:.100}")
     if not least <= value <= most:
@@ -278,6 +320,18 @@ def _check_name(name: str, what: str) -> None:
         raise TypeError(f"{what} must be str, not {name!r:.100}")
     if why := layout.why_no_name(name, what):
         raise ValueError(why)
+
+
+def _warn_of_spaces(keys: Keys, names: Sequence[str]) -> None:
+    if spaced := [name for name in names if name != name.strip()]:
+        why = f"the name {spaced[0]!r} begins or ends with a space, and is taken as it is"
+        log_event(LOG, logging.WARNING, "client.name.spaces", {"group": keys.name, "why": why})
+
+
+def check_callable(work: object) -> None:
+    """Raise ``TypeError`` unless ``work`` can be the function of a worker."""
+    if not callable(work):
+        raise TypeError(f"work must be a function that takes a partition, not {work!r:.100}")
 
 
 def _checked_names(names: str | Iterable[str]) -> Sequence[str]:

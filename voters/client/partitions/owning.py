@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -81,12 +81,13 @@ class Owning:
                 await pause()
                 continue
             record = record_of(entry, Assigned)
-            self._set_assigned(record.partitions if record else ())
+            names = record.partitions if record else ()
+            self._set_assigned(names, suspects=names[: record.suspects] if record else ())
             await changed(self._client, key, entry.slot if entry else 0)
 
-    def _set_assigned(self, names: Iterable[str]) -> None:
+    def _set_assigned(self, names: Iterable[str], suspects: Sequence[str]) -> None:
         before, self._assigned = self._assigned, dict.fromkeys(names)
-        self._runs.stop(name for name in self._runs.by_name if name not in self._assigned)
+        self._runs.assign(self._assigned, suspects)
         for name in [name for name in self._waiting if name not in self._assigned]:
             self._waiting.pop(name).cancel()
         for name in self._assigned:

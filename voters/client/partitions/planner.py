@@ -4,30 +4,41 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Sequence
-from typing import TypeVar
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
 
 import anyio
 
-from trex_paxos.core.metadata.commands import ConfigEntry, TxnDone
+from trex_paxos.core.metadata.commands import ConfigEntry, Txn, TxnDone
 from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import (
+    RULES,
     Assigned,
+    Drain,
     Keys,
     Mark,
     Planning,
     Presence,
     Stored,
     numbered,
+    record_of,
     records_below,
     text_of,
 )
-from trex_paxos.core.metadata.partitions.planning import Seen, planned
+from trex_paxos.core.metadata.partitions.planning import Seen, planned, tidying
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.base import BaseClient, revoke_within
+from trex_paxos.voters.client.partitions.health import read_health, record_deaths
 from trex_paxos.voters.client.partitions.waiting import LOG, KeyWatches, Signal, changed, pause
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import TrexError
+from trex_paxos.voters.driver.errors import Rejected, TrexError
+
+YIELD_S: Final = 1.0
+"""Seconds for which a worker on probation leaves a vacant role to others. A planner that dies
+delays all changes for the time of its lease."""
+TAKE_OVER_S: Final = 10.0
+"""Seconds after which a worker replaces a planner of an older version."""
 
 R = TypeVar("R")
 
@@ -35,10 +46,19 @@ R = TypeVar("R")
 class Planner:
     """Makes ``worker`` the planner, on ``lease``, whenever its group has none."""
 
-    def __init__(self, client: BaseClient, keys: Keys, worker: str, lease: int, count: int) -> None:
+    def __init__(
+        self,
+        client: BaseClient,
+        keys: Keys,
+        worker: str,
+        lease: int,
+        count: int,
+        is_proven: Callable[[], bool],
+    ) -> None:
+        self._is_proven = is_proven
         self._client = client
         self._keys = keys
-        self._own = Planning(worker, lease)
+        self._own = Planning(worker, lease, RULES)
         self._worker = worker
         self._count = count
         self._names: Sequence[str] = ()
@@ -58,11 +78,19 @@ class Planner:
     async def _stand_by(self) -> None:
         entry = await self._client.get(self._keys.planner)
         if entry is None:
+            if not self._is_proven():
+                await anyio.sleep(YIELD_S)
             await self._client.execute(steps.becoming_planner(self._keys, self._own))
         elif entry.value == text_of(self._own):
             await self._plan_while(entry)
         else:
-            await changed(self._client, entry.key, entry.slot)
+            other = record_of(entry, Planning)
+            is_older = other is None or other.rules < RULES
+            with anyio.move_on_after(TAKE_OVER_S if is_older else math.inf) as waiting:
+                await changed(self._client, entry.key, entry.slot)
+            if waiting.cancelled_caught and self._is_proven():
+                step = steps.becoming_planner(self._keys, self._own, entry.slot)
+                await self._client.execute(step)
 
     async def _plan_while(self, own: ConfigEntry) -> None:
         """Plan after each change, until the planner's key is no longer ``own``."""
@@ -86,20 +114,22 @@ class Planner:
         keys = self._keys
         # It is read first, so that it has changed again if a later read has missed something.
         watched = {keys.changed: await self._slot_of(keys.changed)}
+        health = await read_health(self._client, keys)
         seen = Seen(
             partitions=await self._read_partitions(),
             workers=await self._read(keys.workers, Presence),
-            drained=await self._read(keys.drained, Mark),
+            drained=await self._read(keys.drained, Drain),
             assigned=await self._read(keys.assigned, Assigned),
+            health=health,
         )
-        transactions = planned(keys, seen, planner_slot, now_ms())
-        for transaction in transactions:
-            # No deadline: a plan that is applied after the next read would wake nobody.
-            done = await self._client.execute(transaction, deadline_s=math.inf)
-            assert isinstance(done, TxnDone)
-            if not done.held:
-                break
-        if transactions:
+        if transactions := planned(keys, seen, planner_slot, now_ms()):
+            await self._carry_out(transactions)
+            return None
+        if await record_deaths(self._client, keys, health, seen.workers):
+            return None
+        if transactions := tidying(keys, seen):
+            if await self._carry_out(transactions):
+                await self._end_timers(seen)
             return None
         # These keys go with a lease, and then nobody writes `changed`.
         watched |= {keys.workers + name: slot for name, (_, slot) in seen.workers.items()}
@@ -107,6 +137,24 @@ class Planner:
             if record.is_away:
                 watched[keys.assigned + name] = slot
         return watched
+
+    async def _carry_out(self, transactions: Sequence[Txn]) -> bool:
+        """Execute ``transactions`` up to the first that does not hold. Returns whether all held."""
+        for transaction in transactions:
+            # No deadline: a plan that is applied after the next read would wake nobody.
+            done = await self._client.execute(transaction, deadline_s=math.inf)
+            assert isinstance(done, TxnDone)
+            if not done.held:
+                return False
+        return True
+
+    async def _end_timers(self, seen: Seen) -> None:
+        """Revoke the timers of drained workers that have returned. Each restart of such a worker
+        would otherwise leave a lease for a day."""
+        for worker, (drain, slot) in seen.drained.items():
+            if drain.is_timed and worker in seen.workers:
+                with suppress(Rejected):  # the timer has ended, or the mark is a forgery
+                    await revoke_within(self._client, slot, (self._keys.drained + worker,))
 
     async def _read_partitions(self) -> Sequence[str]:
         if self._count:

@@ -1,4 +1,4 @@
-"""Finds the threads that a cancelled function has left behind.
+"""The pools of threads that a function may use: which threads it has left, and whether any is free.
 
 Cancelling a call of ``asyncio.to_thread`` ends only the wait, and the thread goes on. Its
 partition must not be released meanwhile (rule 1). Python has no call that lists such threads. But
@@ -7,27 +7,79 @@ asyncio and anyio run each in a copy of the caller's context, and the stack of t
 
 from __future__ import annotations
 
+import asyncio
 import functools
+import logging
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from types import FrameType
 from typing import Final
 
 import anyio
 
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.partitions.waiting import LOG
+
 LOOK_S: Final = 0.01
 """Seconds between two looks at the threads."""
+PROBE_S: Final = 10.0
+"""Seconds between two tries of the pools."""
+FULL_S: Final = 5.0
+"""A pool that starts no call for this long is full."""
 _POOLS: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
 
 caller: Final[ContextVar[object]] = ContextVar("trex_partition")
 """Set in a task, it marks the threads that this task and its children call."""
+are_probed: Final[ContextVar[bool]] = ContextVar("trex_probes_pools", default=True)
+"""A program that forks, and must not have threads, sets this to False."""
 
 
 async def wait_for_threads(mark: object) -> None:
     """Wait until no thread of a pool runs a call that has ``mark`` as its :data:`caller`."""
-    while any(context.get(caller) is mark for context in _contexts_of_threads()):
+    while id(mark) in marks_of_threads():
         await anyio.sleep(LOOK_S)
+
+
+def marks_of_threads() -> set[int]:
+    """The ``id`` of the :data:`caller` of each call that a pool is running."""
+    return {id(context[caller]) for context in _contexts_of_threads() if caller in context}
+
+
+async def probe(group: str, on_full: Callable[[bool], None]) -> None:
+    """Try the pools again and again, and tell ``on_full`` whether calls have to wait. Warn once if
+    the threads of asyncio's pool cannot be seen."""
+    has_warned = False
+    while are_probed.get():
+        trial = asyncio.create_task(_is_own_thread_seen())
+        try:
+            while not (await asyncio.wait([trial], timeout=FULL_S))[0]:
+                on_full(True)
+        finally:
+            trial.cancel()
+        on_full(False)
+        if not (trial.result() or has_warned):
+            has_warned = True
+            why = (
+                "TRex cannot see the threads of asyncio.to_thread here, probably because a tracer "
+                "wraps their calls. Such a thread may work on beside the next owner. Use "
+                "partition.run_in_thread for blocking calls"
+            )
+            fields: dict[str, object] = {"group": group, "why": why}
+            log_event(LOG, logging.WARNING, "client.worker.threads_unseen", fields)
+        await anyio.sleep(PROBE_S)
+
+
+async def _is_own_thread_seen() -> bool:
+    """Make a call in asyncio's pool, and one in anyio's if calls wait there."""
+    mark = object()
+    caller.set(mark)
+    if anyio.to_thread.current_default_thread_limiter().statistics().tasks_waiting:
+        await anyio.to_thread.run_sync(bool)
+    try:
+        return id(mark) in await asyncio.to_thread(marks_of_threads)
+    except RuntimeError:  # the pool is shut down, so no function can use it
+        return True
 
 
 def _contexts_of_threads() -> Iterator[Context]:

@@ -1,122 +1,121 @@
-"""The program's function: one run of it for each partition that the worker owns."""
+"""The program's function: one run of the function for each partition that the worker owns."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import threading
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from itertools import islice
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 import anyio
 
-from trex_paxos.core.metadata.commands import ConfigCompare
 from trex_paxos.core.metadata.nodes.faults import shortened
-from trex_paxos.core.metadata.partitions import steps
+from trex_paxos.core.metadata.partitions import failures
+from trex_paxos.core.metadata.partitions.failures import Streak
 from trex_paxos.core.metadata.partitions.layout import Keys, Troubles
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.partitions import pool_threads
+from trex_paxos.voters.client.partitions.partition import (
+    AnyPartition,
+    BlockingPartition,
+    Grant,
+    Partition,
+    grant_of,
+)
 from trex_paxos.voters.client.partitions.waiting import LOG
-from trex_paxos.voters.driver.errors import Fenced
 
-PAUSE_S_MIN: Final = 0.1
-"""Seconds before a function that has raised is started again. Each further pause is twice as
-long."""
-PAUSE_S_MAX: Final = 30.0
-RECOVERED_S: Final = 10.0
-"""A function that has run for this many seconds no longer counts as failing."""
+LOOK_S: Final = 1.0
+"""Seconds between two looks for evidence of work, during a call after a failure."""
+CANCEL_S: Final = 0.25
+"""Seconds between two cancellations of a function whose lease can have ended."""
 NAMED_MAX: Final = 20
 """A report names this many partitions of each kind of trouble."""
-
-E = TypeVar("E", asyncio.Event, threading.Event)
-
-
-class BasePartition(Generic[E]):
-    """What :class:`Partition` and :class:`BlockingPartition` have in common."""
-
-    def __init__(self, keys: Keys, name: str, token: int, lease: HeldLease, stopping: E) -> None:
-        self.group: Final = keys.name
-        self.name: Final = name
-        self.token: Final = token
-        self.fence: Final[ConfigCompare] = steps.fence(keys, name, token)
-        self.stopping: E = stopping
-        self._lease = lease
-        self._has_ended = False
-
-    def __repr__(self) -> str:
-        return f"<partition {self.name!r} of {self.group!r}, token {self.token}>"
-
-    @property
-    def held(self) -> bool:
-        """Whether this worker surely owns it now. It still does while the function cleans up,
-        unless its lease is lost."""
-        return self._lease.held and not self._has_ended
-
-    def ensure(self) -> int:
-        """The fencing token, if :attr:`held`. Raises :class:`Fenced`."""
-        if not self.held:
-            raise Fenced(
-                f"partition {self.name!r} of {self.group!r} may belong to another worker now: it "
-                "was released, or the lease has ended or was not renewed in time. Stop the work"
-            )
-        return self.token
+RETURNED: Final = "the function has returned without a sign of progress"
+NO_PARTITION: Final = ""
+"""What observers get in place of a name, for news of the whole worker."""
 
 
-class Partition(BasePartition[asyncio.Event]):
-    """A partition that this worker owns, as its async function gets it.
+class Job(NamedTuple):
+    """The program's function, with the arguments of :meth:`Partitions.worker` that concern it."""
 
-    ``name`` is its name in ``group``, or its number as text. ``token`` is the fencing token of this
-    grant, and is larger than that of every earlier one. ``fence`` is a comparison for
-    ``client.txn`` that holds only during this grant. When the function must stop, the event
-    ``stopping`` is set and its task is cancelled, once."""
-
-
-class BlockingPartition(BasePartition[threading.Event]):
-    """As :class:`Partition`, for a function in a thread. A thread is not interrupted: the function
-    must return soon after ``stopping``, a ``threading.Event``, is set."""
-
-
-AnyPartition: TypeAlias = Partition | BlockingPartition
-Work: TypeAlias = Callable[[Any], Awaitable[object]]
+    work: Callable[[Any], Awaitable[object]]
+    stop_s: float
+    progress_s: float | None = None
+    restart: bool = False
+    in_threads: bool = False
 
 
 class Run:
-    """The calls of ``work`` for one grant, in a task. The task is asyncio's own, because it must be
-    able to outlive the worker, and because asyncio cancels only once: a ``finally`` may await."""
+    """The calls of the function for one grant, in a task. The task is asyncio's own, because it
+    must be able to outlive the worker, and because asyncio cancels only once: a ``finally`` may
+    await. ``streak`` has the failures that still stand."""
 
     def __init__(
-        self, partition: AnyPartition, work: Work, stop_s: float, on_change: Callable[[Run], None]
+        self,
+        partition: AnyPartition,
+        job: Job,
+        streak: Streak | None,
+        on_change: Callable[[Run], None],
     ) -> None:
         self.partition: Final = partition
-        self.failure = ""
-        """What the function has lately raised."""
+        self.streak = streak
         self.is_overdue = False
         self.has_returned = False
-        self._work = work
-        self._stop_s = stop_s
+        """Whether the function has returned, and is not called again."""
+        self.is_calling = False
+        self._grant = grant_of(partition)
+        self._job = job
         self._on_change = on_change
-        self._is_calling = False
-        self._stop_timer: asyncio.TimerHandle | None = None
+        self._began_s = 0.0
+        self._ended_well = False
+        """Whether the last call has returned, and that was no failure."""
+        self._timers: dict[str, asyncio.TimerHandle] = {}
         self.task: Final = asyncio.create_task(self._run(), name=repr(partition))
         self.task.add_done_callback(self._ended)
 
     @property
     def is_stopping(self) -> bool:
-        """Whether it has been told to stop."""
+        """Whether the function has been told to stop."""
         return self.partition.stopping.is_set()
 
+    def works(self, lasted_s: float = 0.0) -> bool:
+        """Whether there is evidence of work (rule 10). ``lasted_s`` is the duration of failed calls
+        of which this run does not know."""
+        if self.is_stopping or not self.is_calling:
+            return self._ended_well
+        # The first sign alone is no evidence: many loops give a sign before their first round.
+        if self._ended_well or self._grant.signs > 1:
+            return True
+        if self._job.progress_s is not None and not self._grant.signs:
+            return False
+        lasted_s = max(lasted_s, self.streak.lasted_s if self.streak else 0.0)
+        return self._grant.clock() - self._began_s >= failures.proof_s(lasted_s)
+
     def stop(self) -> None:
-        """Tell the function to stop, and report it if it has not in time (rule 6)."""
-        if self._stop_timer is not None or self.task.done():
+        """Tell the function to stop, and report the function if it has not in time (rule 6)."""
+        if "overdue" in self._timers or self.task.done():
             return
-        self._stop_timer = self.task.get_loop().call_later(self._stop_s, self._became_overdue)
+        self._set_timer("overdue", self._job.stop_s, self._became_overdue)
         self.partition.stopping.set()
         # Rule 1: cancelling the wait for a thread would release the partition while that runs.
-        if isinstance(self.partition, Partition) or not self._is_calling:
+        if not (self._job.in_threads and self.is_calling):
             self.task.cancel()
+
+    def keep_cancelling(self, after_s: float) -> None:
+        """From ``after_s`` on, cancel the function until it ends. Code can lose a cancellation, as
+        ``asyncio.wait_for`` of Python 3.11 does, and would work on beside the next owner."""
+
+        def cancel() -> None:
+            if self.is_calling:  # otherwise the task waits for threads
+                self.task.cancel()
+                self._set_timer("cancel", CANCEL_S, cancel)
+
+        if not (self._job.in_threads or "cancel" in self._timers or self.task.done()):
+            self._set_timer("cancel", after_s, cancel)
 
     async def _run(self) -> None:
         pool_threads.caller.set(self.partition.fence)
@@ -126,64 +125,104 @@ class Run:
             await self._wait_for_threads()
 
     async def _wait_for_threads(self) -> None:
-        if isinstance(self.partition, Partition):
+        while self._grant.threads:
+            await asyncio.wait(self._grant.threads)
+        if not self._job.in_threads:
             await pool_threads.wait_for_threads(self.partition.fence)
 
     async def _call_until_stopped(self) -> None:
-        pause_s = PAUSE_S_MIN
         # A blocked event loop may have cost the lease, and nobody has told this task yet.
         while self.partition.held and not self.partition.stopping.is_set():
-            began_s = anyio.current_time()
-            error = await self._call()
+            await self._call()
             if self.is_stopping:
                 return
-            if error is None:
-                self.has_returned = True
-                self._set_failure("")
-                self._log(logging.INFO, "client.partition.returned", "it is not called again")
+            if self.has_returned:
                 await anyio.sleep_forever()  # it keeps the partition, which it would only get again
-                return
-            if anyio.current_time() - began_s >= RECOVERED_S:
-                pause_s = PAUSE_S_MIN
-            self._set_failure(shortened(error_text(error)))
             await self._wait_for_threads()  # no token could tell two calls of one grant apart
-            await anyio.sleep(pause_s)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+            await anyio.sleep(self.streak.pause_s if self.streak else failures.PAUSE_S_MIN)
 
-    async def _call(self) -> BaseException | None:
-        """Call the function. Logs and returns what it raises."""
-        recovery = None
-        if self.failure:
-            recovery = self.task.get_loop().call_later(RECOVERED_S, self._set_failure, "")
-        self._is_calling = True
+    async def _call(self) -> None:
+        """Call the function once, and judge how the call has ended."""
+        self._began_s = self._grant.sign_s = self._grant.clock()
+        self._grant.signs, self.is_calling = 0, True
+        self._look()
         try:
-            await self._work(self.partition)
+            await self._job.work(self.partition)
         except (Exception, SystemExit, asyncio.CancelledError) as error:
             if isinstance(error, asyncio.CancelledError) and self.task.cancelling():
                 raise
             LOG.exception("client.partition.failed", extra={"trex_fields": self._fields()})
-            return error
+            self._failed(shortened(error_text(error)))
+        else:
+            self._returned()
         finally:
-            self._is_calling = False
-            if recovery is not None:
-                recovery.cancel()
-        return None
+            self.is_calling = False
 
-    def _set_failure(self, text: str) -> None:
-        self.failure = text
+    def _returned(self) -> None:
+        if self.is_stopping:
+            return
+        restart = self._job.restart
+        then = "it is called again" if restart else "it is not called again"
+        self._log(logging.INFO, "client.partition.returned", then)
+        if restart and not (self._grant.signs or self._has_lasted()):
+            self._failed(RETURNED)
+        else:
+            self._ended_well, self.has_returned = True, not restart
+            self._set_streak(None)
+
+    def _has_lasted(self) -> bool:
+        """Whether this call alone is evidence of work."""
+        self._ended_well = False
+        return self.works()
+
+    def _failed(self, error: str) -> None:
+        if self.is_stopping:
+            return
+        now_s = self._grant.clock()
+        before = None if self._has_lasted() else self.streak
+        lasted_s = 0.0 if self._grant.signs > 1 else now_s - self._began_s
+        self._set_streak(failures.after_failure(before, error, lasted_s, now_s))
+
+    def _look(self) -> None:
+        """During a call: end a streak at evidence of work, and stop a function that has stalled."""
+        if not self.is_calling or self.is_stopping:
+            return
+        now_s, progress_s = self._grant.clock(), self._job.progress_s
+        if progress_s is not None and now_s >= self._grant.sign_s + progress_s:  # rule 9
+            stall = failures.after_stall(progress_s, now_s)
+            self._log(logging.ERROR, "client.partition.stalled", stall.error)
+            self._ended_well = False
+            self._set_streak(stall)
+            self.stop()
+            return
+        if self.streak and self.works():
+            self._set_streak(None)
+        waits_s = [LOOK_S] if self.streak else []
+        if progress_s is not None:
+            waits_s.append(max(self._grant.sign_s + progress_s - now_s, 0.001))
+        if waits_s:
+            self._set_timer("look", min(waits_s), self._look)
+
+    def _set_streak(self, streak: Streak | None) -> None:
+        self.streak = streak
         self._on_change(self)
+
+    def _set_timer(self, purpose: str, after_s: float, action: Callable[[], None]) -> None:
+        if purpose in self._timers:
+            self._timers[purpose].cancel()
+        self._timers[purpose] = self.task.get_loop().call_later(after_s, action)
 
     def _became_overdue(self) -> None:
         self.is_overdue = True
-        why = f"the function was told to stop {self._stop_s:g} s ago, and still runs"
+        why = f"the function was told to stop {self._job.stop_s:g} s ago, and still runs"
         self._log(logging.ERROR, "client.partition.overdue", why)
         self._on_change(self)
 
     def _ended(self, _: asyncio.Task[None]) -> None:
-        self.partition._has_ended = True  # noqa: SLF001 - not for the program
+        self._grant.has_ended = True
         self.partition.stopping.set()
-        if self._stop_timer is not None:
-            self._stop_timer.cancel()
+        for timer in self._timers.values():
+            timer.cancel()
 
     def _fields(self) -> dict[str, object]:
         return {"group": self.partition.group, "partition": self.partition.name}
@@ -195,26 +234,39 @@ class Run:
 class Runs:
     """The runs of one worker, at most one for each partition, whatever lease they began on."""
 
-    def __init__(self, keys: Keys, work: Work, stop_s: float, *, in_threads: bool) -> None:
+    def __init__(self, keys: Keys, job: Job) -> None:
+        self.job: Final = job
         self.by_name: Final[dict[str, Run]] = {}
+        self.streaks: Final[dict[str, Streak]] = {}
+        """The failures that stand. A stall or a lost lease ends a run, but not its streak."""
+        self.assigned: Collection[str] = ()
+        self.suspects: Sequence[str] = ()
+        """The assigned partitions that some worker has given up."""
         self.is_closed = False
         self.observers: Final[set[Callable[[str], None]]] = set()
         """They get the partition of each run that has ended, or whose trouble has changed."""
         self._troubled: dict[str, Run] = {}
+        self._without_thread = 0
         self._keys = keys
-        self._work = work
-        self._stop_s = stop_s
-        self._in_threads = in_threads
+
+    def assign(self, names: Collection[str], suspects: Sequence[str]) -> None:
+        """Take the planner's new assignment, and tell the runs of all other partitions to stop."""
+        self.assigned, self.suspects = names, suspects
+        self.stop(name for name in self.by_name if name not in names)
+        for name in self.streaks.keys() - self.by_name.keys():
+            if name not in names:
+                del self.streaks[name]
+        self._tell(NO_PARTITION)
 
     def start(self, name: str, token: int, lease: HeldLease) -> None:
         """Begin to work on a partition that has just been granted."""
         assert name not in self.by_name, f"partition {name!r} has a run already"
         partition: AnyPartition
-        if self._in_threads:
-            partition = BlockingPartition(self._keys, name, token, lease, threading.Event())
+        if self.job.in_threads:
+            partition = BlockingPartition(self._keys, name, token, Grant(lease), threading.Event())
         else:
-            partition = Partition(self._keys, name, token, lease, asyncio.Event())
-        run = self.by_name[name] = Run(partition, self._work, self._stop_s, self._changed)
+            partition = Partition(self._keys, name, token, Grant(lease), asyncio.Event())
+        run = self.by_name[name] = Run(partition, self.job, self.streaks.get(name), self._changed)
         run.task.add_done_callback(lambda _: self._ended(name))
 
     def stop(self, names: Iterable[str] | None = None) -> None:
@@ -227,29 +279,52 @@ class Runs:
         self.is_closed = True
         self.stop()
 
+    def pools_are_full(self, are_full: bool) -> None:
+        """Record whether a call in a pool of threads has to wait. Python does not tell whose calls
+        wait, so each function without a thread counts."""
+        count = 0
+        if are_full:
+            marks = pool_threads.marks_of_threads()
+            calling = (run.partition for run in self.by_name.values() if run.is_calling)
+            count = sum(not (id(each.fence) in marks or grant_of(each).threads) for each in calling)
+        if count != self._without_thread:
+            self._without_thread = count
+            self._tell(NO_PARTITION)
+
     def troubles(self) -> Troubles:
         """What an operator should know of the runs (rule 6)."""
         runs = self._troubled.items()
-        failing = {name: run.failure for name, run in runs if run.failure}
+        failing = ((name, streak.error) for name, streak in self.streaks.items())
+        stalled = [name for name, streak in self.streaks.items() if streak.is_stall]
         overdue = [name for name, run in runs if run.is_overdue]
         returned = [name for name, run in runs if run.has_returned]
         return Troubles(
-            failing=dict(islice(failing.items(), NAMED_MAX)),
-            failing_count=len(failing),
+            failing=dict(islice(failing, NAMED_MAX)),
+            failing_count=len(self.streaks),
             overdue=tuple(overdue[:NAMED_MAX]),
             overdue_count=len(overdue),
             returned=tuple(returned[:NAMED_MAX]),
             returned_count=len(returned),
+            stalled=tuple(stalled[:NAMED_MAX]),
+            stalled_count=len(stalled),
+            without_thread_count=self._without_thread,
         )
 
     def _ended(self, name: str) -> None:
         del self.by_name[name]
         self._troubled.pop(name, None)
+        if name not in self.assigned:
+            self.streaks.pop(name, None)
         self._tell(name)
 
     def _changed(self, run: Run) -> None:
-        self._troubled[run.partition.name] = run
-        self._tell(run.partition.name)
+        name = run.partition.name
+        self._troubled[name] = run
+        if run.streak is None:
+            self.streaks.pop(name, None)
+        else:
+            self.streaks[name] = run.streak
+        self._tell(name)
 
     def _tell(self, name: str) -> None:
         for observer in self.observers:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import random
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, TypeVar
 
 import anyio
 from anyio.abc import TaskGroup
@@ -21,12 +22,27 @@ LOG.addFilter(spell_out)
 RETRY_S: Final = 1.0
 """The longest pause, in seconds, after a request that the cluster has not carried out."""
 
+T = TypeVar("T")
 _random = random.SystemRandom()
 
 
 async def pause(most_s: float = RETRY_S) -> None:
     """Sleep for half of ``most_s`` or longer, so that workers that failed together retry apart."""
     await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
+
+
+async def despite_cancellation(work: asyncio.Future[T]) -> T:
+    """The result of ``work``. A cancellation of the caller is raised only when ``work`` is done."""
+    cancelled: asyncio.CancelledError | None = None
+    with anyio.CancelScope(shield=True):
+        while not work.done():
+            try:
+                await asyncio.wait([work])
+            except asyncio.CancelledError as error:
+                cancelled = error
+    if cancelled is not None:
+        raise cancelled from (None if work.cancelled() else work.exception())
+    return work.result()
 
 
 class Signal:

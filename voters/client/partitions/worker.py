@@ -11,12 +11,23 @@ import anyio
 
 from trex_paxos.core.levels import PARTITIONS_LEVEL
 from trex_paxos.core.metadata.commands import ConfigEntry, Reason, Rejection, TxnDone
-from trex_paxos.core.metadata.partitions import steps
-from trex_paxos.core.metadata.partitions.layout import Keys, Presence, Troubles, record_of, text_of
-from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.core.metadata.partitions import deaths, steps
+from trex_paxos.core.metadata.partitions.layout import (
+    RULES,
+    Assigned,
+    Deaths,
+    Keys,
+    Presence,
+    Troubles,
+    record_of,
+    text_of,
+)
+from trex_paxos.runtime.aio.own_task import error_of_block, in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.client.leases import DRIFT, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.partitions import pool_threads
+from trex_paxos.voters.client.partitions.health import HealthReporter, read_health, record_deaths
 from trex_paxos.voters.client.partitions.owning import Owning
 from trex_paxos.voters.client.partitions.planner import Planner
 from trex_paxos.voters.client.partitions.runs import Runs
@@ -45,7 +56,6 @@ class Settings(NamedTuple):
     weight: int
     grace_ms: int
     ttl_ms: int
-    stop_s: float
 
 
 class Worker:
@@ -90,6 +100,12 @@ def refusals() -> Iterator[None]:
         raise Rejected(rejection.result.reason, rejection.result.detail) from None
 
 
+def announce_group(group: str) -> None:
+    """Log that ``group`` was created, because a typing mistake creates a group too."""
+    why = f"it did not exist. If the name is wrong, run `trex partitions delete {group}`"
+    log_event(LOG, logging.WARNING, "client.group.created", {"group": group, "why": why})
+
+
 class _Membership:
     """Keeps one worker in its group."""
 
@@ -99,8 +115,11 @@ class _Membership:
         self.worker: Final = Worker(settings, runs)
         self.has_joined: Final = anyio.Event()
         self.must_leave: Final = anyio.Event()
+        self.has_crashed = False
+        """Whether the worker leaves because its program has raised an error."""
         self._client = client
         self._keeper = keeper
+        self._health = HealthReporter(client, settings.keys, settings.name, runs)
         self._settings = settings
         self._keys = settings.keys
         self._runs = runs
@@ -118,6 +137,9 @@ class _Membership:
             try:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._stay)
+                    if not self._runs.job.in_threads:
+                        group = self._keys.name
+                        tasks.start_soon(pool_threads.probe, group, self._runs.pools_are_full)
                     await self.must_leave.wait()
                     await self._wind_down()
                     tasks.cancel_scope.cancel()
@@ -155,13 +177,18 @@ class _Membership:
         lease_id = (await client.grant(ttl_ms)).slot
         self._leases[lease_id] = []
         async with self._keeper.keep(lease_id, ttl_ms, sent_s) as lease:
-            presence, slot = await self._join(lease_id)
+            probation_s = await self._probation_s()
+            presence, slot = await self._join(lease_id, is_newcomer=probation_s > 0)
+            self._health.begin_probation(probation_s)
+            if probation_s:
+                why = f"a worker of the group has died lately, so its share waits {probation_s:g} s"
+                self._log(logging.INFO, "client.worker.probation", why=why)
             self._presence, self.worker._lease, self.worker.error = presence, lease, None  # noqa: SLF001
             is_first = not self.has_joined.is_set()
             self._log(logging.INFO if is_first else logging.WARNING, "client.worker.joined")
             self.has_joined.set()
             try:
-                await self._work_on(lease, slot)
+                await self._work_on(lease, presence, slot)
             finally:
                 self._leases[lease_id] = list(self._runs.by_name)
                 self._presence = None
@@ -169,19 +196,23 @@ class _Membership:
         self.worker.error = Fenced("its lease has ended, or was not renewed in time")
         self._log(logging.WARNING, "client.worker.lost", why=self.worker.error)
 
-    async def _work_on(self, lease: HeldLease, presence_slot: int) -> None:
-        settings = self._settings
-        planner = Planner(self._client, self._keys, settings.name, lease.id, settings.partitions)
+    async def _work_on(self, lease: HeldLease, presence: Presence, presence_slot: int) -> None:
+        name, count = self._settings.name, self._settings.partitions
+        planner = Planner(self._client, self._keys, name, lease.id, count, self._health.is_proven)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._own, lease)
             tasks.start_soon(planner.run)
             tasks.start_soon(self._watch_presence, lease, presence_slot)
             tasks.start_soon(self._report_troubles, lease)
+            tasks.start_soon(self._report_health, presence)
             tasks.start_soon(self._revoke_lost_leases, lease)
             try:
                 await lease.lost.wait()
             finally:
                 self._runs.stop()  # rule 1: the voters end the lease only later
+                late_s = max(0.0, clock_s() - lease.sure_until_s)
+                for run in self._runs.by_name.values():
+                    run.keep_cancelling(after_s=max(0.0, lease.ttl_ms / 1000 * DRIFT - late_s))
             tasks.cancel_scope.cancel()
 
     async def _own(self, lease: HeldLease) -> None:
@@ -222,6 +253,10 @@ class _Membership:
                     await self._client.put(key, text_of(troubles), lease=lease.id)
                     reported = troubles
                 await anyio.sleep(REPORT_S)
+
+    async def _report_health(self, presence: Presence) -> None:
+        with self._observing() as signal:
+            await self._health.run(presence, signal)
 
     async def _revoke_lost_leases(self, lease: HeldLease) -> None:
         """Release what the earlier leases hold. After an outage, a new leader would give them their
@@ -267,7 +302,22 @@ class _Membership:
             if slot == entry.slot and leader == client.driver.leader:
                 raise self._name_taken()
 
-    async def _join(self, lease: int) -> tuple[Presence, int]:
+    async def _probation_s(self) -> float:
+        """How long this worker must live before it takes partitions from others (rule 11)."""
+        client, keys, name = self._client, self._keys, self._settings.name
+        health = await read_health(client, keys)
+        if not (health.lives or health.deaths):
+            return 0.0
+        workers = {each.key.removeprefix(keys.workers) for each in await client.list(keys.workers)}
+        entry = health.deaths
+        if await record_deaths(client, keys, health, workers):
+            entry = await client.get(keys.deaths)
+        is_back_in_time = name in workers and self._health.is_proven()  # as after an election
+        if is_back_in_time or not workers - {name}:
+            return 0.0
+        return deaths.probation_s(record_of(entry, Deaths))
+
+    async def _join(self, lease: int, *, is_newcomer: bool) -> tuple[Presence, int]:
         """Join on ``lease``. Returns its record, and the slot of that."""
         client, keys, settings = self._client, self._keys, self._settings
         presence = Presence(
@@ -275,9 +325,12 @@ class _Membership:
             address=settings.address,
             weight=settings.weight,
             grace_ms=settings.grace_ms,
-            stop_ms=round(settings.stop_s * 1000),
+            stop_ms=round(self._runs.job.stop_s * 1000),
             since_ms=now_ms(),
+            is_newcomer=is_newcomer,
+            rules=RULES,
         )
+        assigned = await client.get(keys.assigned + settings.name) if is_newcomer else None
         for _ in range(JOIN_TRIES):
             group, workers = await client.get(keys.group), (await client.list(keys.workers)).rows
             same_name = (each for each in workers if each.key == keys.workers + settings.name)
@@ -285,11 +338,19 @@ class _Membership:
                 break
             with refusals():
                 step = steps.joining(
-                    keys, settings.name, presence, settings.partitions, group, workers
+                    keys,
+                    settings.name,
+                    presence,
+                    settings.partitions,
+                    group,
+                    workers,
+                    record_of(assigned, Assigned),
                 )
             done = await client.execute(step)
             assert isinstance(done, TxnDone)
             if done.held:
+                if group is None:
+                    announce_group(keys.name)
                 return presence, done.slot
         raise self._name_taken()
 
@@ -308,7 +369,14 @@ class _Membership:
         self._runs.close()
         if (presence := self._presence) is not None:
             is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program
-            step = steps.leaving(self._keys, self._settings.name, presence, is_for_good, now_ms())
+            step = steps.leaving(
+                self._keys,
+                self._settings.name,
+                presence,
+                is_for_good,
+                now_ms(),
+                has_crashed=self.has_crashed,
+            )
             with suppress(TrexError):
                 await self._client.execute(step, deadline_s=LEAVE_S)
         with anyio.move_on_after(NOTICE_S) as scope:
@@ -369,4 +437,7 @@ async def worker(
             await membership.has_joined.wait()
             yield membership.worker
         finally:
+            error = error_of_block()
+            is_failure = isinstance(error, SystemExit) and bool(error.code)
+            membership.has_crashed = is_failure or isinstance(error, Exception)
             membership.must_leave.set()

@@ -131,6 +131,15 @@ async def partitions_remove(client: Client, group: Group, names: Names) -> Rows:
         return [{"group": group, "removed": await client.partitions.remove(group, names)}]
 
 
+@partitions_app.command("delete")
+@on_cluster()
+async def partitions_delete(client: Client, group: Group) -> Rows:
+    """Delete GROUP with all its names. This is refused while one of its workers runs."""
+    with _checking_names():
+        await client.partitions.delete(group)
+    return [{"group": group, "deleted": True}]
+
+
 @partitions_app.command("drain")
 @on_cluster(deadline=None)
 def partitions_drain(
@@ -155,8 +164,8 @@ def partitions_drain(
 ) -> None:
     """Move all partitions away from WORKER, and wait until it has released them.
 
-    It gets none until --undo, also after a restart. Exit code 4: it still owned some at the
-    deadline, and stays drained.
+    It gets none until --undo, also after a restart. A name under which no worker has run for a day
+    is forgotten. Exit code 4: it still owned some at the deadline, and stays drained.
     """
     from trex_paxos.voters.driver.errors import Behind
 

@@ -79,6 +79,25 @@ KillAfter = Annotated[
         "lease it is at most a twelfth of --ttl.",
     ),
 ]
+Restart = Annotated[
+    bool,
+    typer.Option(
+        "--restart",
+        envvar="TREX_PARTITIONS_RESTART",
+        help="Start COMMAND again also after exit code 0, as a daemon needs.",
+    ),
+]
+Progress = Annotated[
+    float | None,
+    typer.Option(
+        "--progress",
+        envvar="TREX_PARTITIONS_PROGRESS",
+        min=0.1,
+        max=86_000,
+        help="Seconds within which COMMAND must touch the file $TREX_PROGRESS_FILE, again and "
+        "again. Otherwise it is ended, and counts as failing.",
+    ),
+]
 
 
 @app.command("run")
@@ -94,13 +113,15 @@ def partitions_run(
     grace: Grace = 0.0,
     ttl: Ttl = 10.0,
     kill_after: KillAfter = KILL_AFTER_S,
+    restart: Restart = False,
+    progress: Progress = None,
 ) -> None:
     """Be a worker of GROUP: run COMMAND once for each partition that this worker owns.
 
     COMMAND finds TREX_PARTITION, TREX_PARTITION_GROUP and TREX_FENCING_TOKEN in its environment.
     It gets SIGTERM when its partition moves, and the partition is released when all processes that
-    it started have ended. If it fails, it is started again after a growing pause. After exit code 0
-    it is not.
+    it started have ended. If it fails, it is started again after a growing pause, and if it keeps
+    failing, at another worker. After exit code 0 it is started again only with --restart.
 
     SIGTERM or Ctrl-C ends all commands, and then this one with exit code 0.
     """
@@ -129,7 +150,7 @@ def partitions_run(
         check_startable(command)
     except OSError as error:
         raise typer.Exit(not_started(command, error)) from None
-    job, ttl_ms = PartitionJob(command, kill_after), round(ttl * 1000)
+    job, ttl_ms = PartitionJob(command, kill_after, restart, progress), round(ttl * 1000)
     # The worker's own default would have the keeper's id, and a signal must go to this process.
     worker = f"{socket.gethostname()}-{os.getpid()}" if name is None else name
     join: Join = lambda client, work: client.partitions.worker(  # noqa: E731
@@ -142,6 +163,8 @@ def partitions_run(
         grace_s=grace,
         stop_s=min(job.stop_s, LEASE_TTL_MS_MAX // 1000),
         ttl_ms=ttl_ms,
+        progress_s=job.progress_s,
+        restart=restart,
     )
     code = run_keeper(
         lambda signals, front: PartitionKeeper(job, signals, front).run(call, join),

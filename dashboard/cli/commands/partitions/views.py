@@ -10,6 +10,14 @@ from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, W
 from trex_paxos.dashboard.cli.commands.partitions.advice import command_line
 from trex_paxos.dashboard.cli.common import Rows
 from trex_paxos.dashboard.fmt import age, count, plural
+from trex_paxos.dashboard.health.group_advice import (
+    DEATHS_ADVICE,
+    EVERYWHERE_ADVICE,
+    RETURNED_ADVICE,
+    THREAD_ADVICE,
+    deaths_words,
+    takes_partitions,
+)
 
 ROWS_MAX: Final = 30
 """A table of one group has at most this many rows."""
@@ -33,6 +41,7 @@ def group_row(group: GroupInfo, *, as_json: bool) -> dict[str, object]:
         "moving": states["moving"],
     }
     troubles = _trouble_counts(group.workers)
+    troubles |= {"failing_everywhere": len(group.failing_everywhere), "deaths": group.deaths}
     if as_json:
         return row | troubles | {"count": group.count}
     return row | {"troubles": _trouble_words(troubles)}
@@ -43,11 +52,13 @@ def _trouble_counts(workers: Sequence[WorkerInfo]) -> dict[str, int]:
         "failing": sum(each.troubles.failing_count for each in workers),
         "overdue": sum(each.troubles.overdue_count for each in workers),
         "returned": sum(each.troubles.returned_count for each in workers),
+        "stalled": sum(each.troubles.stalled_count for each in workers),
+        "without_thread": sum(each.troubles.without_thread_count for each in workers),
     }
 
 
 def _trouble_words(counts: dict[str, int]) -> list[str]:
-    return [f"{count(number)} {kind}" for kind, number in counts.items() if number]
+    return [f"{count(n)} {kind.replace('_', ' ')}" for kind, n in counts.items() if n]
 
 
 def worker_rows(group: GroupInfo) -> Rows:
@@ -113,7 +124,8 @@ def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
     """Numbers as ranges, each with its size."""
     runs: list[list[str]] = []
     for name in sorted(names, key=lambda each: (len(each), each)):
-        if runs and name.isdecimal() and runs[-1][-1] == str(int(name) - 1):
+        is_number = name.isdecimal() and len(name) < 10  # any writer may have stored a name
+        if runs and is_number and runs[-1][-1] == str(int(name) - 1):
             runs[-1].append(name)
         else:
             runs.append([name])
@@ -123,7 +135,17 @@ def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
 def paragraphs(group: GroupInfo, *, is_cut: bool) -> Iterator[tuple[str, str]]:
     """The sentences below the tables, each with its advice."""
     yield _summary(group)
-    troubled = [each for each in group.workers if any(_trouble_counts([each]).values())]
+    if names := group.failing_everywhere:
+        listed = _listed(names, len(names), group)
+        yield f"The work on {listed} fails everywhere, so it no longer moves", EVERYWHERE_ADVICE
+    if group.deaths:
+        yield deaths_words(group), DEATHS_ADVICE
+    troubled = [
+        each
+        for each in group.workers
+        if any(_trouble_counts([each]).values())
+        or (each.state == "working" and each.limit is not None)
+    ]
     for worker in troubled[:TROUBLED_MAX]:
         yield from _troubles(group, worker)
     if is_cut or troubled[TROUBLED_MAX:]:
@@ -137,7 +159,7 @@ def _summary(group: GroupInfo) -> tuple[str, str]:
     counts = ", ".join(f"{count(states[each])} {each}" for each in _STATES[::-1] if states[each])
     running = sum(each.is_running for each in group.workers)
     text = f"{plural(len(group.partitions), 'partition')}: {counts}. {plural(running, 'worker')}"
-    if states["unowned"] and all(each.state != "working" for each in group.workers):
+    if states["unowned"] and not takes_partitions(group):
         return text, "No worker takes partitions. Start one, or undo a drain."
     return text, ""
 
@@ -156,4 +178,9 @@ def _troubles(group: GroupInfo, worker: WorkerInfo) -> Iterator[tuple[str, str]]
         yield f"{at} {names} was told to stop, and has not", advice
     if troubles.returned:
         names = _listed(troubles.returned, troubles.returned_count, group)
-        yield f"{at} {names} has returned", "It starts again only with the next owner."
+        yield f"{at} {names} has returned", RETURNED_ADVICE
+    if waiting := troubles.without_thread_count:
+        yield f"{at} up to {plural(waiting, 'partition')} waits for a thread", THREAD_ADVICE
+    if worker.state == "working" and worker.limit is not None:
+        words = f"After failures, worker {worker.name!r} takes no partitions beyond {worker.limit}"
+        yield words, "It gets its share back by steps, while its partitions work."

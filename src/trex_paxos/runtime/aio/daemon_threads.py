@@ -7,6 +7,7 @@ the standard library refuse all work, although an embedded voter still runs.
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import threading
 from collections.abc import Callable
@@ -20,10 +21,13 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def call_aside(call: Callable[[], T]) -> T:
+async def call_aside(call: Callable[[], T], *, awaits_start: bool = True) -> T:
     """Run ``call`` in a new daemon thread, and return its result or raise its exception. If the
     caller is cancelled, the thread is abandoned. Raises ``RuntimeError`` if the program is
-    exiting."""
+    exiting.
+
+    ``Thread.start`` blocks the event loop until the new thread runs, which takes long while many
+    threads are busy. Without ``awaits_start``, a short-lived second thread does that waiting."""
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[T] = loop.create_future()
 
@@ -44,7 +48,18 @@ async def call_aside(call: Callable[[], T]) -> T:
         with suppress(RuntimeError):  # the loop has ended
             loop.call_soon_threadsafe(settle, result, failure)
 
-    threading.Thread(target=work, name="trex-aside", daemon=True).start()
+    def start() -> None:
+        try:
+            thread.start()
+        except RuntimeError as error:  # the system allows no further thread
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(settle, None, error)
+
+    thread = threading.Thread(target=work, name="trex-aside", daemon=True)
+    if awaits_start:
+        thread.start()
+    else:
+        _thread.start_new_thread(start, ())
     return await answered
 
 

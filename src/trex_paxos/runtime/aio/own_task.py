@@ -19,8 +19,15 @@ import anyio
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_tasks: Final[set[asyncio.Task[None]]] = set()
-"""Strong references to the running tasks. The event loop holds only weak ones."""
+_tasks: Final[dict[asyncio.Task[None], BaseException | None]] = {}
+"""The running tasks, each with the error that its block has raised. The event loop holds only weak
+references to tasks."""
+
+
+def error_of_block() -> BaseException | None:
+    """For a function of :func:`in_own_task`, after its ``yield``: what its block has raised."""
+    task = asyncio.current_task()
+    return _tasks.get(task) if task else None
 
 
 def in_own_task(
@@ -99,8 +106,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._scope = anyio.CancelScope()
         manager, self._next = self._next or self._make(), None
         self._task = asyncio.create_task(self._run(manager, opened))
-        _tasks.add(self._task)
-        self._task.add_done_callback(_tasks.discard)
+        _tasks[self._task] = None
+        self._task.add_done_callback(_tasks.pop)
         try:
             await asyncio.wait((opened, self._task), return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
@@ -142,6 +149,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             self._is_open = False
 
     async def _close(self, error: BaseException | None) -> None:
+        if self._task in _tasks:
+            _tasks[self._task] = error
         self._leave.set()
         cancelled = isinstance(error, asyncio.CancelledError)
         if self._cancelled_owner and asyncio.current_task() is self._owner:

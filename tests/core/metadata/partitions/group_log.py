@@ -12,12 +12,15 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import (
+    RULES,
     Assigned,
+    Drain,
     Keys,
     Mark,
     Owner,
     Planning,
     Presence,
+    health_in,
     numbered,
     records_below,
 )
@@ -60,11 +63,12 @@ class GroupLog:
     def grant(self):
         return self.do(LeaseGrant(10_000)).slot
 
-    def joining(self, worker, weight=1, grace_ms=0):
-        presence = Presence(self.grant(), "", weight, grace_ms, 1000, TIME_MS)
+    def joining(self, worker, weight=1, grace_ms=0, assigned=None, **more):
+        more.setdefault("rules", RULES)
+        presence = Presence(self.grant(), "", weight, grace_ms, 1000, TIME_MS, **more)
         self.presences[worker] = presence
         group, workers = self.get(self.keys.group), self.below(self.keys.workers)
-        return steps.joining(self.keys, worker, presence, self.count, group, workers)
+        return steps.joining(self.keys, worker, presence, self.count, group, workers, assigned)
 
     def join(self, *workers, **settings):
         for worker in workers:
@@ -83,14 +87,22 @@ class GroupLog:
         owner, lease = Owner(worker, "", TIME_MS), self.presences[worker].lease
         return self.do(steps.taking(self.keys, partitions, owner, lease, not self.count))
 
-    def planned(self, time_ms=TIME_MS):
-        seen = Seen(
+    @property
+    def health(self):
+        return health_in(self.keys, self.below(self.keys.health))
+
+    @property
+    def seen(self):
+        return Seen(
             partitions=numbered(self.count) or tuple(self.records(self.keys.names, Mark)),
             workers=self.records(self.keys.workers, Presence),
-            drained=self.records(self.keys.drained, Mark),
+            drained=self.records(self.keys.drained, Drain),
             assigned=self.records(self.keys.assigned, Assigned),
+            health=self.health,
         )
-        return planned(self.keys, seen, self.planner_slot, time_ms)
+
+    def planned(self, time_ms=TIME_MS):
+        return planned(self.keys, self.seen, self.planner_slot, time_ms)
 
     def plan(self, time_ms=TIME_MS):
         """Carry out a plan, which must leave nothing to do. Returns the partitions by worker."""

@@ -8,6 +8,7 @@ from tests.core.metadata.partitions.group_log import GroupLog
 from trex_paxos.core.levels import GROUP_GUARD_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvDelete, KvTxn
+from trex_paxos.core.metadata.partitions import steps
 
 KEY = "partitions/g/group"
 AIMED = (
@@ -72,6 +73,28 @@ def test_keys_that_only_look_like_a_group_are_ordinary_keys():
     log = group(4)
     log.do(c.ConfigPut(KEY, "of another program"))
     assert is_deleted(log, c.Txn((), (c.ConfigPut("other", ""), c.ConfigDeleteRange("p", ""))))
+
+
+def test_an_owner_key_changes_only_by_a_release_or_with_its_lease():
+    log = group(4)
+    token = log.take("a", "0", "1").slot
+    key = log.keys.owners + "0"
+    for command in (
+        c.ConfigDelete(key),
+        c.ConfigPut(key, "other"),
+        c.Txn((c.ConfigCompare(key, exists=True),), (c.ConfigDelete(key),)),
+        KvDelete(key.encode()),
+    ):
+        assert "trex partitions drain" in log.do(command).detail
+    assert log.do(steps.releasing(log.keys, {"0": token})).held
+    log.die("a")
+    assert not log.below(log.keys.owners)
+
+
+def test_keys_like_those_of_owners_are_ordinary_keys_without_a_group():
+    log = group(4)
+    log.do(c.KeyPut("partitions/other/owners/0", "mine", log.grant()))
+    assert log.do(c.ConfigDelete("partitions/other/owners/0")) == c.Done(log.state.slot)
 
 
 def test_the_end_of_a_lease_is_never_refused():

@@ -1,0 +1,38 @@
+"""The sentences on groups of workers that the doctor and ``trex partitions show`` share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trex_paxos.core.metadata.partitions.view import GroupInfo
+from trex_paxos.dashboard.fmt import count, one_line
+
+DEATHS_OFTEN: Final = 3
+"""This many deaths in a row look like a crash loop. The alert has the same number."""
+DEATHS_ADVICE: Final = (
+    "A worker that joins now is on probation: it gets its share only when it has lived for a "
+    "while. The dead worker's log says why it has died."
+)
+EVERYWHERE_ADVICE: Final = (
+    "Mend the cause, which is not in one worker. The function is called again where it is, and a "
+    "worker that is restarted tries it too."
+)
+RETURNED_ADVICE: Final = (
+    "If the function should run for ever, give the worker restart=True, or --restart."
+)
+THREAD_ADVICE: Final = (
+    "A pool of threads, such as that of asyncio.to_thread, is full. Use partition.run_in_thread."
+)
+
+
+def takes_partitions(group: GroupInfo) -> bool:
+    """Whether a worker of ``group`` would take a partition that has no owner."""
+    return any(each.state in ("working", "probation") for each in group.workers)
+
+
+def deaths_words(group: GroupInfo) -> str:
+    """A sentence on the recent deaths in ``group``, without a full stop."""
+    last = one_line(group.last_dead or "")
+    if group.deaths == 1:
+        return f"Worker {last} has died lately"
+    return f"{count(group.deaths)} workers have died one after another, the last was {last}"

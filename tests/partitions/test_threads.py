@@ -1,0 +1,120 @@
+"""Blocking code in an async worker: a thread of its own, and pools that are full or hidden."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+
+import anyio
+import pytest
+
+from tests.partitions.crew import Crew, info_when
+from tests.waiting import until_async
+from trex_paxos.testing import open_cluster
+from trex_paxos.voters import Fenced
+from trex_paxos.voters.client.partitions import pool_threads, worker
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+async def client(monkeypatch):
+    monkeypatch.setattr(worker, "REPORT_S", 0.01)
+    async with open_cluster() as cluster:
+        yield await cluster.client()
+
+
+async def test_each_partition_gets_a_thread_with_its_context_result_and_error(client):
+    tenant, all_run, results, partitions = ContextVar("tenant"), threading.Barrier(64), [], []
+
+    def meet(suffix):
+        all_run.wait(60)
+        return tenant.get() + suffix
+
+    async def work(partition):
+        tenant.set(partition.name)
+        partitions.append(partition)
+        with pytest.raises(ZeroDivisionError):
+            await partition.run_in_thread(divmod, 1, 0)
+        results.append(await partition.run_in_thread(meet, suffix="!"))
+
+    async with client.partitions.worker("mail", work, count=64):
+        await until_async(lambda: len(results) == 64)
+    assert set(results) == {f"{number}!" for number in range(64)}
+    with pytest.raises(Fenced):
+        await partitions[0].run_in_thread(print)
+
+
+@pytest.mark.parametrize("is_abandoned", [False, True])
+async def test_the_partition_moves_only_when_its_thread_has_ended(client, is_abandoned):
+    has_begun, may_end, events, tasks = threading.Event(), threading.Event(), [], []
+
+    def slow():
+        has_begun.set()
+        may_end.wait(60)
+        events.append("thread")
+
+    async def work(partition):
+        try:
+            if is_abandoned:
+                tasks.append(asyncio.create_task(partition.run_in_thread(slow)))
+                await anyio.sleep_forever()
+            await partition.run_in_thread(slow)
+        finally:
+            events.append("finally")
+
+    crew = Crew()
+    async with client.partitions.worker("mail", work, count=1, name="a", stop_s=0.05):
+        try:
+            await until_async(has_begun.is_set)
+            async with crew.worker(client, "b", count=1):
+                draining = asyncio.create_task(client.partitions.drain("mail", "a"))
+                await info_when(client, lambda i: i.workers[0].troubles.overdue or crew.running)
+                has_moved_early = bool(crew.running)
+                may_end.set()
+                await draining
+                await crew.reaches(b=1)
+        finally:
+            may_end.set()
+    assert not has_moved_early and events == sorted(events, reverse=not is_abandoned)
+
+
+@pytest.mark.parametrize("pool", ["asyncio", "anyio"])
+async def test_functions_that_wait_for_a_thread_are_shown(client, monkeypatch, pool):
+    monkeypatch.setattr(pool_threads, "PROBE_S", 0.01)
+    monkeypatch.setattr(pool_threads, "FULL_S", 0.05)
+    may_end = threading.Event()
+    in_thread = asyncio.to_thread if pool == "asyncio" else anyio.to_thread.run_sync
+
+    async def work(_):
+        await in_thread(may_end.wait, 60)
+
+    def waiting(count):
+        return lambda info: info.workers[0].troubles.without_thread_count == count
+
+    async with client.partitions.worker("mail", work, count=50):
+        try:
+            size = ThreadPoolExecutor()._max_workers if pool == "asyncio" else 40
+            await info_when(client, waiting(50 - size))
+        finally:
+            may_end.set()
+        await info_when(client, waiting(0))
+
+
+@pytest.mark.parametrize("is_traced", [False, True])
+async def test_a_worker_warns_if_a_tracer_hides_its_threads(monkeypatch, caplog, is_traced):
+    submit, looks = ThreadPoolExecutor.submit, []
+    if is_traced:
+        monkeypatch.setattr(
+            ThreadPoolExecutor,
+            "submit",
+            lambda pool, call, *args: submit(pool, lambda: call(*args)),
+        )
+    monkeypatch.setattr(pool_threads, "PROBE_S", 0)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(pool_threads.probe, "mail", looks.append)
+        await until_async(lambda: looks.count(False) > 2)
+        tasks.cancel_scope.cancel()
+    assert caplog.text.count("Use partition.run_in_thread") == is_traced

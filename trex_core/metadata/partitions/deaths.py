@@ -1,0 +1,76 @@
+"""The deaths in a group, and the probation that they cost a newcomer (rule 11).
+
+A worker writes its key below ``health/lives/`` when it joins, and deletes that key when it stops
+cleanly. So a life without a presence is a death, whoever finds it and however late.
+
+Only *generations* are counted: the death of a worker that has joined since the count last rose. A
+crash loop raises the count again and again, while a rack that fails raises it once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata.commands import (
+    GRANTED,
+    Compare,
+    ConfigCompare,
+    ConfigDelete,
+    KeyPut,
+    LeaseGrant,
+    Operation,
+    Txn,
+)
+from trex_paxos.core.metadata.partitions.layout import (
+    Deaths,
+    Health,
+    Keys,
+    record_of,
+    text_of,
+)
+from trex_paxos.core.metadata.partitions.steps import BATCH
+
+RECENT_MS: Final = 600_000
+"""The deaths are forgotten this long after their count has last risen."""
+PROBATION_S_MIN: Final = 5.0
+"""The probation after one death. Each further generation doubles it."""
+PROBATION_S_MAX: Final = 300.0
+
+
+class Notice(NamedTuple):
+    """A step that records deaths. If ``timer`` is not 0, renew that lease after the step."""
+
+    step: Txn
+    timer: int
+
+
+def probation_s(deaths: Deaths | None) -> float:
+    """How long a worker that joins now must live before it takes partitions from others."""
+    if deaths is None:
+        return 0.0
+    return min(PROBATION_S_MIN * (1 << min(deaths.count - 1, 16)), PROBATION_S_MAX)
+
+
+def noticing(keys: Keys, health: Health, workers: Collection[str], time_ms: int) -> Notice | None:
+    """The step that records the deaths that ``health`` shows; None if there are none. ``workers``
+    are the names with a presence, and should be read after ``health``."""
+    dead = sorted(health.lives.keys() - set(workers))[:BATCH]
+    if not dead:
+        return None
+    entry = health.deaths
+    counted_slot = entry.slot if entry else 0
+    compares: list[Compare] = [ConfigCompare(keys.deaths, slot=counted_slot)]
+    compares += [ConfigCompare(keys.lives + name, slot=health.lives[name].slot) for name in dead]
+    compares += [ConfigCompare(keys.workers + name, exists=False) for name in dead]
+    operations: list[Operation] = [ConfigDelete(keys.lives + name) for name in dead]
+    youngest = max(dead, key=lambda name: health.lives[name].slot)
+    timer = 0
+    if health.lives[youngest].slot > counted_slot:
+        before = record_of(entry, Deaths)
+        timer = (before.timer or counted_slot) if before else 0
+        deaths = Deaths(before.count + 1 if before else 1, youngest, time_ms, timer)
+        if not timer:
+            operations.append(LeaseGrant(RECENT_MS))
+        operations.append(KeyPut(keys.deaths, text_of(deaths), timer or GRANTED))
+    return Notice(Txn(tuple(compares), tuple(operations)), timer)

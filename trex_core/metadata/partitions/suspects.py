@@ -1,0 +1,78 @@
+"""Where the partitions go that a worker has given up (rule 8).
+
+Such a *suspect* has a :class:`Failure` record until the partition works somewhere. Suspects are
+placed apart from the even shares, so their moves cause no moves of other partitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from trex_paxos.core.metadata.partitions.assignment import Assignment
+from trex_paxos.core.metadata.partitions.layout import Failure, Intake
+
+ATTEMPTS_MAX: Final = 8
+"""A partition that has failed at this many workers counts as failing everywhere."""
+
+
+def with_attempt(before: Failure | None, intake: Intake, lasted_s: float) -> Failure:
+    """The record of a partition after the worker with ``intake`` has given the partition up."""
+    before = before or Failure((), 0)
+    attempts = (*before.attempts, intake.attempt)[-ATTEMPTS_MAX:]
+    return Failure(attempts, max(before.lasted_ms, round(lasted_s * 1000)))
+
+
+def has_given_up(intake: Intake | None, failure: Failure | None) -> bool:
+    """Whether the worker with ``intake`` has given up the partition with ``failure``."""
+    return intake is not None and failure is not None and intake.attempt in failure.attempts
+
+
+class Tries:
+    """Which of the running workers, with these ``intakes``, may still try a suspect."""
+
+    def __init__(self, intakes: Mapping[str, Intake]) -> None:
+        self._attempts = {intake.attempt for intake in intakes.values()}
+        self._able = {name: each for name, each in intakes.items() if not each.is_broken}
+
+    def left_for(self, failure: Failure) -> Iterator[str]:
+        """The workers that have yet to try the partition; none if it fails everywhere."""
+        if len(self._attempts.intersection(failure.attempts)) < ATTEMPTS_MAX:
+            for name, intake in self._able.items():
+                if not has_given_up(intake, failure):
+                    yield name
+
+
+def placed(
+    failures: Mapping[str, Failure],
+    held: Assignment,
+    weights: Mapping[str, int],
+    intakes: Mapping[str, Intake],
+) -> Assignment:
+    """The suspects that each worker should have. ``held`` has all partitions of each worker so far.
+    A suspect moves only if its worker has given it up, and a worker with room has yet to try it."""
+    suspects: dict[str, list[str]] = {worker: [] for worker in held}
+    given_up: list[tuple[str, str]] = []
+    kept = {worker: len(names) for worker, names in held.items()}
+    for worker, names in held.items():
+        for name in filter(failures.__contains__, names):
+            if has_given_up(intakes.get(worker), failures[name]):
+                kept[worker] -= 1
+                given_up.append((name, worker))
+            else:
+                suspects[worker].append(name)
+
+    def has_room(worker: str) -> bool:
+        limit = intakes[worker].limit
+        return limit is None or kept[worker] < limit
+
+    def load(worker: str) -> tuple[float, str]:
+        return (kept[worker] + 1) / weights[worker], worker
+
+    tries = Tries(intakes)
+    for name, worker in given_up:
+        others = filter(has_room, tries.left_for(failures[name]))
+        chosen = min(others, key=load, default=worker)
+        suspects[chosen].append(name)
+        kept[chosen] += chosen != worker
+    return {worker: tuple(sorted(names)) for worker, names in suspects.items()}

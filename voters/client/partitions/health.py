@@ -1,0 +1,161 @@
+"""What a worker tells the planner: how much it can take, and which partitions it has given up."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.metadata.commands import Reason, TxnDone
+from trex_paxos.core.metadata.partitions import deaths, steps, suspects
+from trex_paxos.core.metadata.partitions.failures import Pace
+from trex_paxos.core.metadata.partitions.layout import (
+    Failure,
+    Health,
+    Intake,
+    Keys,
+    Presence,
+    Stored,
+    health_in,
+    intake_of,
+    records_below,
+)
+from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.partitions.runs import Runs
+from trex_paxos.voters.client.partitions.waiting import Signal
+from trex_paxos.voters.driver.connection_state import now_ms
+from trex_paxos.voters.driver.errors import Rejected, TrexError
+
+LOOK_S: Final = 1.0
+"""Seconds between two looks at the runs, while the worker is not simply well."""
+
+
+async def read_health(client: BaseClient, keys: Keys) -> Health:
+    """The keys below ``health/`` of a group."""
+    return health_in(keys, (await client.list(keys.health)).rows)
+
+
+async def record_deaths(
+    client: BaseClient, keys: Keys, health: Health, workers: Collection[str]
+) -> bool:
+    """Record the deaths that ``health`` shows. Returns whether it shows any."""
+    notice = deaths.noticing(keys, health, workers, now_ms())
+    if notice is None:
+        return False
+    try:
+        await client.execute(notice.step)
+    except Rejected as error:
+        if error.reason != Reason.LEASE_NOT_FOUND:
+            raise
+        await client.delete(keys.deaths)  # it was copied from elsewhere, without its timer
+    if notice.timer:
+        await client.renew((notice.timer,))
+    return True
+
+
+class HealthReporter:
+    """Judges the ``runs`` of the worker ``name`` as a whole, and writes the result."""
+
+    def __init__(self, client: BaseClient, keys: Keys, name: str, runs: Runs) -> None:
+        self._client = client
+        self._keys = keys
+        self._name = name
+        self._runs = runs
+        self._pace = Pace()
+        self._proven_at_s = 0.0
+        self._given_up: set[str] = set()
+        self._was_broken = False
+        self._recoveries = 0
+        self._failures: dict[str, Stored[Failure]] = {}
+        """The records of this worker's suspects, as last read or written."""
+        self._must_read = False
+
+    def is_proven(self) -> bool:
+        """Whether the worker has lived through its probation, or has had none (rule 11)."""
+        return anyio.current_time() >= self._proven_at_s
+
+    def begin_probation(self, probation_s: float) -> None:
+        """Record that the worker has just joined, and is proven after ``probation_s``."""
+        self._proven_at_s = anyio.current_time() + probation_s
+
+    async def run(self, presence: Presence, news: Signal) -> None:
+        """Report for one lease, until cancelled. ``news`` is set whenever a run changes."""
+        reported: Intake | None = intake_of(presence, None)
+        while True:
+            intake = self._judge(presence.lease)
+            with suppress(TrexError):
+                # The limit goes first. Otherwise the planner would replace what is given up.
+                if intake != reported:
+                    reported = None  # a write without an answer may still be applied
+                    step = steps.reporting_intake(self._keys, self._name, intake, now_ms())
+                    await self._client.execute(step)
+                    reported = intake
+                await self._report_failures(intake)
+            await anyio.sleep(LOOK_S)
+            is_well = intake.limit is None and not (self._runs.streaks or self._runs.suspects)
+            if is_well and intake == reported and not (self._failures or self._was_broken):
+                await news.wait()
+
+    def _judge(self, lease: int) -> Intake:
+        runs, now_s = self._runs, anyio.current_time()
+        streaks = {name: each for name, each in runs.streaks.items() if name in runs.assigned}
+        given_up = {name for name, streak in streaks.items() if streak.is_given_up}
+        kept = len(runs.assigned) - len(given_up)
+        if new := given_up - self._given_up:
+            self._pace.gave_up(kept, max(streaks[name].lasted_s for name in new), now_s)
+        self._given_up = given_up
+        is_broken = 0 < len(streaks) == len(runs.assigned) and not self._has_only_a_suspect(lease)
+        if is_broken:
+            self._was_broken = True
+        elif self._was_broken or self._pace.limit is not None:
+            working = sum(run.works(self._pace.lasted_s) for run in runs.by_name.values())
+            self._pace.step(kept, working, now_s)
+            if self._was_broken and working:
+                self._was_broken = False
+                self._recoveries += 1
+        is_proven = self.is_proven()
+        limit = self._pace.limit if is_proven and not is_broken else 0
+        return Intake(lease, limit, is_proven, is_broken, self._recoveries)
+
+    def _has_only_a_suspect(self, lease: int) -> bool:
+        """Whether the worker's one partition has failed elsewhere, and so says nothing about the
+        worker."""
+        attempts = (each for stored in self._failures.values() for each in stored.record.attempts)
+        return len(self._runs.assigned) == 1 and any(other != lease for other, _ in attempts)
+
+    async def _report_failures(self, intake: Intake) -> None:
+        """Write the records of the partitions that are given up, and delete those that work."""
+        runs = self._runs
+        if self._must_read or any(name not in self._failures for name in runs.suspects):
+            entries = await self._client.list(self._keys.failures)
+            self._failures = records_below(self._keys.failures, entries, Failure)
+            self._must_read = False
+        known = self._failures = {n: s for n, s in self._failures.items() if n in runs.assigned}
+        changes: dict[str, Failure | None] = {}
+        for name, (failure, _) in known.items():
+            if name in runs.by_name and runs.by_name[name].works(failure.lasted_ms / 1000):
+                changes[name] = None
+        for name in sorted(self._given_up & runs.streaks.keys()):
+            before = known[name].record if name in known else None
+            if not suspects.has_given_up(intake, before):
+                changes[name] = suspects.with_attempt(before, intake, runs.streaks[name].lasted_s)
+        left = iter(changes.items())
+        while not self._must_read and (batch := dict(islice(left, steps.BATCH))):
+            await self._write_failures(batch)
+
+    async def _write_failures(self, changes: dict[str, Failure | None]) -> None:
+        self._must_read = True  # unless the step is known to have held
+        step = steps.reporting_failures(self._keys, changes, self._failures, now_ms())
+        done = await self._client.execute(step, deadline_s=math.inf)
+        assert isinstance(done, TxnDone)
+        if done.held:
+            self._must_read = False
+            for name, failure in changes.items():
+                if failure is None:
+                    del self._failures[name]
+                else:
+                    self._failures[name] = Stored(failure, done.slot)
