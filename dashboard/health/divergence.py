@@ -1,4 +1,4 @@
-"""The alarms about voters that still vote: a state differs, a snapshot fails, an archive is down.
+"""The alarms about voters that still vote: a state differs, or some part of a voter fails.
 
 The voters compare themselves (``core.monitoring.comparison``). This module only words what they
 report, for ``trex status``, the doctor and the dashboard alike.
@@ -21,6 +21,7 @@ CHECKS: Final = {
     "snapshots_differ": "replicas",
     "snapshot_failed": "snapshots",
     "archive_down": "archives",
+    "credentials_refused": "certificates",
 }
 """The doctor's heading for each code."""
 WHY_BYTES_MAX: Final = 4000
@@ -59,3 +60,7 @@ def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int
                 "`voter.archive.ended` in the voter's log."
             )
             yield voter, Cause("archive_down", "archive down", words, advice)
+        if report.are_credentials_refused:
+            words = "cannot use the files in its folder of credentials, and may not start again"
+            advice = "`voter.credentials.refused` in the voter's log says what to mend."
+            yield voter, Cause("credentials_refused", "credentials refused", words, advice)

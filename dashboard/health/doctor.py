@@ -333,8 +333,8 @@ def _answer(voters: Collection[int]) -> str:
 
 _NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
 START: Final = (
-    "Check that its machine is up, and start the voter with {}. The end of its log says why it "
-    "stopped."
+    "Check that its machine is up, and start the voter with {}. If the voter has a systemd unit, "
+    "start that instead. The end of its log says why it stopped."
 )
 
 

@@ -128,7 +128,7 @@ def elections(facts: Facts) -> Iterator[Finding]:
 
 
 def states(reports: Mapping[int, Report]) -> Iterator[Finding]:
-    """Report each voter whose state differs, whose snapshots fail, or whose archive is down."""
+    """Report each voter whose state differs, or of which some part fails."""
     for voter, each in divergence.alarms_of(reports):
         level: Level = "bad" if each.code in ("voter_diverged", "voters_differ") else "warn"
         check, subject = divergence.CHECKS[each.code], f"voter {voter}"

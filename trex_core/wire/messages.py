@@ -813,6 +813,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first of those in :class:`Status`, with a shortened name."""
     incarnation: int = 0
     """Identifies the disk whose starts ``boot`` counts. 0: not reported."""
+    are_credentials_refused: bool = False
+    """Whether the voter cannot use the files that are now in its folder of credentials."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1353,6 +1355,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     ending_certificates: tuple[EndingCertificate, ...] | None = None
     """The certificates of clients and listeners that end first, from 30 days before. None from
     older versions, and for a client that may not see all names."""
+    are_credentials_refused: bool = False
+    """Whether the voter cannot use the files that are now in its folder of credentials."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

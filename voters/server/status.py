@@ -338,6 +338,7 @@ class StatusReporter:
             level_pending=self._replica.is_level_pending,
             overload=self.overload,
             is_archive_down=self.is_archive_down,
+            are_credentials_refused=self._credentials.are_files_refused,
             down_ports=self.down_ports,
             ending_certificates=self.certificates.ending,
         )
@@ -437,6 +438,7 @@ class StatusReporter:
             used=self._replica.used,
             waits=self.stalls.waits,
             is_archive_down=self.is_archive_down,
+            are_credentials_refused=self._credentials.are_files_refused,
             ending_certificates=tuple(
                 msgspec.structs.replace(first, name=one_line(first.name, SHORT_NAME_BYTES))
                 for first in self.certificates.ending[:1]

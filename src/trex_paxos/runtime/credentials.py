@@ -65,6 +65,8 @@ class Credentials:
         self.server: Final = self._context(ssl.PROTOCOL_TLS_SERVER)
         self.client: Final = self._context(ssl.PROTOCOL_TLS_CLIENT)
         self._authority_until_s = self._read_authority_end()
+        self.are_files_refused = False
+        """Whether the folder has changed into something unusable, so older files are in use."""
 
     @property
     def grant(self) -> Grant:
@@ -109,6 +111,7 @@ class Credentials:
         if stamp == self._stamp:
             return False
         self._stamp = stamp  # so that a fault is reported only once
+        self.are_files_refused = True  # unless this method gets to its end
         holder, keys = self._read()
         if why := why_another(self.grant, holder.grant):
             raise ConfigError(f"{self.folder}: {why}")
@@ -121,6 +124,7 @@ class Credentials:
             self._load(context)
         self.holder, self.keys = holder, keys
         self._authority_until_s = self._read_authority_end()
+        self.are_files_refused = False
         return True
 
     def reload(self, logger: logging.Logger, process: str, **fields: object) -> bool:

@@ -307,8 +307,12 @@ def how_to_own(folder: Path, *, private: bool = True) -> str:
     else:
         steps += [f"chown {user} {quoted}", f"chmod u+rwx {quoted}"]
     advice = f"If {folder} is meant for user {user}, run as root: `{' && '.join(steps)}`"
-    # Taking the folder from a running service would break that service.
-    return f"{other}. {advice}" if (other := how_to_act_as_owner(folder)) else advice
+    if not (other := how_to_act_as_owner(folder)):
+        return advice
+    # Taking the folder from a service would break that service, and root has no need to.
+    if os.geteuid() == 0 and private:
+        return f"{other}. Or give root a copy of its own, with `cp -r`"
+    return f"{other}. {advice}"
 
 
 def how_to_act_as_owner(folder: Path) -> str:

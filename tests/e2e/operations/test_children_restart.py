@@ -46,3 +46,12 @@ def test_children_return_after_the_interpreter_was_away(cluster, ports, tmp_path
     for (owner, name), since in zip(children, counts, strict=True):
         event(owner, f"{name}.ready", since)
     until(lambda: not any(named()))
+
+
+def test_a_voter_that_could_not_start_with_its_credentials_is_named(cluster):
+    cluster.start_voters()
+    event(cluster.voter(1), "voter.ready")
+    key = cluster.credentials("voter-1") / "node.key"
+    for mode, is_named in ((0o644, True), (0o600, False)):
+        key.chmod(mode)
+        until(lambda: ('"credentials_refused"' in trex(cluster, "status", "--json")[1]) == is_named)  # noqa: B023

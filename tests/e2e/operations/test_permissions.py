@@ -132,10 +132,12 @@ def test_the_command_in_the_error_mends_the_permission(place, case):
 
 def test_root_is_told_to_act_as_the_owner_of_credentials(place):
     works, output = attempt(CLIENT, place, user="root")
-    assert not works
+    assert not works and "chown" not in output
     prefix = re.findall("behind `(.*?)`", output)[0]
-    works, output = attempt(f"{prefix} {CLIENT}", place, user="root")
-    assert works, output
+    copy = "cp -r cluster/credentials/admin mine && TREX_CREDENTIALS=mine"
+    for way in (prefix, copy):
+        works, output = attempt(f"{way} {CLIENT}", place, user="root")
+        assert works, output
 
 
 def test_no_advice_gives_away_a_folder_of_the_system(place):
