@@ -427,7 +427,7 @@ MUTANTS = (
         PLANNING,
         "if intake.limit is not None:",
         "if False:",
-        f"{OF_RULES}a_partition_that_is_given_up_goes_round_once_and_moves_no_other",
+        f"{HALF}partitions_that_fail_at_one_worker_move_and_come_back_by_steps",
     ),
     one(
         "partitions-8-same-rest",

@@ -274,6 +274,7 @@ def test_a_function_that_loses_a_cancellation_is_cancelled_again_once_the_lease_
         world.clock.run(5)
         process.cut(100)
         world.clock.run(2 * TTL_S)
+        assert len(events) == 3, "the function still runs"
         (told_s, token), (again_s, _), (ended_s, _) = events
         assert token and again_s - told_s == pytest.approx(TTL_S / 6) and ended_s < again_s + 1
 

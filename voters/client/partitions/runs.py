@@ -115,7 +115,7 @@ class Run:
                 self._set_timer("cancel", CANCEL_S, cancel)
 
         if not (self._job.in_threads or "cancel" in self._timers or self.task.done()):
-            self._set_timer("cancel", after_s, cancel)
+            self._set_timer("cancel", max(after_s, CANCEL_S), cancel)
 
     async def _run(self) -> None:
         pool_threads.caller.set(self.partition.fence)

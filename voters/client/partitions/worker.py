@@ -212,7 +212,7 @@ class _Membership:
                 self._runs.stop()  # rule 1: the voters end the lease only later
                 late_s = max(0.0, clock_s() - lease.sure_until_s)
                 for run in self._runs.by_name.values():
-                    run.keep_cancelling(after_s=max(0.0, lease.ttl_ms / 1000 * DRIFT - late_s))
+                    run.keep_cancelling(after_s=lease.ttl_ms / 1000 * DRIFT - late_s)
             tasks.cancel_scope.cancel()
 
     async def _own(self, lease: HeldLease) -> None:

@@ -85,7 +85,8 @@ def test_an_owner_key_changes_only_by_a_release_or_with_its_lease():
         c.Txn((c.ConfigCompare(key, exists=True),), (c.ConfigDelete(key),)),
         KvDelete(key.encode()),
     ):
-        assert "trex partitions drain" in log.do(command).detail
+        result = log.do(command)
+        assert isinstance(result, c.RejectedResult) and "trex partitions drain" in result.detail
     assert log.do(steps.releasing(log.keys, {"0": token})).held
     log.die("a")
     assert not log.below(log.keys.owners)
