@@ -89,6 +89,8 @@ def _help(world: World) -> None:
             world.running[member.id].stop()  # its renaming was cancelled
             world.disks[member.id] = world.new_disk()
             return
+    if any(faults.fault_of(view, member.id) for member in view.down):
+        return  # that node returns by itself after its pause, and a plan may wait for it
     if consent := node_plans.consent(view, ()):
         assert world.may_need_consent, f"{consent[0]} cannot go on, although no data was lost"
         world.tasks.note("needed consent")
