@@ -26,6 +26,7 @@ def test_the_histories_repeat_and_have_the_hard_cases():
     wanted |= {f"finished {change}" for change in ("join", "leave", "move", "replace")}
     wanted |= {"finished settings", "several have left", "renamed"}
     wanted |= {f"finished with a gainer that is {status}" for status in ("down", "returning")}
+    wanted |= {"asked a peer", "known to be stale"}
     seen = Counter()
     for seed in range(SEEDS):
         if not wanted <= seen.keys():

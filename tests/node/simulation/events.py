@@ -14,6 +14,7 @@ from tests.node.simulation.process import Process
 from tests.node.simulation.voters import CLUSTER
 from tests.node.simulation.world import NAMES, STALL_MS, World, opened
 from trex_paxos.core.metadata.plans import Plan
+from trex_paxos.core.node.asking import IDLE_MS_MIN
 from trex_paxos.core.node.labels import Label
 from trex_paxos.core.node.versions import version_after
 
@@ -190,6 +191,19 @@ def cut_off(history: History, name: str) -> None:
         lose_stream(history, history.chance.choice(history.gateways).name)
     if history.chance.random() < 0.5:
         lose_lease(history, name)
+
+
+def idle_without_the_voters(history: History, name: str) -> None:
+    """No user sends anything until the node has asked its peers. Only a stale view is called so."""
+    world, process = history.world, history.world.running[name]
+    world.voters.unreachable.add(name)
+    world.tasks.paused.add(("stream", name))
+    world.tasks.run(3 * IDLE_MS_MIN)
+    slot = process.listener.view.slot
+    if process.me.freshness.is_stale(slot):
+        world.tasks.note("known to be stale", name)
+        assert slot < world.view.slot, f"{name} takes the newest view for a stale one"
+    cut_off(history, name)  # which ends soon
 
 
 def cut_from_peers(history: History, name: str) -> None:
@@ -399,6 +413,7 @@ NEED_A_PROCESS = (
     step_down,
     lose_lease,
     cut_off,
+    idle_without_the_voters,
     lose_data,
     rename,
 )
@@ -414,6 +429,7 @@ EVENTS = {
     lose_all_leases: 0.3,
     lose_stream: 2,
     cut_off: 2,
+    idle_without_the_voters: 0.3,
     cut_from_peers: 1,
     lose_voters: 0.3,
     age_a_gateway: 3,
