@@ -306,7 +306,7 @@ def _new_status(node: Member, *, lapsed: bool) -> str:
         case "down":
             return "went down. It keeps its ranges"
         case "returning":
-            return "is returning: it copies what it has missed"
+            return "is returning: it copies its ranges again"
         case "current":
             return "is current: it has all writes of its ranges"
         case "joining":  # only after a jump over slots

@@ -44,5 +44,8 @@ def work(partition: BlockingPartition) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so the partitions move at once
-    with connect_blocking() as client, client.partitions.worker("ticks", work, count=4):
+    with (
+        connect_blocking() as client,
+        client.partitions.worker("ticks", work, count=4, restart=True),
+    ):
         threading.Event().wait()

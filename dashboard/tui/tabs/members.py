@@ -159,7 +159,7 @@ The **nodes of a store** have a status instead. The column **for** says how long
 |---|---|
 | `● current` | has every acknowledged write of its ranges |
 | `✗ down` | has stopped or is cut off, **and keeps its ranges** |
-| `◑ returning` | runs again, gets new writes, and copies what it has missed |
+| `◑ returning` | runs again, gets new writes, and copies its ranges again |
 | `◌ joining` | is new, and copies the ranges that a plan will give it |
 
 A node that fails to store writes is **reported**, and steps down. An operator can also hold one

@@ -285,7 +285,9 @@ def test_a_wrong_name_is_explained(group):
     assert Ran("partitions", "show", "a/b").code == common.USAGE
     assert group.do("add", "a\n").code == common.USAGE
     assert "there is no group" in group.do("owner", "a").err
-    group.do("add", "a")
+    added = group.do("add", "a", "c ")
+    assert "Warning: the name 'c '" in added.err and "The group was created" in added.err
+    group.do("remove", "c ")
     assert "has no worker 'w'" in group.do("drain", "w").err
     follow_advice(group.do("owner", "b").err)
     assert "a, b" in follow_advice(Ran("partitions", group.name).err).out

@@ -296,5 +296,5 @@ async def test_a_recorded_return_is_shown_and_each_status_is_one_event(tmp_path)
         "is joining in zone a as a node of a store, weight 1",
         "is current: it has all writes of its ranges",
         "went down: its lease ended. It keeps its ranges",
-        "is returning: it copies what it has missed",
+        "is returning: it copies its ranges again",
     ]

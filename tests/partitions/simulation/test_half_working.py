@@ -95,6 +95,18 @@ def test_a_crash_loop_gets_nothing(kind):
         world.settle()
 
 
+def test_clean_restarts_in_a_grace_time_do_not_keep_a_partition_that_fails():
+    with group(count=2, grace_s=scenes.GRACE_S) as world:
+        for _ in range(10):
+            bad = world.workers[1]
+            bad.raises = True
+            world.clock.run(3)
+            bad.stop()
+            world.clock.run(1)
+            Worker(world, "b", grace_s=scenes.GRACE_S).raises = True
+        assert len(world.worked_on) == 2 and world.ask("info").deaths
+
+
 def test_a_process_that_lives_a_little_longer_each_time_must_wait_longer():
     with group() as world:
         shares = []

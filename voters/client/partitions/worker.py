@@ -116,7 +116,7 @@ class _Membership:
         self.has_joined: Final = anyio.Event()
         self.must_leave: Final = anyio.Event()
         self.has_crashed = False
-        """Whether the worker leaves because its program has raised an error."""
+        """Whether the worker leaves because of an error of its program."""
         self._client = client
         self._keeper = keeper
         self._health = HealthReporter(client, settings.keys, settings.name, runs)
@@ -369,6 +369,9 @@ class _Membership:
         self._runs.close()
         if (presence := self._presence) is not None:
             is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program
+            # Rule 8: restarts must not keep a partition from failing long enough to be given up.
+            if any(not streak.is_given_up for streak in self._runs.streaks.values()):
+                is_for_good = self.has_crashed = True
             step = steps.leaving(
                 self._keys,
                 self._settings.name,

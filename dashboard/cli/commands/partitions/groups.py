@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     if_readable,
     on_cluster,
     output,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -39,6 +40,27 @@ def _checking_names() -> Iterator[None]:
         yield
     except ValueError as error:
         end(USAGE, str(error))
+
+
+@contextmanager
+def _saying_warnings() -> Iterator[None]:
+    """Print the client's warnings about groups as sentences, unless the user wants a log."""
+    import logging
+
+    from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr
+    from trex_paxos.voters.client.partitions.waiting import LOG
+
+    def say_instead(record: logging.LogRecord) -> bool:
+        is_creation = event_of(record) == "client.group.created"
+        say(f"{'The group was created' if is_creation else 'Warning'}: {fields_of(record)['why']}")
+        return False
+
+    if not logs_to_stderr():
+        LOG.addFilter(say_instead)
+    try:
+        yield
+    finally:
+        LOG.removeFilter(say_instead)
 
 
 @partitions_app.callback(invoke_without_command=True)
@@ -115,7 +137,7 @@ async def partitions_add(client: Client, group: Group, names: Names) -> Rows:
 
     Workers begin them at once. A name that is there already is not counted.
     """
-    with _checking_names():
+    with _checking_names(), _saying_warnings():
         return [{"group": group, "added": await client.partitions.add(group, names)}]
 
 

@@ -8,7 +8,7 @@ from tests.core.metadata.partitions.group_log import GroupLog
 from trex_paxos.core.levels import GROUP_GUARD_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvDelete, KvTxn
-from trex_paxos.core.metadata.partitions import steps
+from trex_paxos.core.metadata.partitions import guard, steps
 
 KEY = "partitions/g/group"
 AIMED = (
@@ -96,6 +96,10 @@ def test_keys_like_those_of_owners_are_ordinary_keys_without_a_group():
     log = group(4)
     log.do(c.KeyPut("partitions/other/owners/0", "mine", log.grant()))
     assert log.do(c.ConfigDelete("partitions/other/owners/0")) == c.Done(log.state.slot)
+
+
+def test_only_the_record_of_a_group_has_its_key():
+    assert [key for key in (KEY, KEY + "s", "group") if guard.is_group_key(key)] == [KEY]
 
 
 def test_the_end_of_a_lease_is_never_refused():
