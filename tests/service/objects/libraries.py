@@ -16,6 +16,7 @@ class Everything:
     state_packages = ("bidict", "cachetools", "networkx", "numpy", "sortedcontainers")
     # The copy hooks of these libraries leave out what they can make again.
     not_state = (
+        "numpy.internals",
         *("BidictBase._inv", "BidictBase._invweak", "_Timer._Timer__time"),
         *("OrderedBidict._node_by_korv", "OrderedBidict._sntl"),
     )

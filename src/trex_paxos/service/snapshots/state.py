@@ -17,6 +17,7 @@ from trex_paxos.service.definition.notices import Notices
 from trex_paxos.service.definition.service import AS_OBJECTS, Service
 from trex_paxos.service.snapshots import sizes, typed
 from trex_paxos.service.snapshots.comparing.own_snapshots import basis_of, own_chunks
+from trex_paxos.service.snapshots.losses import Losses
 from trex_paxos.service.snapshots.pieces import image_of, named_pieces, unwritable
 from trex_paxos.service.snapshots.processes import (
     Channel,
@@ -35,14 +36,12 @@ from trex_paxos.service.snapshots.restoring import (
     restoring,
 )
 from trex_paxos.service.snapshots.sqlite_pages import scrubbing
-from trex_paxos.service.snapshots.trial import LiveState, Passed, Trial
+from trex_paxos.service.snapshots.trial import LiveState, Trial
 from trex_paxos.service.values.kinds import Walk
 
-_AS_OBJECTS, _CONVERTED, _LOST = "kept as objects", "converted", "lost"
+_AS_OBJECTS, _CONVERTED = "kept as objects", "converted"
 _OWN, _UNTRIED = "own snapshot", "untried"
 """The keys of warnings."""
-_LOSSES_MAX: Final = 6
-"""So many lost attributes get a warning, which leaves room for other warnings."""
 
 _T = TypeVar("_T")
 _templates: Final[WeakValueDictionary[Service, Template]] = WeakValueDictionary()
@@ -59,11 +58,10 @@ class StateWriter:
     def __init__(self, service: Service, notices: Notices, losses: Notices | None = None) -> None:
         self._service: Final = service
         self._notices: Final = notices
-        self._losses: Final = losses or notices
+        self._losses: Final = Losses(service, losses or notices)
         self._template: Final = _templates.get(service) or Template(service)
         _templates[service] = self._template
         self._has_own_difference = False
-        self._lost: set[str] = set()
         self.may_fall_back = True
         """Whether a state that fails in its typed form is kept as objects."""
         self.capturing: Final = threading.RLock()
@@ -142,7 +140,7 @@ class StateWriter:
             f"{{}}. Snapshots keep it as it is only from feature level {OBJECTS_LEVEL} on. Run "
             "`trex upgrade raise`.",
         )
-        self._warn_of_losses(passed)
+        self._losses.warn_of(passed.findings.lost)
         for _ in range(count):
             yield (yield from child.receiving())
 
@@ -151,19 +149,6 @@ class StateWriter:
             self._notices.add(key, sentences.format(fault))
         elif not self._service.keys:  # else another bucket may have it
             self._notices.remove(key)
-
-    def _warn_of_losses(self, passed: Passed) -> None:
-        for attribute in passed.findings.lost:
-            title = f"{attribute.classes[0]}.{attribute.name}"
-            if not attribute.is_among(self._service.not_state) and len(self._lost) < _LOSSES_MAX:
-                self._lost.add(title)
-                self._losses.add(
-                    (_LOST, title),
-                    f"A restart would lose or change {title}, because the copy hooks of its class "
-                    "(__getstate__, __setstate__ or __reduce__) do not bring it back. Correct "
-                    "them, in a subclass if the class is a library's. If the loss is meant, as "
-                    f'for a cache, write `not_state = ("{title}",)` into the class of the service.',
-                )
 
     def _own(self, instances: Sequence[object]) -> list[Iterator[bytes]]:
         """The class's ``snapshot`` runs in this process: it may use its threads and files."""
@@ -180,7 +165,7 @@ class StateWriter:
 
         def chunks(data: bytes) -> Iterator[bytes]:
             passed = yield from child.receiving()
-            self._warn_of_losses(passed)
+            self._losses.warn_of(passed.findings.lost)
             self._warn(_UNTRIED, passed.why_untried, "Snapshots are written without a trial: {}.")
             if passed.own_difference:
                 self._has_own_difference = True

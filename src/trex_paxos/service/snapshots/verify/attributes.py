@@ -22,7 +22,7 @@ from itertools import compress
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from trex_paxos.service.snapshots.verify.leaves import is_leaf, name_of, portable
-from trex_paxos.service.snapshots.verify.views import Views, is_value
+from trex_paxos.service.snapshots.verify.views import Views, is_value, package_of
 
 
 class Before(NamedTuple):
@@ -44,13 +44,23 @@ _WITHOUT_DATA: Final = (
 )
 _LEAD_OUTSIDE: Final = (types.FunctionType, types.FrameType)
 _DEPTH_MAX: Final = 50
+NATIVE_DATA: Final = "<native data>"
+"""Stands as an attribute for what the verifier cannot see. It never counts as equal."""
 
 
 class Attribute(NamedTuple):
-    """An attribute of all objects of one class. ``classes`` names that class and its bases."""
+    """An attribute of all objects of one class. ``classes`` names that class and its bases,
+    and ``packages`` has the package of each."""
 
     classes: tuple[str, ...]
     name: str
+    packages: tuple[str, ...]
+
+    @classmethod
+    def of(cls, owner: type, name: str) -> Attribute:
+        """The attribute ``name`` of the class ``owner``."""
+        bases = owner.__mro__
+        return cls(tuple(base.__name__ for base in bases), name, tuple(map(package_of, bases)))
 
     def is_among(self, titles: Collection[str]) -> bool:
         """Whether one of ``titles`` is its "Class.attribute"."""
@@ -104,9 +114,7 @@ class AttributeHashes:
                 if isinstance(value, without_data):
                     exempt.add((type(each), name))
         return {
-            Attribute(tuple(base.__name__ for base in cls.__mro__), name): (
-                None if (cls, name) in exempt else found.digest()
-            )
+            Attribute.of(cls, name): None if (cls, name) in exempt else found.digest()
             for (cls, name), found in hashes.items()
         }
 

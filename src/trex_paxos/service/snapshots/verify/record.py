@@ -16,7 +16,12 @@ from itertools import accumulate, compress, count
 from operator import not_
 from typing import Any, Final, NamedTuple
 
-from trex_paxos.service.snapshots.verify.attributes import Attribute, AttributeHashes, Held
+from trex_paxos.service.snapshots.verify.attributes import (
+    NATIVE_DATA,
+    Attribute,
+    AttributeHashes,
+    Held,
+)
 from trex_paxos.service.snapshots.verify.leaves import (
     PLAIN,
     class_of,
@@ -34,6 +39,7 @@ from trex_paxos.service.snapshots.verify.views import (
     ValueColumn,
     View,
     Views,
+    has_unseen_data,
     is_value,
 )
 
@@ -92,7 +98,7 @@ class Findings(NamedTuple):
     converted: str
     """The first place of which ``is_converted`` holds, if the comparison was not strict."""
     lost: list[Attribute]
-    """The attributes that copy hooks have lost or changed."""
+    """The attributes that copy hooks have lost or changed, and ``NATIVE_DATA``."""
 
 
 class _Walk:
@@ -156,6 +162,11 @@ class _Walk:
         """After the last batch: the hashes of what the objects with copy hooks hold."""
         return AttributeHashes(self._views, self.numbers, held).of(self._with_hooks)
 
+    def unseen(self) -> list[Attribute]:
+        """After the last batch: the native data that the walk could not read."""
+        classes = filter(has_unseen_data, set(map(type, self._with_hooks)))
+        return [Attribute.of(each, NATIVE_DATA) for each in classes]
+
 
 def _runs(column: ValueColumn) -> Iterator[tuple[int, list[Any]]]:
     for at in range(0, len(column.values), STEP_VALUES):
@@ -214,7 +225,7 @@ def compare(record: Record, restored: TrialSide, *, is_strict: bool = True) -> F
     live, back = record.attributes, walk.attributes({})
     compared = [each for each in live | back if live.get(each, b"") is not None]
     lost = [each for each in compared if live.get(each) != back.get(each, b"")]
-    return Findings(comparison.converted, sorted(lost))
+    return Findings(comparison.converted, sorted(lost + walk.unseen()))
 
 
 class _Place(NamedTuple):

@@ -194,7 +194,7 @@ class _ByMemory(View):
         """Without caches, the slots of Python's own classes, and what the class has too."""
         found = dict(*self._dicts([value]))
         for name, slot in self._slots:
-            if _package_of(slot) not in _STANDARD:
+            if package_of(slot) not in _STANDARD:
                 (found[name],) = _in_slot(slot, [value])
         return {
             str(name): each
@@ -343,7 +343,7 @@ class Views:
 
     def may_hide(self, cls: type) -> bool:
         """Whether the hooks of ``cls`` are asked, and it is none of Python's own classes."""
-        return _package_of(cls) not in _STANDARD and not isinstance(self.of(cls), _ByMemory)
+        return package_of(cls) not in _STANDARD and not isinstance(self.of(cls), _ByMemory)
 
     def attributes(self, value: object) -> dict[str, Any]:
         """What ``value`` holds, whatever its hooks say."""
@@ -385,28 +385,37 @@ def is_value(cls: Any) -> bool:  # noqa: ANN401 - any class
     if cls.__hash__ is None or cls.__hash__ is object.__hash__:
         return False
     is_closed = cls.__setattr__ is not object.__setattr__ or _has_hidden_data(cls)
-    return is_closed or issubclass(cls, tuple | frozenset) or _package_of(cls) in _STANDARD
+    return is_closed or issubclass(cls, tuple | frozenset) or package_of(cls) in _STANDARD
 
 
-def _package_of(thing: object) -> str:
+def package_of(thing: object) -> str:
+    """The top package that defines a class, a function or a slot."""
     module = getattr(getattr(thing, "__objclass__", thing), "__module__", None) or ""
     return module.partition(".")[0]
 
 
 def _has_copy_hooks(cls: type) -> bool:
     hooks = (getattr(cls, name) for name in _COPY_HOOKS if hasattr(cls, name))
-    return cls in copyreg.dispatch_table or any(_package_of(it) not in _FAITHFUL for it in hooks)
+    return cls in copyreg.dispatch_table or any(package_of(it) not in _FAITHFUL for it in hooks)
+
+
+def has_unseen_data(cls: type) -> bool:
+    """Whether ``cls`` holds native data of a library, which only its own copy hook can show. The
+    values of Python itself do not count: their hooks are known to show everything."""
+    return _has_hidden_data(cls, but_of=_STANDARD)
 
 
 @lru_cache(maxsize=4096)
-def _has_hidden_data(cls: Any) -> bool:  # noqa: ANN401 - any class
-    """Whether a base of ``cls`` is native code, and holds more than items and attributes."""
+def _has_hidden_data(cls: Any, but_of: frozenset[str] = frozenset()) -> bool:  # noqa: ANN401
+    """Whether a base of ``cls`` is native code, and holds more than items and attributes. The
+    bases from the packages ``but_of`` do not count."""
     for base in cls.__mro__:
         is_native = (
             not base.__flags__ & _IS_HEAP_TYPE
             or base.__flags__ & _IS_IMMUTABLE_TYPE
             or isinstance(vars(base).get("__new__"), types.BuiltinFunctionType)
         )
-        if is_native and base not in _CONTAINERS and base.__name__ not in _WITHOUT_DATA:
+        has_data = base not in _CONTAINERS and base.__name__ not in _WITHOUT_DATA
+        if is_native and has_data and package_of(base) not in but_of:
             return True
     return False
