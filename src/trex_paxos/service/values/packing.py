@@ -159,7 +159,7 @@ def _extensions_in(data: bytes | memoryview) -> set[int]:
     """The codes of all extensions in ``data``."""
     codes: set[int] = set()
     collecting = msgspec.msgpack.Decoder(ext_hook=lambda code, _: codes.add(code))
-    _decoded_by(collecting, data)
+    decode_untyped(data, collecting)
     return codes
 
 
@@ -185,10 +185,6 @@ def decode_untyped(
     data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Any] = _untyped
 ) -> object:
     """Decode a value without its annotation: objects become dictionaries, and sets lists."""
-    return _decoded_by(decoder, data)
-
-
-def _decoded_by(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview) -> object:
     try:
         return decoder.decode(data)
     except msgspec.DecodeError:  # a key may be an object, which a dict cannot stand for
@@ -293,11 +289,7 @@ class Ranked(NamedTuple):
 def ranked(values: Iterable[Any]) -> list[Ranked]:
     """The elements of a set, in the order and the form in which they are written."""
     elements = [Ranked(_rank(plain), plain) for plain in map(_plain, values)]
-    return sorted(elements, key=_first)
-
-
-def _first(each: Ranked) -> tuple[Any, ...]:
-    return each.rank
+    return sorted(elements, key=lambda each: each.rank)
 
 
 def _rank(plain: object) -> tuple[Any, ...]:
