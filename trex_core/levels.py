@@ -73,3 +73,7 @@ QUIET_LEVEL: Final = 9
 a missing leader."""
 GROUP_GUARD_LEVEL: Final = 9
 """The voters refuse to delete a group of partitions by accident."""
+CODE_PRINTS_LEVEL: Final = 9
+"""A service's snapshot has fingerprints of the code that wrote it."""
+ALWAYS_ASKED_LEVEL: Final = 9
+"""A hook that is marked ``@migration(always=True)`` is also asked for a state of the typed form."""

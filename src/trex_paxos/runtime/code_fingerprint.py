@@ -3,6 +3,9 @@
 It covers the modules of the class and of its bases, and the user's own modules that these import.
 Comments, docstrings, layout, and the order of functions, classes and imports do not count. Nor do
 installed libraries.
+
+A snapshot has a second form of the fingerprint, :func:`portable_code_of`. The first form must stay
+as it is, because voters have stored it.
 """
 
 from __future__ import annotations
@@ -36,25 +39,38 @@ _LIBRARY_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 
 def code_of(cls: type) -> Code:
     """The fingerprint of ``cls``, from its files as they are now. A module without one has none."""
-    bases = list(dict.fromkeys(base.__module__ for base in cls.__mro__))
-    own_package = cls.__module__.partition(".")[0]
     code: Code = {}
-    names, read = bases.copy(), 0
-    for name in names:  # it grows meanwhile
-        package = name.partition(".")[0]
-        file = None if package in _FOREIGN else _file_of(name)
-        if file is None:
-            continue
-        is_own = package == own_package or _LIBRARY_FOLDERS.isdisjoint(file.parts)
-        if is_own or name in bases:
-            with suppress(OSError):
-                module = _parsed(name, file, file.read_bytes())
-                code |= module.code
-                names += [each for each in module.imports if is_own and each not in names]
-            read += 1
-        if read == MODULES_MAX:
-            break
+    for _, module in _modules_of(cls):
+        code |= module.code
     return code
+
+
+def portable_code_of(cls: type) -> tuple[Code, list[str]]:
+    """As :func:`code_of`, but the same in each Python and for each name of the module of ``cls``.
+    Also returns the modules whose source could not be read.
+
+    A part has a name such as ``fees:Fee.amount``, without the module if that is the one of ``cls``.
+    Each variable is a part, and the order of a module's definitions counts."""
+    code: Code = {}
+    unread = []
+    for name, module in _modules_of(cls, with_packages=True):
+        title = "" if _file_of(name) == _file_of(cls.__module__) else name
+        code |= {f"{title}:{part}": checksum for part, checksum in module.portable.items()}
+        if not module.portable:
+            unread.append(name)
+    return code, unread
+
+
+def syntax_of(part: object) -> object:
+    """As ``ast.dump``, without what is empty: each Python adds such fields."""
+    if isinstance(part, list):
+        return list(map(syntax_of, part))
+    if isinstance(part, ast.JoinedStr):
+        return ["f", *(syntax_of(it) for it in part.values if getattr(it, "value", None) != "")]
+    if not isinstance(part, ast.AST):
+        return part
+    fields = [(name, syntax_of(it)) for name, it in ast.iter_fields(part) if it not in (None, [])]
+    return type(part).__name__, sorted(fields)
 
 
 def changed_parts(old: Code, new: Code) -> set[str]:
@@ -112,8 +128,43 @@ class CodeHistory:
 
 class _Module(NamedTuple):
     code: Code
+    portable: Code
+    """Empty if the module has no source that could be read."""
     imports: list[str]
     """The names that it imports. Not all of them are modules."""
+
+
+_UNREAD: Final = _Module({}, {}, [])
+
+
+def _modules_of(cls: type, *, with_packages: bool = False) -> Iterator[tuple[str, _Module]]:
+    """The modules of ``cls`` and of its bases, and the user's own that these import, by name.
+    ``with_packages``: also the ``__init__.py`` of the packages that they are in."""
+    bases = list(dict.fromkeys(base.__module__ for base in cls.__mro__))
+    own_package = cls.__module__.partition(".")[0]
+    names, read = bases.copy(), 0
+    for name in names:  # it grows meanwhile
+        package = name.partition(".")[0]
+        if package in _FOREIGN:
+            continue
+        if (file := _file_of(name)) is None:
+            is_loaded = name in sys.modules and not hasattr(sys.modules[name], "__path__")
+            if name in bases or (is_loaded and package in (name, own_package)):
+                yield name, _UNREAD
+            continue
+        is_own = package == own_package or _LIBRARY_FOLDERS.isdisjoint(file.parts)
+        if not is_own and name not in bases:
+            continue
+        module = _UNREAD
+        if read < MODULES_MAX:
+            with suppress(OSError):
+                module = _parsed(name, file, file.read_bytes())
+        read += 1
+        yield name, module
+        names += [each for each in module.imports if is_own and each not in names]
+        outer = name.rpartition(".")[0]
+        if with_packages and is_own and outer and outer not in names:
+            names.append(outer)
 
 
 def _file_of(name: str) -> Path | None:
@@ -139,14 +190,20 @@ def _spec_of(name: str) -> ModuleSpec | None:
 def _parsed(name: str, file: Path, source: bytes) -> _Module:
     title = file.stem if name == "__main__" else name  # as `--service` names a script
     package = name if file.stem == "__init__" else name.rpartition(".")[0]
-    code: Code = {}
     try:
         tree = _WithoutTexts().visit(ast.parse(source))
-        for part, text in _parts(title, tree.body):
-            code[part] = crc32(text.encode(errors="replace"), code.get(part, 0))
+        code = _checksums(_parts(title, tree.body))
+        portable = _checksums(_portable_parts("", tree.body))
     except (SyntaxError, ValueError, RecursionError):  # such as a compiled module
-        return _Module({title: crc32(source)}, [])
-    return _Module(code, list(dict.fromkeys(_imports(tree, package))))
+        return _Module({title: crc32(source)}, {}, [])
+    return _Module(code, portable, list(dict.fromkeys(_imports(tree, package))))
+
+
+def _checksums(parts: Iterator[tuple[str, str]]) -> Code:
+    code: Code = {}
+    for part, text in parts:
+        code[part] = crc32(text.encode(errors="replace"), code.get(part, 0))
+    return code
 
 
 class _WithoutTexts(ast.NodeTransformer):
@@ -171,6 +228,32 @@ def _parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
                 imports.append(ast.unparse(node))
             case _:
                 yield owner, ast.unparse(node)
+    yield owner, "".join(sorted(imports))
+
+
+def _portable_parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
+    """As :func:`_parts`, whose texts differ between Pythons. The ``owner`` "" is the module."""
+    imports = []
+    for node in body:
+        match node:
+            case ast.Import() | ast.ImportFrom():
+                imports.append(ast.unparse(node))
+                continue
+            case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
+                pass
+            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
+                pass
+            case _:
+                yield owner, ascii(syntax_of(node))
+                continue
+        part = f"{owner}.{name}".lstrip(".")
+        if not owner or not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield owner, f"{name} "  # only the order of methods has no meaning
+        if isinstance(node, ast.ClassDef):
+            yield part, ascii(syntax_of([node.decorator_list, node.bases, node.keywords]))
+            yield from _portable_parts(part, node.body)
+        else:
+            yield part, ascii(syntax_of(node))
     yield owner, "".join(sorted(imports))
 
 

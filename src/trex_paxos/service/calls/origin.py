@@ -1,7 +1,7 @@
 """The origin of a snapshot: the versions and the commands of the program that wrote it.
 
-No restore depends on it. It lets a refusal say what has changed, and a rehearsal tell whether new
-code would understand the calls that the old code accepts.
+No snapshot is refused for its origin. The origin lets a refusal say what has changed, and a
+rehearsal tell whether the code is the same, and whether it would understand the old code's calls.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from trex_paxos.core.levels import CODE_PRINTS_LEVEL, ORIGIN_LEVEL
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.runtime.code_fingerprint import Code, portable_code_of
 from trex_paxos.service.definition.class_info import class_info_of
 from trex_paxos.service.definition.initial_state import can_change
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import Service
 from trex_paxos.service.definition.versions import named_versions
+from trex_paxos.service.snapshots.objects.constants import constants_of
 from trex_paxos.service.values.layout import StateLayout
 from trex_paxos.service.values.packing import encode_unsorted
 
@@ -39,6 +42,16 @@ class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
     defaults: dict[str, bytes] = {}
 
 
+class Fingerprints(msgspec.Struct, frozen=True, array_like=True):
+    """Of a program's ``code``, without the ``unread`` modules, and of the content of its
+    ``constants``. ``results`` has the layout of what each method returns."""
+
+    code: Code
+    unread: list[str]
+    constants: dict[str, int]
+    results: dict[str, bytes]
+
+
 class Origin(msgspec.Struct, frozen=True, array_like=True):
     """The ``versions`` by package, and the ``commands`` by name. ``classes`` names the class of
     each attribute of a new instance. All are empty if unknown."""
@@ -46,10 +59,14 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     versions: dict[str, str] = {}
     commands: dict[str, StoredCommand] = {}
     classes: dict[str, str] = {}
+    prints: Fingerprints | None = None
 
-    def encode(self) -> bytes:
-        """The bytes for ``StateHead.origin``."""
-        return encode_unsorted(self)
+    def encode(self, level: int = ORIGIN_LEVEL) -> bytes:
+        """The bytes for ``StateHead.origin`` at the feature level ``level``."""
+        if level >= CODE_PRINTS_LEVEL:
+            return encode_unsorted(self)
+        without_prints = self.versions, self.commands, self.classes
+        return encode_unsorted(without_prints) if level >= ORIGIN_LEVEL else b""
 
 
 class VersionChange(NamedTuple):
@@ -79,6 +96,11 @@ def origin_of(service: Service) -> Origin:
         named_versions(service.cls, service.state_packages, classes),
         {method.name: _stored(method) for method in methods if method.is_command},
         {name: type(value).__qualname__ for name, value in _initial_values(service).items()},
+        Fingerprints(
+            *portable_code_of(service.cls),
+            constants={} if service.has_own_snapshot else constants_of(service).checksums(),
+            results={method.name: _result_layout(method).data for method in methods},
+        ),
     )
 
 
@@ -153,6 +175,22 @@ def _misread_arguments(method: Method, old: StoredCommand) -> Iterator[str]:
         yield f"the new argument {name!r} of {method.title} has no default"
     with suppress(ValueError, LookupError, TypeError, RecursionError):  # the layout is damaged
         yield from layout_of(method).faults(method.title, old.layout, is_newer=False)
+
+
+def _result_layout(method: Method) -> StateLayout:
+    return StateLayout({"result": method.result.kind})
+
+
+def changed_results(service: Service, old: Origin) -> Iterator[str]:
+    """How the results of ``service`` differ from what a caller with the ``old`` code expects."""
+    for name, layout in old.prints.results.items() if old.prints else ():
+        if (method := service.methods.get(name)) is None:
+            yield f"{service.cls.__name__} has no method {name} any more"
+        elif (new := _result_layout(method)).data != layout:
+            faults = []
+            with suppress(ValueError, LookupError, TypeError, RecursionError):  # it is damaged
+                faults = new.faults(method.title, layout, is_newer=False)
+            yield from faults or [f"the type that {method.title} returns has changed"]
 
 
 def version_changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[VersionChange]:

@@ -17,8 +17,11 @@ from trex_paxos.core.machine import StateUnwritable, TooOld
 from trex_paxos.core.metadata.calls import BUCKETS, StateHead, split_state
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Seed, SeedTail, commands_in, encode_seed, machine_of, merge
+from trex_paxos.runtime.code_fingerprint import parts_in_words
 from trex_paxos.service.calls.origin import (
+    Origin,
     StoredCommand,
+    changed_results,
     decode_origin,
     misread_calls,
     origin_of,
@@ -28,6 +31,7 @@ from trex_paxos.service.calls.origin import (
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.shards.machine import ShardedMachine, machine_for
+from trex_paxos.service.snapshots.changes.edits import NOT_JUDGED, Edits, stored_classes
 from trex_paxos.service.snapshots.changes.record import Change, recording
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.recovery.restore import MachineNeeded, Replayed, check_machine, replayed
@@ -55,6 +59,18 @@ _IDLE_HOOK: Final = (
     "The @migration function was never asked, because nothing stored looks unfit. To convert what "
     "is inside plain dicts and lists, mark it @migration(always=True)"
 )
+_UNASKED_HOOK: Final = (
+    "The @migration(always=True) function gets a typed state that fits only if its snapshot is of "
+    "feature level 9. Before you deploy, run `trex upgrade raise`, and then `trex snapshot`"
+)
+_NO_PRINTS: Final = (
+    "Whether the code of the stored classes, the constants or the types of results have changed. "
+    "Snapshots have fingerprints of these from feature level 9 on: run `trex upgrade raise`"
+)
+_NO_SOURCE: Final = (
+    "Whether {} has changed. Its source cannot be read, or no import statement of the service "
+    "leads to it, or the service has too many modules"
+)
 
 
 class Rehearsed(msgspec.Struct):
@@ -64,6 +80,10 @@ class Rehearsed(msgspec.Struct):
     the old code accepts, so that the two must not run side by side. ``outdated`` are attributes
     that it would load with another class than it expects. ``unchecked`` says what the backups
     cannot show.
+
+    The ``verdict`` says whether the fingerprints are those in the snapshots. ``edited_code`` names
+    the parts that differ, and ``taken_as_is`` their stored classes and constants. ``results`` says
+    how callers with the old code may misread what the methods return.
     """
 
     starts: bool = False
@@ -75,6 +95,10 @@ class Rehearsed(msgspec.Struct):
     way_back: WayBack = "unknown"
     warnings: list[str] = []
     unchecked: list[str] = []
+    verdict: Literal["unchanged", "changed", "unknown"] = "unknown"
+    edited_code: list[str] = []
+    taken_as_is: list[dict[str, object]] = []
+    results: list[str] = []
 
 
 def names_commands(seed: Seed) -> bool:
@@ -94,6 +118,9 @@ class Rehearsal:
         self._found: Final = Rehearsed()
         self._changes: Final[Counter[tuple[str, str, str, bool]]] = Counter()
         """The number of objects, by class, attribute, effect, and whether the hook did it."""
+        self._taken: Final[Counter[tuple[str, str]]] = Counter()
+        """The number of objects, by "class" or "constant", and the name."""
+        self._can_tell = True
         self._ways_back: Final[set[WayBack]] = set()
         self._buckets: Final[set[int]] = set()
         service = self._service
@@ -134,6 +161,17 @@ class Rehearsal:
             {"class": cls, "attribute": name, "change": effect, "objects": count, "by_hook": hook}
             for (cls, name, effect, hook), count in sorted(self._changes.items())
         ]
+        found.taken_as_is = [
+            {"kind": kind, "name": name, "objects": count}
+            for (kind, name), count in sorted(self._taken.items())
+        ]
+        if found.edited_code or self._taken:
+            _extend(found.unchecked, NOT_JUDGED)
+        differences = (found.edited_code, self._taken, found.changes, found.results, found.calls)
+        if any(differences) or found.outdated:
+            found.verdict = "changed"
+        elif self._can_tell:
+            found.verdict = "unchanged"
         if libraries := [each["package"] for each in found.versions if each["package"] != "Python"]:
             _extend(found.unchecked, _LIBRARY_CODE.format(", ".join(map(str, libraries))))
         if self._service.keys and (missing := BUCKETS - len(self._buckets)):
@@ -152,7 +190,8 @@ class Rehearsal:
         merged = merge([seed])
         check_machine(machine, merged.machine, machine_of(seed.snapshot, merged.values))
         head, _, stored = split_state(seed.snapshot.machine)
-        self._compare_origin(head, commands)
+        old = decode_origin(head.origin if head else b"")
+        self._compare_origin(old, head.level if head else 1, commands)
         recorded = ResultFiles(Path(), seed.tail.incarnation, copy=seed.tail.results)
         with recording() as changes:
             done = replayed(seed.snapshot, merged.values, machine, recorded)
@@ -169,15 +208,16 @@ class Rehearsal:
         if isinstance(machine, ShardedMachine):
             self._note_buckets(seed, machine)
         if self._has_objects:
-            self._note_outdated(head, machine)
+            for instance in machine.instances():
+                _extend(self._found.outdated, *outdated_attributes(self._service, instance, old))
+        self._compare_prints(old, stored, machine)
         return written
 
-    def _compare_origin(self, head: StateHead | None, known: Mapping[str, StoredCommand]) -> None:
-        found, old = self._found, decode_origin(head.origin if head else b"")
+    def _compare_origin(self, old: Origin, level: int, known: Mapping[str, StoredCommand]) -> None:
+        found = self._found
         for change in version_changes(old.versions, origin_of(self._service).versions):
             if change._asdict() not in found.versions:
                 found.versions.append(change._asdict())
-        level = head.level if head else 1
         _extend(found.calls, *misread_calls(self._service, old.commands or known, level))
         if not old.versions:
             lacks = "the types and defaults of the arguments" if known else "the commands"
@@ -186,6 +226,23 @@ class Rehearsal:
                 f"The snapshot does not name the old versions, or {lacks}. Snapshots do from "
                 "feature level 8 on: run `trex upgrade raise`, and rehearse against the cluster",
             )
+
+    def _compare_prints(self, old: Origin, state: bytes, machine: ServiceMachine) -> None:
+        found, service = self._found, self._service
+        if old.prints is None:
+            self._can_tell = False
+            _extend(found.unchecked, _NO_PRINTS)
+            if service.migration and service.migration.always and not self._has_objects:
+                _extend(found.warnings, _UNASKED_HOOK)
+            return
+        edits, stored = Edits(service, old, state), stored_classes(service, machine.instances())
+        _extend(found.edited_code, *sorted(edits.parts))
+        _extend(found.results, *changed_results(service, old))
+        for kind, counts in ("class", edits.classes_in(stored)), ("constant", edits.constants):
+            self._taken.update({(kind, name): count for name, count in counts.items()})
+        if unread := edits.unread | edits.modules_without_prints(stored):
+            self._can_tell = False
+            _extend(found.unchecked, _NO_SOURCE.format(parts_in_words(unread)))
 
     def _way_back(
         self, old: StateHead | None, changes: Counter[Change], *, is_same: bool
@@ -200,11 +257,6 @@ class Rehearsal:
         if not actions:
             return "unknown"
         return "until_raise" if is_newer and actions == {"added"} else "no"
-
-    def _note_outdated(self, head: StateHead | None, machine: ServiceMachine) -> None:
-        old, held = decode_origin(head.origin if head else b""), machine.instance
-        for instance in held.instances.values() if self._service.keys else [held]:
-            _extend(self._found.outdated, *outdated_attributes(self._service, instance, old))
 
     def _note_buckets(self, seed: Seed, machine: ShardedMachine) -> None:
         held = machine.instance

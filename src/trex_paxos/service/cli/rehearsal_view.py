@@ -19,6 +19,19 @@ _WAYS_BACK: Final = {
     "unknown": f"The old code may be unable to go back: the state is stored otherwise. {_TRY_IT}",
     "no": f"To go back, the old code needs a hook for the opposite change. {_TRY_IT}",
 }
+_VERDICTS: Final = {
+    "unchanged": "Unchanged: the service's source, the own modules that it imports, and the stored "
+    "constants are the same. Python, unlisted libraries, and the files or settings that the code "
+    "reads are not part of that.",
+    "changed": "Changed, and taken as it is: TRex cannot judge whether stored data keeps its "
+    "meaning.",
+    "unknown": "TRex cannot tell whether the code has changed.",
+}
+_OLD_CALLERS: Final = (
+    "Callers with the old code may get an error, or read a default in place of a result. Upgrade "
+    "them together with the voters, or keep the old methods and types:"
+)
+_EDITS_NAMED: Final = 20
 _CLEAN_STOP: Final = (
     "Stop each voter with SIGTERM. If it does not exit with 0, start and stop its old code once "
     "more: the calls in its journal may not fit the new code."
@@ -45,10 +58,16 @@ def show_rehearsal(service: str, found: Rehearsed, *, is_after_stop: bool) -> No
     for each in found.versions:
         _line(f"Version of {each['package']}: {each['old'] or 'none'} -> {each['new'] or 'none'}")
     if found.starts:
-        if found.changes:
-            show(found.changes, False)
-        elif not found.outdated:
-            _line("No attribute would be added, changed or lost.")
+        _line(_VERDICTS[found.verdict])
+        for table in filter(None, (found.taken_as_is, found.changes)):
+            show(table, False)
+        if edited := found.edited_code:
+            more = ", and more: see --json" if edited[_EDITS_NAMED:] else ""
+            _line(f"Edited, added or removed: {', '.join(edited[:_EDITS_NAMED])}{more}.")
+        if found.results:
+            _line(_OLD_CALLERS)
+        for text in found.results:
+            _line(f"- {text}")
         _line(_WAYS_BACK[found.way_back])
         _line(_CLEAN_STOP)
     for text in found.warnings:

@@ -238,11 +238,21 @@ def rehearse(
             help="You will stop all voters before you start any with the new code.",
         ),
     ] = False,
+    requires_unchanged: Annotated[
+        bool,
+        typer.Option(
+            "--require-unchanged",
+            envvar="TREX_SERVICE_REHEARSE_REQUIRE_UNCHANGED",
+            help="Also exit with 1 if the code or a stored constant has changed, or if TRex "
+            "cannot tell.",
+        ),
+    ] = False,
 ) -> None:
     """Say whether this class, with this Python and these libraries, would start on the state.
 
     It restores the state in this process, runs the migration hook, and tries the next snapshot. It
-    lists what would be added, changed or lost, and changes nothing. A cluster needs the role admin.
+    lists the edited code, and what would be added, changed or lost. It changes nothing. A cluster
+    needs the role admin.
 
     Exit code 1: a voter would not start, would keep an outdated attribute, or could not run
     beside those with the old code.
@@ -260,6 +270,8 @@ def rehearse(
         else:
             show_rehearsal(service, found, is_after_stop=is_after_stop)
     if found.outdated or not found.starts or (found.calls and not is_after_stop):
+        raise typer.Exit(REFUSED)
+    if requires_unchanged and found.verdict != "unchanged":
         raise typer.Exit(REFUSED)
 
 

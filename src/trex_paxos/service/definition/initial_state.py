@@ -29,7 +29,7 @@ _LOCAL: Final = (
 _CONTAINERS: Final = (dict, list, set, deque, bytearray)
 _ENDS: Final = (type, types.ModuleType, types.CodeType, logging.Logger)
 """A search for the objects that something holds ends at these."""
-_REACHED_MAX: Final = 100_000
+REACHED_MAX: Final = 100_000
 _PATH_DEPTH_MAX: Final = 4
 
 
@@ -174,14 +174,18 @@ def can_change(value: object) -> bool:
 
 
 def reached(
-    roots: Iterable[object], stops: Iterable[object] = (), lasts: Iterable[object] = ()
+    roots: Iterable[object],
+    stops: Iterable[object] = (),
+    lasts: Iterable[object] = (),
+    *,
+    limit: int = REACHED_MAX,
 ) -> dict[int, object]:
     """The ``roots`` and what they hold, by id. It leaves out the ``stops``, and does not enter
     the ``lasts``, nor the globals of a function."""
     stop_ids, last_ids = set(map(id, stops)), set(map(id, lasts))
     found: dict[int, object] = {}
     todo = list(roots)
-    while todo and len(found) < _REACHED_MAX:
+    while todo and len(found) < limit:
         value = todo.pop()
         if id(value) in found or id(value) in stop_ids or issubclass(type(value), _ENDS):
             continue

@@ -21,6 +21,7 @@ from itertools import islice, permutations
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
+from trex_paxos.runtime.code_fingerprint import syntax_of
 from trex_paxos.service.definition.old_lambdas import CONSTANT_STEPS, Function, named_as_on_3_11
 
 _Codes: TypeAlias = dict[str, types.CodeType]
@@ -184,19 +185,7 @@ def _source_checksum(node: Function) -> str:
     given = node.args
     groups = given.posonlyargs, given.args, [given.vararg], given.kwonlyargs, [given.kwarg]
     names = [[each.arg for each in group if each] for group in groups]
-    return hashlib.blake2b(ascii([names, _content(node.body)]).encode(), digest_size=8).hexdigest()
-
-
-def _content(part: object) -> object:
-    """As ``ast.dump``, without what is empty: each Python adds such fields."""
-    if isinstance(part, list):
-        return list(map(_content, part))
-    if isinstance(part, ast.JoinedStr):
-        return ["f", *(_content(it) for it in part.values if getattr(it, "value", None) != "")]
-    if not isinstance(part, ast.AST):
-        return part
-    fields = [(name, _content(it)) for name, it in ast.iter_fields(part) if it not in (None, [])]
-    return type(part).__name__, sorted(fields)
+    return hashlib.blake2b(ascii([names, syntax_of(node.body)]).encode(), digest_size=8).hexdigest()
 
 
 # --- by the bytecode ------------------------------------------------------------------------

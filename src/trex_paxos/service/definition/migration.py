@@ -65,8 +65,8 @@ def migration(function: Any = None, /, *, always: bool = False) -> Any:
     a :class:`StoredObject`, and returns that after editing it, or a new object. If it returns None,
     the replica does not start. Its result must depend only on its argument.
 
-    With ``always``, each restore of the object form also gives it the service's own instance, even
-    if that fits. It then returns None if there is nothing to convert."""
+    With ``always``, each restore also gives it the service's own instance, even if that fits. It
+    then returns None if there is nothing to convert. The typed form needs feature level 9."""
     if function is None:
         return partial(migration, always=always)
     function = getattr(function, "__func__", function)  # it may be marked static already

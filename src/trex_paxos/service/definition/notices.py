@@ -34,6 +34,10 @@ class Notices:
             report = self._report
         report(text)
 
+    def tell(self, text: str) -> None:
+        """Report ``text`` to the log alone. No warning stands afterwards."""
+        self._report(text)
+
     def remove(self, key: Hashable) -> None:
         """Withdraw the warning with this ``key``, if there is one."""
         with self._lock:

@@ -15,7 +15,6 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from trex_paxos.core.levels import ORIGIN_LEVEL
 from trex_paxos.core.machine import StateUnwritable, TooOld, message_of
 from trex_paxos.core.metadata.calls import BUCKETS, StateHead, joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_from
@@ -90,7 +89,7 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
         head["time_ms"],
         bool(service.keys),
         service.layout.data,
-        origin_of(service).encode() if carried.feature_level >= ORIGIN_LEVEL else b"",
+        origin_of(service).encode(carried.feature_level),
     )
     seed = _with_new_chain(carried.seed, own, machine.name)
     return seed_with(seed, joined_state(new_head, [carried.metadata], [own]))

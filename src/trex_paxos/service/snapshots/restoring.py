@@ -10,7 +10,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextvars import Context
 from typing import Any, Final, TypeAlias, TypeVar
 
-from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
+from trex_paxos.core.levels import ALWAYS_ASKED_LEVEL, OBJECTS_LEVEL, SERVICES_LEVEL
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service.definition.context import MOMENT, CommandMoment, with_room
 from trex_paxos.service.definition.databases import load_pages
@@ -82,10 +82,12 @@ def decoding(
     is_newer: bool,
     bucket_level: int | None = None,
     layout: bytes = b"",
+    is_of_level_9: bool = False,
 ) -> Steps[Loaded]:
     """Decode a state, in any thread. Raises ``StateError``. For a bucket in the log,
     ``bucket_level`` is the feature level of the group that takes it. A snapshot has its ``layout``
-    in its head, and a bucket in a piece."""
+    in its head, and a bucket in a piece. A snapshot ``is_of_level_9`` if it was written at that
+    feature level or a later one."""
     level = OBJECTS_LEVEL if bucket_level is None else bucket_level
     of_attributes: list[NamedPiece] = []
     objects: StoredObjects | None = None
@@ -106,7 +108,8 @@ def decoding(
         if objects is None:
             is_below_6 = level < SERVICES_LEVEL
             state = typed.TypedState(service, is_newer=is_newer, is_below_6=is_below_6)
-            return (yield from typed_values(state, of_attributes, layout))
+            may_ask = is_of_level_9 or level >= ALWAYS_ASKED_LEVEL
+            return (yield from typed_values(state, of_attributes, layout, may_always_ask=may_ask))
         if service.migration is None:
             check_layout(service, layout, is_newer=is_newer)
         else:

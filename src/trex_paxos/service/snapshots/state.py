@@ -302,13 +302,19 @@ def decoded(
     is_newer: bool,
     bucket_level: int | None = None,
     layout: bytes = b"",
+    is_of_level_9: bool = False,
 ) -> Loaded:
     """Decode a state, in any thread. Raises ``StateError``. The writer ``is_newer`` if it knew a
     higher level. For a bucket in the log, ``bucket_level`` is the feature level of this group."""
     if service.has_own_snapshot:
         return data
     steps = decoding(
-        service, named_pieces(data), is_newer=is_newer, bucket_level=bucket_level, layout=layout
+        service,
+        named_pieces(data),
+        is_newer=is_newer,
+        bucket_level=bucket_level,
+        layout=layout,
+        is_of_level_9=is_of_level_9,
     )
     loaded = finished(steps)
     if isinstance(loaded, StoredObjects) and not service.may_belong_to_a_thread:

@@ -27,7 +27,7 @@ class Migrator:
     def __init__(self, service: Service) -> None:
         self.service: Final = service
         self.has_hook: Final = service.migration is not None
-        self.is_always_asked: Final = service.migration is not None and service.migration.always
+        self.is_always_asked = service.migration is not None and service.migration.always
         self.changes: Final[Counter[Change]] = Counter()
         self.calls: Final[Counter[str]] = Counter()
         """By the name of the stored class."""
@@ -46,6 +46,19 @@ class Migrator:
         edits = list(_edits_of(old, before)) if new is old else []
         self.changes.update(edits or [Change("migrated", old.name, old.member or "")])
         return new
+
+    def ask_for_service(self, old: StoredObject, misfit: MisreadError | None) -> MisreadError:
+        """Let the hook edit ``old``, the service itself. Without a ``misfit``, the hook may
+        decline. Returns the fault to name if ``old`` does not fit afterwards."""
+        fault = misfit or MisreadError(f"{old.name} is always given to its hook", old.name)
+        try:
+            if self.asked(old, fault) is not old:
+                raise fault.but("does not return `old` for the service itself")
+        except DeclinedError:
+            if misfit:
+                raise
+            del self.calls[old.name]  # so that the restore is not repeated for it
+        return fault
 
     def check_repeated(self, first: object, second: object) -> None:
         """Raise :class:`MisreadError` unless two runs of a migration have given the same."""

@@ -51,13 +51,17 @@ def retyped_in(service: Service, layout: bytes) -> set[tuple[str, str]]:
 
 
 def typed_values(
-    state: TypedState, pieces: list[NamedPiece], layout: bytes
+    state: TypedState, pieces: list[NamedPiece], layout: bytes, *, may_always_ask: bool
 ) -> Generator[None, None, dict[str, Any]]:
-    """The value of each attribute in ``pieces``, which were written with ``layout``. Raises
-    ``StateError`` or :class:`MisreadError`."""
+    """The value of each attribute in ``pieces``, which were written with ``layout``. A hook that
+    is marked ``always`` gets a state that fits only if ``may_always_ask``. Raises ``StateError`` or
+    :class:`MisreadError`."""
     service, is_newer = state.service, state.is_newer
     migrator, names = Migrator(service), dict.fromkeys(name for name, _, _ in pieces)
     title = service.cls.__qualname__
+    migrator.is_always_asked &= may_always_ask
+    if migrator.is_always_asked:
+        layout = layout or service.layout.data  # a trial gives none
     can_migrate = migrator.has_hook and bool(layout)
     if not can_migrate:
         check_layout(service, layout, is_newer=is_newer)
@@ -83,7 +87,7 @@ def typed_values(
     migrator.changes.update(Change("dropped", title, name) for name in state.dropped - unfit)
     if RECORD.get() is not None and layout:
         _count_added(migrator, StoredLayout(layout), values)
-    if unfit:
+    if unfit or migrator.is_always_asked:
         values = yield from _migrated(migrator, values, pieces, unfit, StoredLayout(layout))
     added = (name for name in service.attributes if name not in values)
     migrator.changes.update(Change("added", title, name) for name in added)
@@ -111,6 +115,7 @@ def _migrated(
     service = migrator.service
     results: list[dict[str, object]] = []
     for each_run in (migrator, Migrator(service)):
+        each_run.is_always_asked = migrator.is_always_asked
         migration = TypedMigration(each_run, layout)
         again, parts = TypedState(service, is_newer=True), dict[str, list[Any]]()
         for name, data, fields in pieces:
@@ -122,6 +127,8 @@ def _migrated(
             yield
         plain = {name: joined(each) for name, each in parts.items()}
         values = with_room(migration.of_service, again.values() if results else ready, plain)
+        if not migrator.calls:
+            return values
         results.append({name: _encoded(service, name, it) for name, it in values.items()})
     migrator.check_repeated(*results)
     return values

@@ -161,10 +161,10 @@ class TypedMigration:
         known = {*service.attributes, *service.initial.databases}
         new = [name for name in service.attributes if name not in old.attributes]
         fault = _lost(old, known, new) or fault
-        if fault is None:
+        if fault or self._migrator.is_always_asked:
+            self._migrator.ask_for_service(old, fault)
+        if not self._migrator.calls[old.name]:  # the hook was not asked, or has declined
             return dict(old.attributes)
-        if self._migrator.asked(old, fault) is not old:
-            raise fault.but("does not return `old` for the service itself")
         if left := _lost(old, known, new):
             raise left.but("leaves it so")
         changed = [name for name in kinds if name in old.attributes]

@@ -14,6 +14,7 @@ from functools import cache
 from itertools import islice
 from typing import Any, Final
 from weakref import WeakKeyDictionary
+from zlib import crc32
 
 from trex_paxos.service.definition.class_info import class_info_of
 from trex_paxos.service.definition.listed_names import Names
@@ -64,6 +65,10 @@ class Constants:
             for name, (value, content) in self._contents.items()
             if content is not None and self._content(value) == content
         }
+
+    def checksums(self) -> dict[str, int]:
+        """A checksum of what each constant held at the start, by the constant's name."""
+        return {name: crc32(b"".join(it)) for name, (_, it) in self._contents.items() if it}
 
     def _content(self, value: object) -> list[bytes] | None:
         writer = ObjectWriter(self._rules, {}, keeps_caches=False)

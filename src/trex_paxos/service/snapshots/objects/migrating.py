@@ -196,14 +196,7 @@ class ObjectMigration:
         attributes = dict(zip(shape.attributes, parts, strict=False))
         option, items = _items_of(shape.base, parts[len(attributes) :])
         old = StoredObject(cls.__qualname__, cls.__module__, attributes, items, cls=cls)
-        fault = misfit or MisreadError(f"{old.name} is always given to its hook", old.name)
-        try:
-            if self.migrator.asked(old, fault) is not old:
-                raise fault.but("does not return `old` for the service itself")
-        except DeclinedError:
-            if misfit:
-                raise
-            del self.migrator.calls[old.name]  # so that the restore is not repeated for it
+        fault = self.migrator.ask_for_service(old, misfit)
         info = class_info_of(cls)
         change = self._checked(info, stored, old, fault)
         self.count(change)
