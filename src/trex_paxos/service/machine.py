@@ -14,7 +14,7 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
-from trex_paxos.core.levels import ORIGIN_LEVEL, SERVICES_LEVEL
+from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.core.machine import TooOld, message_of, service_machine
 from trex_paxos.core.metadata.calls import (
     CallResult,
@@ -48,7 +48,7 @@ from trex_paxos.service.calls.counts import counts_for
 from trex_paxos.service.calls.figures import MethodPages, Page
 from trex_paxos.service.calls.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
 from trex_paxos.service.calls.long_requests import RequestReader
-from trex_paxos.service.calls.origin import naming_versions, origin_of
+from trex_paxos.service.calls.origin import decode_origin, naming_versions, origin_of
 from trex_paxos.service.calls.outcomes import is_listed, raised_of
 from trex_paxos.service.calls.schemas import ServiceSchemas
 from trex_paxos.service.calls.watching.watch import INIT, CommandWatch
@@ -60,6 +60,7 @@ from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.definition.versions import object_versions
 from trex_paxos.service.instances import as_query, check_restorable, new_instance
 from trex_paxos.service.snapshots import state
+from trex_paxos.service.snapshots.changes.edits import Edits
 from trex_paxos.service.values.packing import encode_unsorted
 
 SHARDS: Final = "any keys"
@@ -104,9 +105,9 @@ class ServiceMachine(BaseServiceMachine):
         self.notices: Final = Notices()
         """Warnings about the class, for the log, ``trex status`` and ``trex doctor``."""
         self.watch: Final = CommandWatch(self.service, self.notices)
-        self.origin: Final = origin_of(self.service)
         self.instance: Any = new_instance(self.service, partial(self.watch.run, INIT))
         """The user's object. A restore replaces it."""
+        self.origin: Final = origin_of(self.service)
         self.writer: Final = state.StateWriter(self.service, self.notices)
         check_restorable(self.service, self.instance)
         self.service_level = 1
@@ -122,7 +123,7 @@ class ServiceMachine(BaseServiceMachine):
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
         self._databases = self.service.initial.databases
-        self._loaded: tuple[bytes, StateHead, bytes, Any] | None = None
+        self._loaded: tuple[bytes, StateHead, bytes, Any, Edits] | None = None
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -253,7 +254,7 @@ class ServiceMachine(BaseServiceMachine):
 
     def snapshot(self) -> Iterator[bytes]:
         """Encode the current state. Reading the chunks may raise ``StateUnwritable``."""
-        origin = self.origin.encode() if self.level >= ORIGIN_LEVEL else b""
+        origin = self.origin.encode(self.level)
         head = StateHead(**asdict(self._head()), layout=self.service.layout.data, origin=origin)
         return joined_state(head, super().snapshot(), self._captured())
 
@@ -270,7 +271,7 @@ class ServiceMachine(BaseServiceMachine):
     def restore(self, data: bytes) -> None:
         """Replace the state. Raises ``StateError`` or ``TooOld``, and then leaves it unchanged."""
         ready, self._loaded = self._loaded, None
-        _, head, metadata, loaded = ready if ready and ready[0] is data else self._load(data)
+        _, head, metadata, loaded, edits = ready if ready and ready[0] is data else self._load(data)
         with naming_versions(self.service, head.origin):
             try:
                 is_kept = isinstance(loaded, KeptCalls)
@@ -282,8 +283,14 @@ class ServiceMachine(BaseServiceMachine):
                 raise StateError(why) from error
         super().restore(metadata)
         self.instance, self.service_level, self._time_ms = instance, head.level, head.time_ms
+        if warning := edits.warning(self.instances()):
+            self.notices.tell(warning)
 
     # --- what a sharded service does otherwise ----------------------------------------------
+
+    def instances(self) -> list[object]:
+        """The user's objects that hold the state."""
+        return [self.instance]
 
     def _instance_for(self, call: ServiceCall) -> object:  # noqa: ARG002
         """The instance that runs ``call``, or :class:`Moved`."""
@@ -308,8 +315,8 @@ class ServiceMachine(BaseServiceMachine):
     def _captured(self) -> Iterator[bytes]:
         return self.writer.captured([self.instance], self.level)[0]
 
-    def _state_from(self, data: bytes, *, is_newer: bool, layout: bytes) -> Any:  # noqa: ANN401
-        return state.decoded(self.service, data, is_newer=is_newer, layout=layout)
+    def _state_from(self, data: bytes, decode: Callable[[bytes], Any]) -> Any:  # noqa: ANN401
+        return decode(data)
 
     def _restored(self, loaded: Any) -> object:  # noqa: ANN401 - from _state_from
         return state.restored(self.service, loaded)
@@ -328,7 +335,7 @@ class ServiceMachine(BaseServiceMachine):
         levels = self.service_level, service.level_known
         return ServiceHead(service.name, *levels, self._time_ms, bool(service.keys))
 
-    def _load(self, data: bytes) -> tuple[bytes, StateHead, bytes, Any]:
+    def _load(self, data: bytes) -> tuple[bytes, StateHead, bytes, Any, Edits]:
         head, metadata, own = split_state(data)
         if head is None or head.name != self.service.name:
             found = "no service" if head is None else f"the service {head.name!r}"
@@ -339,12 +346,20 @@ class ServiceMachine(BaseServiceMachine):
                 "A cluster cannot change that: start it with that class"
             )
         self._check_level(head.level)
+        origin = decode_origin(head.origin)
+        edits = Edits(self.service, origin, own)
         if head.layout == KEPT_LAYOUT:
-            return data, head, metadata, decode_kept(own)
-        is_newer = head.level_known > self.service.level_known
+            return data, head, metadata, decode_kept(own), edits
+        decode = partial(
+            state.decoded,
+            self.service,
+            is_newer=head.level_known > self.service.level_known,
+            layout=head.layout,
+            is_of_level_9=origin.prints is not None,
+        )
         with naming_versions(self.service, head.origin):
-            loaded = self._state_from(own, is_newer=is_newer, layout=head.layout)
-        return data, head, metadata, loaded
+            loaded = self._state_from(own, decode)
+        return data, head, metadata, loaded, edits
 
     def _rerun(self, kept: KeptCalls) -> object:
         """The instance that ``kept`` makes. A second machine runs the calls, which may fail."""

@@ -448,6 +448,10 @@ class ShardedMachine(ServiceMachine):
 
     # --- snapshots --------------------------------------------------------------------------
 
+    def instances(self) -> list[object]:
+        """The user's object of each bucket."""
+        return list(self.instance.instances.values())
+
     def _packed_buckets(self) -> bytes:
         held = self.instance
         return pack_buckets([place.status for place in held.table.places], held.arriving)
@@ -469,13 +473,10 @@ class ShardedMachine(ServiceMachine):
 
         return chunks()
 
-    def _state_from(self, data: bytes, *, is_newer: bool, layout: bytes) -> Holdings:
+    def _state_from(self, data: bytes, decode: Callable[[bytes], Any]) -> Holdings:
         """The holdings in a snapshot, with decoded states in place of instances."""
         table, stored, arriving = split_holdings(data)
-        states = {
-            at: state.decoded(self.service, it, is_newer=is_newer, layout=layout)
-            for at, it in stored.items()
-        }
+        states = {at: decode(it) for at, it in stored.items()}
         return Holdings(table, states, arriving)
 
     def _restored(self, loaded: Holdings) -> Holdings:

@@ -18,7 +18,7 @@ from contextvars import Context
 from functools import cached_property, partial
 from typing import Final, NamedTuple, TypeVar
 
-from trex_paxos.core.levels import OBJECTS_LEVEL, SERVICES_LEVEL
+from trex_paxos.core.levels import ALWAYS_ASKED_LEVEL, OBJECTS_LEVEL, SERVICES_LEVEL
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.monitoring.fingerprints import BasisChunk
@@ -163,7 +163,9 @@ def _verify(
     instance = _new_instance(service)
     try:
         pieces = (each for chunk in chunks for each in named_pieces(chunk))
-        loaded = finished(decoding(service, pieces, is_newer=False))
+        loaded = finished(
+            decoding(service, pieces, is_newer=False, is_of_level_9=level >= ALWAYS_ASKED_LEVEL)
+        )
         chunks.clear()
         if isinstance(loaded, StoredObjects):
             loaded.is_read_once = True
