@@ -268,8 +268,8 @@ _ROWS = (
         "layout-is-not-checked",
         "a class that would read a snapshot otherwise is refused",
         "machine.py",
-        "is_newer=is_newer, layout=head.layout)",
-        'is_newer=is_newer, layout=b"")',
+        "layout=head.layout,",
+        'layout=b"",',
         "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
     ),
     (
