@@ -64,7 +64,7 @@ def first_to_print(children, pattern):
 
 @pytest.mark.parametrize("page", PROGRAMS, ids=lambda page: page.name)
 def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
-    programs = ["examples/logins.py"] * (page == SERVICE) + [PROGRAMS[page]]
+    programs = [PROGRAMS[page]] + ["examples/logins.py"] * (page == SERVICE)
     shown = blocks("python", page)[:1] if page == RING else blocks("python", page)  # recipes follow
     assert shown == [(ROOT / each).read_text().strip() for each in programs]
     for target, anchor in re.findall(r"\]\(([^)#]+)#?([^)]*)\)", page.read_text()):
