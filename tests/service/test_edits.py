@@ -225,11 +225,12 @@ def test_each_edit_is_named(plain_state, edit):
     taken, part = NAMED[edit]
     with deployed(files_of("plain", EDITS[edit])) as cls:
         ran = rehearsal(plain_state, "--json")
-        local, (line,) = restored(cls, plain_state)
+        local, lines = restored(cls, plain_state)
     found = json.loads(ran.out)
     assert (ran.code, found["verdict"]) == (0, "changed")
     assert {tuple(each.values()) for each in found["taken_as_is"]} == taken
     assert "keep the meaning" in str(found["unchecked"])
+    (line,) = lines
     assert part in ran.out and part in line and all(name in line for _, name, _ in taken)
     assert local.machine.warnings == ()
 

@@ -45,6 +45,7 @@ from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.wire.messages import ServiceFigures
 from trex_paxos.service.calls.counts import counts_for
+from trex_paxos.service.calls.edits import Edits
 from trex_paxos.service.calls.figures import MethodPages, Page
 from trex_paxos.service.calls.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
 from trex_paxos.service.calls.long_requests import RequestReader
@@ -60,7 +61,6 @@ from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.definition.versions import object_versions
 from trex_paxos.service.instances import as_query, check_restorable, new_instance
 from trex_paxos.service.snapshots import state
-from trex_paxos.service.snapshots.changes.edits import Edits
 from trex_paxos.service.values.packing import encode_unsorted
 
 SHARDS: Final = "any keys"

@@ -48,7 +48,7 @@ MUTANTS = (
     one(
         "unchanged-despite-a-constant",
         _TRUE,
-        "src/trex_paxos/service/snapshots/changes/edits.py",
+        "src/trex_paxos/service/calls/edits.py",
         "now.constants.get(name) != checksum",
         "name not in now.constants",
         _NAMED + "[constant from a file]",

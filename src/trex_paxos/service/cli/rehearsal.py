@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.calls import BUCKETS, StateHead, split_state
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Seed, SeedTail, commands_in, encode_seed, machine_of, merge
 from trex_paxos.runtime.code_fingerprint import parts_in_words
+from trex_paxos.service.calls.edits import NOT_JUDGED, Edits, stored_classes
 from trex_paxos.service.calls.origin import (
     Origin,
     StoredCommand,
@@ -31,7 +32,6 @@ from trex_paxos.service.calls.origin import (
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.shards.machine import ShardedMachine, machine_for
-from trex_paxos.service.snapshots.changes.edits import NOT_JUDGED, Edits, stored_classes
 from trex_paxos.service.snapshots.changes.record import Change, recording
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.recovery.restore import MachineNeeded, Replayed, check_machine, replayed
