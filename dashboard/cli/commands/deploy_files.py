@@ -29,6 +29,7 @@ MODES: Final = {
 def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> None:
     """Write this version's systemd units, backup script and timer, Prometheus alerts and Grafana
     dashboard into DIR. Files with the same names are replaced. docs/install.md uses them."""
+    from trex_paxos.dashboard.fmt import visible
     from trex_paxos.runtime.durable import make_folder, write_whole
     from trex_paxos.runtime.files import reason_of
 
@@ -43,4 +44,4 @@ def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> N
             write_whole(target, [content], mode=mode)
         except OSError as error:
             end(BROKEN, f"{target} cannot be written: {reason_of(error, directory)}")
-        print(target)
+        print(visible(str(target)))

@@ -85,6 +85,8 @@ partitions end-hold g X
 partitions drain g X --undo
 partitions remove g X2
 partitions run g --name X -- X
+partitions delete X
+partitions delete g
 txn txn.json
 watch --since 0 --count 5
 sql 'SELECT * FROM config, members' --listener here --read linearizable
@@ -116,6 +118,7 @@ service load X.json --service X:X --out X.seed
 service rehearse X:X --from X.backup
 service rehearse tests.service.groups:Diaries --from X.backup
 init X.new --voters 1 --seed X.json
+deploy-files X.deploy
 cert issue X --role reader
 cert issue w --role writer --prefix X
 cert show
