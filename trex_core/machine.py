@@ -65,6 +65,10 @@ class StateUnwritable(ValueError, BaseTrexError):  # noqa: N818 - reports a fail
     """A service's state gives no snapshot that could be loaded. The message names the attribute."""
 
 
+class CaptureAgain(StateUnwritable):
+    """This capture of a state has failed, but the next one takes another way."""
+
+
 class LocalChunk(bytes):
     """A chunk of a snapshot whose bytes may differ between equal replicas."""
 

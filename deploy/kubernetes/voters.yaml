@@ -102,6 +102,8 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
+            # For a service, request what the voter and the trial of its snapshot need, and set an
+            # equal limit. The voter then starts no trial that would get its pod killed or evicted.
             requests: {cpu: 500m, memory: 512Mi}
           volumeMounts: *mounts
       volumes:

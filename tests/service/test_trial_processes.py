@@ -32,7 +32,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc"
 SOON_S = 60
 FAULTS = {
     "ended without an answer": lambda: os.kill(os.getpid(), signal.SIGKILL),
-    "gave no answer for": lambda: threading.Event().wait(),
+    "gave no answer for": signal.pause,
     "ran out of memory": lambda: bytearray(1 << 60),
     "raised SystemExit": sys.exit,
 }
@@ -81,14 +81,17 @@ def wait_for_end(handles):
 def test_a_trial_that_is_aborted_does_not_count_and_is_no_failure_of_the_typed_form(
     words, tmp_path, monkeypatch
 ):
-    def fail_once():
+    def restoring(*args):
         if (tmp_path / "fail").exists():
-            (tmp_path / "fail").unlink()
+            (tmp_path / "fail").rmdir()  # a folder, since a trial may change no file
             FAULTS[words]()
+        return real(*args)
 
-    live, template = started(counter(fail_once))
+    real = trial.restoring
+    monkeypatch.setattr(trial, "restoring", restoring)
+    live, template = started(counter())
     before, own = live.snapshot(), children(os.getpid())
-    (tmp_path / "fail").touch()
+    (tmp_path / "fail").mkdir()
     with monkeypatch.context() as patch:
         if "no answer" in words:  # the time is over once it hangs
             patch.setattr(processes, "_limit_s", lambda: SOON_S if any(tmp_path.iterdir()) else 0)
@@ -280,7 +283,7 @@ class Stuck:
         self.pipe = pipe
 
     def __setstate__(self, state):
-        Path(state["pipe"]).write_text("stuck")
+        os.close(os.open(state["pipe"], os.O_RDONLY))  # a trial may write no file
         ctypes.PyDLL(None).sleep(3 * SOON_S)  # it keeps the GIL
 
 
@@ -308,7 +311,7 @@ async def test_a_voter_that_is_killed_during_a_trial_leaves_no_process_and_no_fi
         ):
             await trap.set(str(pipe))
             group.start_soon(client.driver.snapshot_now, 1)
-            await anyio.to_thread.run_sync(pipe.read_text)
+            await anyio.to_thread.run_sync(pipe.write_text, "")
             await trap.set("commands go on")
             group.cancel_scope.cancel()
         voter = cluster.voter(1).pid

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.machine import CaptureAgain, StateUnwritable
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
@@ -158,6 +158,7 @@ class SnapshotWriter:
         self._may_pause = self._is_service = False
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
+        self._replica: Replica | None = None
 
     def add(self, replica: Replica, due: Due) -> None:
         """Queue the current state, because the schedule asks for it. During a rest a newer state
@@ -191,7 +192,7 @@ class SnapshotWriter:
             self._captures.append((capture, waiting))
 
     def _capture(self, replica: Replica, waiting: Waiting) -> Capture | None:
-        self._is_service = replica.is_service
+        self._replica, self._is_service = replica, replica.is_service
         try:
             return replica.capture()
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
@@ -213,8 +214,9 @@ class SnapshotWriter:
             if self._deferred.slot > self._report.snapshot_slot:  # else a newer one was installed
                 self._captures.append((self._deferred, []))
             self._deferred = None
-        while len(self._captures) > CAPTURES_MAX and not self._captures[0][1]:
-            self._captures.popleft()
+        while len(self._captures) > CAPTURES_MAX:
+            _, waiting = self._captures.popleft()
+            self._captures[0][1].extend(waiting)  # else requests would pile up forks
             self._report.count("snapshot.skipped")
         if not self._captures or self._task is not None:
             return None
@@ -250,8 +252,9 @@ class SnapshotWriter:
         return self._task is None
 
     async def aclose(self) -> None:
-        """Stop waiting for the thread."""
+        """Stop waiting for the thread, which gives up its snapshot."""
         if self._task is not None:
+            self._is_late = True
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
@@ -263,6 +266,9 @@ class SnapshotWriter:
                 hashed = StateHash(capture.sessions, capture.machine)
                 capture = replace(capture, machine=hashed.chunks())
                 oldest, error = await call_in_pool(self._save, capture)
+                if isinstance(error, CaptureAgain) and self._replica and not self._is_late:
+                    self.add_now(self._replica, waiting)
+                    continue
                 if hashed.others_s > SMALL_TRIAL_S:
                     rest_s = REST_RATIO * (hashed.others_s - SMALL_TRIAL_S)
                     self._rest_until_s = max(self._rest_until_s, time.monotonic() + rest_s)

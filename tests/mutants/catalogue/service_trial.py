@@ -32,6 +32,7 @@ _SINGLETON = _HOOKS + "no_snapshot_hash_or_check_restores_into_a_live_singleton"
 _LOSS = _HOOKS + "what_a_hook_loses_is_named_once_but_no_lock_logger_or_cache"
 _DECLARED = _HOOKS + "the_advised_declaration_ends_the_warning_also_for_subclasses"
 _LATE = _TRIAL + "a_form_that_fails_late_is_never_replaced_by_one_of_a_later_state"
+_FORKS = "service/test_trial_forks.py::test_"
 _RUN_HERE = "return function(self._service, *args)"
 
 _ROWS = {
@@ -55,14 +56,14 @@ _ROWS = {
         (
             "uses-an-instance-twice",
             "snapshots/trial.py",
-            "if any(each is instance for each in _restored):",
-            "if False:",
+            " or any(each is instance for each in _restored):",
+            ":",
             _PROCESSES + "each_bucket_of_such_a_class_is_restored_into_an_unused_instance",
         ),
         (
             "uses-the-replica-s-instance",
             "snapshots/trial.py",
-            " or not is_in_worker()",
+            "is_in_worker() and ",
             "",
             _PROCESSES + "a_trial_in_this_process_leaves_the_unused_instance_alone",
         ),
@@ -91,6 +92,52 @@ _ROWS = {
             "TrialAborted",
         ),
         ("leaves-zombies", "snapshots/processes.py", "posix.waitpid(pid, 0)", "pass", _REPLACED),
+    ),
+    "a trial does not act on the world, and takes no memory that is not there": (
+        (
+            "changes-files",
+            "snapshots/confinement.py",
+            "            on_write(file)",
+            "            pass",
+            _FORKS + "a_restore_that_changes_a_file_is_not_tried",
+        ),
+        (
+            "imports-new-code",
+            "snapshots/confinement.py",
+            "                on_import(file)",
+            "                pass",
+            _FORKS + "a_file_that_only_a_hook_imports_is_not_run_once_it_has_changed",
+        ),
+        (
+            "starts-exporters",
+            "snapshots/forking.py",
+            "if _parent.get() in (None, os.getpid()):",
+            "if True:",
+            _FORKS + "no_handler_of_a_fork_starts_a_thread",
+        ),
+        (
+            "ignores-the-size",
+            "snapshots/state.py",
+            "check_memory(_COPIES * size())",
+            "pass",
+            _FORKS + "a_trial_that_cannot_fit_is_not_started",
+        ),
+    ),
+    "a state that no fork can try is written whole, and never restored beside the live one": (
+        (
+            "restores-unforked",
+            "snapshots/state.py",
+            "Trial(self._service, why)",
+            "Trial(self._service)",
+            _FORKS + "hooks_that_need_a_pool_get_snapshots_and_one_warning",
+        ),
+        (
+            "drops-untried-caches",
+            "snapshots/trial.py",
+            "if not form.drops_caches:",
+            "if True:",
+            _FORKS + "without_a_trial_a_cached_value_is_kept",
+        ),
     ),
     "what a copy hook loses is named": (
         ("trusts-hooks", "snapshots/verify/record.py", "self._with_hooks += alike", "pass", _LOSS),

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from trex_paxos.core.cluster import JournalConfig
+from trex_paxos.core.machine import CaptureAgain
 from trex_paxos.core.monitoring.fingerprints import WorkChunk
 from trex_paxos.core.replica import Capture
 from trex_paxos.core.sessions import NO_SESSIONS
@@ -96,6 +97,45 @@ async def test_the_work_of_other_processes_counts_for_the_rest(tmp_path, worked_
     await hasher._task
     soon_s = time.monotonic() + 90
     assert (writer._rest_until_s > soon_s) == (hasher._rest_until_s > soon_s) == rests
+
+
+def replica_with(*states):
+    captures = [Capture(9, bytes(32), NOT_FORMED, NO_SESSIONS, each, None) for each in states]
+    return Mock(capture=Mock(side_effect=captures), applied=9, is_service=True)
+
+
+async def test_a_stop_gives_up_a_state_that_only_waits(tmp_path):
+    def waiting():
+        while not is_over.is_set():
+            yield b""
+
+    is_over = threading.Event()
+    files, writer = await written(tmp_path, 0, 0)
+    try:
+        why = await writer.write_last(replica_with(waiting()), time.monotonic() + 0.05)
+        assert await writer._ends(time.monotonic() + 30)
+    finally:
+        is_over.set()
+    assert why == snapshot_writer.LATE and not files.slots
+
+
+async def test_a_stop_captures_again_if_the_machine_asks_for_that(tmp_path):
+    def failing():
+        yield b""
+        raise CaptureAgain
+
+    files, writer = await written(tmp_path, 0, 0)
+    assert not await writer.write_last(replica_with(failing(), [b"a"]), time.monotonic() + 60)
+    assert files.slots == (9,)
+
+
+async def test_requests_do_not_pile_up_captures_and_all_get_an_answer(tmp_path):
+    files, writer = await written(tmp_path, 0, 0)
+    reply = Mock()
+    for slot in range(1, 11):
+        writer.add_now(Mock(capture=Mock(return_value=capture(slot, 3)), applied=slot), [reply])
+    await writer.start()
+    assert files.slots == (7, 8, 9, 10) and reply.call_count == 10
 
 
 async def test_a_snapshot_waits_for_a_hash_that_is_being_computed(tmp_path):

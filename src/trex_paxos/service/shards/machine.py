@@ -63,6 +63,7 @@ from trex_paxos.service.shards.buckets import (
     place_after,
 )
 from trex_paxos.service.snapshots import state
+from trex_paxos.service.snapshots.processes import UnfitForFork
 from trex_paxos.service.snapshots.restoring import Loaded
 from trex_paxos.service.snapshots.sizes import items_in
 from trex_paxos.service.snapshots.typed import PIECE_ITEMS
@@ -241,6 +242,8 @@ class ShardedMachine(ServiceMachine):
         if len(part.data) >= part.size and not self._why_unfit(part):
             try:  # it may never be installed, and no other replica runs this
                 return self.writer.run_apart(_why_declined, part, self.level)
+            except UnfitForFork:  # each replica still checks the part when it applies
+                return ""
             except StateUnwritable as error:
                 return str(error)
         return ""

@@ -1,4 +1,4 @@
-"""A fork that also works in a program that uses gRPC.
+"""A fork that starts none of the program's threads, and also works in a program that uses gRPC.
 
 gRPC has the C library call it at each fork. In the child it starts its threads again, which then
 use the program's connections, crash the child, or make its next fork hang. A trial never uses gRPC,
@@ -14,14 +14,18 @@ import ctypes
 import os
 import posix
 import sys
+import threading
 from collections import deque
 from collections.abc import Iterator
+from contextvars import ContextVar
 from functools import cache
 from itertools import repeat, tee
 from operator import call
 from typing import Any, Final
 
 _GRPC: Final = "grpc._cython.cygrpc"
+_parent: Final[ContextVar[int | None]] = ContextVar("parent", default=None)
+"""The id of the process, in the thread that is forking."""
 
 
 class _MemoryCounts(ctypes.Structure):
@@ -31,7 +35,24 @@ class _MemoryCounts(ctypes.Structure):
 
 
 def fork() -> int:
-    """As ``os.fork``, which gevent replaces with one that works only in the main thread."""
+    """As ``os.fork``, which gevent replaces with one that works only in the main thread. The
+    program's handlers of a fork cannot start threads in the child, as exporters of metrics do."""
+    start = threading.Thread.start
+
+    def start_unless_in_child(thread: threading.Thread) -> None:
+        if _parent.get() in (None, os.getpid()):
+            start(thread)
+
+    token = _parent.set(os.getpid())
+    threading.Thread.start = start_unless_in_child  # type: ignore[method-assign, assignment]
+    try:
+        return _fork()
+    finally:
+        threading.Thread.start = start  # type: ignore[method-assign]
+        _parent.reset(token)
+
+
+def _fork() -> int:
     if _GRPC not in sys.modules:
         return posix.fork()
     library = ctypes.PyDLL(None, use_errno=True)  # its calls keep the GIL

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import fcntl
 import gc
+import logging
+import math
 import os
 import pickle
 import posix  # gevent replaces os.waitpid
@@ -30,24 +32,37 @@ import warnings
 import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Generator
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Final, Self, TypeVar
 
-from trex_paxos.core.machine import StateUnwritable, message_of
+from trex_paxos.core.machine import CaptureAgain, StateUnwritable, message_of
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
 from trex_paxos.runtime.portable import IS_LINUX
-from trex_paxos.service.snapshots import forking
+from trex_paxos.service.snapshots import forking, vitals
+from trex_paxos.service.snapshots.confinement import confine, is_deployed
 
 LIMIT_S = 60.0
 """A child that gives no answer for this long, plus LIMIT_S_PER_MIB, counts as hanging."""
 LIMIT_S_PER_MIB = 1.0
 """For each MiB of this process's peak of memory, which grows with the state."""
+HANG_S = 2.0
+"""A child that waits so long for a lock or a thread, and does no work, lacks that thread."""
+UNFORKED_S = 15.0
+"""So long commands wait at most while the replica itself captures a state."""
+RESERVE_BYTES: Final = 32 << 20
+"""A trial leaves this much memory to the replica."""
 
 _WAIT: Final = struct.pack("ll", 0, 5000)
 """A ``timeval``: how long a reader waits before it gives its caller a turn."""
+_WATCH_S: Final = 0.025
+"""How often a parent that waits looks at its child, and at the memory."""
+_IDLE_TICKS: Final = 2
+"""A wait that wakes up now and then uses this much processor time within HANG_S."""
 _START_MS: Final = 1000
 _FORKS_MAX: Final = 4
 """So often a process forks for one child, if the forks do not start in time."""
@@ -85,6 +100,20 @@ class TrialAborted(StateUnwritable):
                 f"{_MORE_MEMORY}, or raise its limits of processes and open files"
             )
         return cls(f"the trial of the snapshot raised {type(error).__name__}: {message_of(error)}")
+
+
+class UnfitForFork(TrialAborted, CaptureAgain):
+    """The user's code needs what a fork lacks or must not do. The message says what."""
+
+
+def check_memory(needed_bytes: int = 0) -> None:
+    """Raise :class:`TrialAborted` unless a trial can take ``needed_bytes`` more. If Linux had to
+    kill a fork, Kubernetes would end the replica too."""
+    if (left := vitals.memory_left()) < (needed := needed_bytes + RESERVE_BYTES):
+        raise TrialAborted(
+            f"the trial of the snapshot does not fit into memory: it needs at least {needed >> 20} "
+            f"MiB more, and {max(0, left) / (1 << 20):.0f} MiB are left. {_MORE_MEMORY}"
+        )
 
 
 def _ended() -> TrialAborted:
@@ -144,11 +173,7 @@ class Channel:
                 parts.append(self.socket.recv(size, socket.MSG_WAITALL))
             except BlockingIOError:
                 self.waited_s += time.monotonic() - began_s
-                if (waited_s := self.waited_s - before_s) > _limit_s():
-                    raise TrialAborted(
-                        f"the trial of the snapshot gave no answer for {waited_s:.0f} s, and was "
-                        "ended. Check whether __init__, restore or a copy hook waits for something"
-                    ) from None
+                self._watch(self.waited_s - before_s)
                 yield b""
                 continue
             except OSError:
@@ -159,6 +184,9 @@ class Channel:
         if len(parts) > 1:
             yield b""  # joining copies a large message once more, which is a step of its own
         return b"".join(parts)
+
+    def _watch(self, waited_s: float) -> None:
+        """Called again and again while a message has not come for ``waited_s``."""
 
 
 class Child(Channel):
@@ -187,7 +215,10 @@ class Child(Channel):
             ours.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _WAIT)
         except OSError as error:
             raise TrialAborted.of(error) from None
-        self._has_started = False
+        self._pid = 0
+        """The child's first message."""
+        self._watched_s = self._worked_s = 0.0
+        self._ticks = math.inf
 
     @classmethod
     def forked(cls, work: Callable[[Channel], None], keep: Collection[int] = ()) -> Self:
@@ -209,10 +240,30 @@ class Child(Channel):
 
     def receiving(self) -> Generator[bytes, None, Any]:
         """As for any channel."""
-        if not self._has_started:
-            self._has_started = True
-            yield from super().receiving()
+        yield from self._starting()
         return (yield from super().receiving())
+
+    def _starting(self) -> Generator[bytes, None, None]:
+        self._pid = self._pid or (yield from super().receiving())
+
+    def _watch(self, waited_s: float) -> None:
+        if self.waited_s < self._watched_s + _WATCH_S:
+            return
+        self._watched_s = self.waited_s
+        check_memory()
+        ticks = vitals.ticks_while_waiting(self._pid)
+        if not math.isfinite(self._ticks) or ticks > self._ticks + _IDLE_TICKS:
+            self._ticks, self._worked_s = ticks, self.waited_s
+        is_late = waited_s > _limit_s()
+        if self.waited_s > self._worked_s + HANG_S or (is_late and not vitals.SEES_WAITS):
+            raise UnfitForFork(
+                "code of the class waits for a thread that a fork lacks, as of polars or a pool"
+            )
+        if is_late:
+            raise TrialAborted(
+                f"the trial of the snapshot gave no answer for {waited_s:.0f} s, and was ended. "
+                "Check whether __init__, restore or a copy hook waits for something"
+            )
 
 
 def _is_running(pid: int) -> bool:
@@ -243,7 +294,7 @@ def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, life
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
             _hold(lifeline)
             channel = Channel(socket.socket(fileno=end))
-            channel.send(b"")
+            channel.send(os.getpid())
             _answering(channel, partial(work, channel))
         finally:
             os._exit(0)
@@ -259,6 +310,7 @@ def _fork(work: Callable[[Channel], None], keep: Collection[int], end: int, life
 
 def _leave_parent(keep: Collection[int]) -> None:
     sys.setprofile(None)
+    logging.disable(sys.maxsize)  # a handler may rotate its file, or send the record
     signal.set_wakeup_fd(-1)
     for number in _IGNORED:
         signal.signal(number, signal.SIG_IGN)
@@ -273,12 +325,12 @@ def _leave_parent(keep: Collection[int]) -> None:
 
 
 def _has_reopened(descriptor: int) -> bool:
-    """Give a file that ``__init__`` may read its own offset and locks. Left out are files that are
-    only written, and a voter's, whose space must be free once it deletes them."""
+    """Give a file that ``__init__`` may read its own offset and locks. Left out are logs and files
+    that are only written, and a voter's, whose space must be free once it deletes them."""
     try:
         flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
         is_file = stat.S_ISREG(os.fstat(descriptor).st_mode)
-        if descriptor <= 2 or not is_file or flags & os.O_ACCMODE == os.O_WRONLY:
+        if descriptor <= 2 or not is_file or flags not in (os.O_RDONLY, os.O_RDWR):
             return False
         if sys.platform == "darwin":
             found = fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(1024))
@@ -321,10 +373,24 @@ def _answering(channel: Channel, work: Callable[[], object]) -> None:
         channel.send(TrialAborted.of(error))
 
 
-def be_killed_first() -> None:
-    """If memory runs out, have Linux kill this process and not the voter."""
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")
+def _confine(channel: Channel, since_s: float) -> None:
+    """This process ends before it acts on the world. The user's code could catch an exception."""
+
+    def end(error: TrialAborted) -> None:
+        with suppress(TrialAborted):
+            channel.send(error)
+        os._exit(0)
+
+    confine(
+        since_s,
+        on_write=lambda file: end(UnfitForFork(f"code of the class changes the file {file}")),
+        on_import=lambda file: end(
+            TrialAborted(
+                f"the trial of the snapshot would import {file}, which has changed since this "
+                "replica started. Restart the replica"
+            )
+        ),
+    )
 
 
 class Worker(Child):
@@ -332,8 +398,13 @@ class Worker(Child):
 
     def call(self, function: Callable[..., _T], *args: object) -> _T:
         """``function(subject, *args)``, run there. All but the subject is pickled."""
-        self.send((function, args))
-        result: _T = self.receive()
+        try:
+            deque(self._starting(), 0)  # sending to a worker that never starts would block
+            self.send((function, args))
+            result: _T = self.receive()
+        except StateUnwritable:  # a failed restore may have changed variables of modules
+            self.close()
+            raise
         return result
 
 
@@ -359,6 +430,10 @@ class Template:
 
     def __init__(self, subject: object) -> None:
         self._subject = subject
+        self._began_s, self._modules = time.time(), set(sys.modules)
+        self._unforked: threading.Thread | None = None
+        self.unfit: list[str] = []
+        """Why the latest forks of the replica, one after the other, could capture no state."""
         self._child: Child | None = None
         with suppress(TrialAborted):  # each snapshot tries again, and reports it
             self.process()
@@ -366,8 +441,50 @@ class Template:
     def process(self) -> Child:
         """The template's process. One that has ended, or is another process's, is replaced."""
         if (child := self._child) is None or not child.is_running:
-            child = self._child = Child.forked(partial(_fork_workers, self._subject))
+            child = self._child = Child.forked(partial(_fork_workers, self._subject, self._began_s))
         return child
+
+    def fork_replica(self, work: Callable[[Child, Channel], None]) -> Child:
+        """A fork of this process. At its first message it does ``work``, which gets a template's
+        process. So queued snapshots do not work at the same time."""
+        process = self.process()
+
+        def when_asked(channel: Channel) -> None:
+            channel.receive()
+            # Only the replica has the running code of such a module, so this fork makes a template.
+            template = self.process() if self._lacks_replaced_module() else process
+            _confine(channel, self._began_s)
+            work(template, channel)
+
+        return Child.forked(when_asked, [process.socket.fileno()])
+
+    def run_unforked(self, work: Callable[[], None]) -> None:
+        """Do ``work`` in a thread of this process, and wait for at most UNFORKED_S."""
+        result: Future[None] = Future()
+
+        def run() -> None:
+            try:
+                result.set_result(work())
+            except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
+                result.set_exception(error)
+
+        if self._unforked is None or not self._unforked.is_alive():
+            self._unforked = threading.Thread(target=run, name="trex-capture", daemon=True)
+            self._unforked.start()
+            self._unforked.join(UNFORKED_S)
+        if not result.done():
+            raise TrialAborted(
+                f"the state cannot be captured in a fork, and without one that took more than "
+                f"{UNFORKED_S:.0f} s. Check whether a copy hook waits for something, or give the "
+                "class its own `snapshot` and `restore`"
+            )
+        result.result()
+
+    def _lacks_replaced_module(self) -> bool:
+        """Whether a module was imported after the template's start, and its file has changed."""
+        late = (sys.modules[name] for name in sys.modules.keys() - self._modules)
+        files = [each.__dict__.get("__file__") for each in late if type(each) is ModuleType]
+        return any(is_deployed(each, self._began_s) for each in files if isinstance(each, str))
 
 
 def worker_of(template: Child) -> Worker:
@@ -379,16 +496,15 @@ def worker_of(template: Child) -> Worker:
     return Worker(start)
 
 
-def _fork_workers(subject: object, channel: Channel) -> None:
+def _fork_workers(subject: object, since_s: float, channel: Channel) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps them
     while descriptors := socket.recv_fds(channel.socket, 1, 2)[1]:
         end, lifeline = descriptors
         with socket.socket(fileno=end) as theirs:
             try:
-                _fork(partial(_serve, subject), (), end, lifeline)
+                _fork(partial(_serve, subject, since_s), (), end, lifeline)
             except OSError as error:
                 with suppress(TrialAborted):
-                    Channel(theirs).send(b"")
                     Channel(theirs).send(TrialAborted.of(error))
         os.close(lifeline)
 
@@ -398,14 +514,11 @@ def is_in_worker() -> bool:
     return _is_worker
 
 
-def _serve(subject: object, channel: Channel) -> None:
+def _serve(subject: object, since_s: float, channel: Channel) -> None:
     global _is_worker  # noqa: PLW0603 - it belongs to the process
     _is_worker = True
-
-    def answer() -> None:
+    _confine(channel, since_s)
+    # The lifeline ends this, or an error. After half a message, the sender would block otherwise.
+    while True:
         function, args = channel.receive()
         channel.send(function(subject, *args))
-
-    be_killed_first()
-    while True:  # until the lifeline ends it
-        _answering(channel, answer)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import gc
+import resource
 import types
+from collections.abc import Iterable
 from itertools import islice
 from typing import Any, Final
 
@@ -35,6 +37,16 @@ def estimated_bytes(service: Service, instance: object, level: int) -> int:
                 raise
     met = {id(instance)}
     return size + sum(_of_object(value, met, 0) for value in values)
+
+
+def least_bytes(service: Service, instances: Iterable[object], level: int) -> int:
+    """As :func:`estimated_bytes`, for all ``instances``; 0 if they have no estimate. A sample can
+    be far too large, so this is at most the peak of this process's memory, as Linux counts it."""
+    try:
+        size = sum(estimated_bytes(service, each, level) for each in instances)
+    except Exception:  # noqa: BLE001 - the trial names the fault of such a state
+        return 0
+    return min(size, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10)
 
 
 def items_in(service: Service, instance: object) -> list[object]:

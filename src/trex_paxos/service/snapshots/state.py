@@ -24,8 +24,9 @@ from trex_paxos.service.snapshots.processes import (
     Child,
     Template,
     TrialAborted,
+    UnfitForFork,
     Unforked,
-    be_killed_first,
+    check_memory,
     worker_of,
 )
 from trex_paxos.service.snapshots.restoring import (
@@ -36,12 +37,17 @@ from trex_paxos.service.snapshots.restoring import (
     restoring,
 )
 from trex_paxos.service.snapshots.sqlite_pages import scrubbing
-from trex_paxos.service.snapshots.trial import LiveState, Trial
+from trex_paxos.service.snapshots.trial import LiveState, Passed, Trial
 from trex_paxos.service.values.kinds import Walk
 
 _AS_OBJECTS, _CONVERTED = "kept as objects", "converted"
 _OWN, _UNTRIED = "own snapshot", "untried"
 """The keys of warnings."""
+_UNFIT_MAX: Final = 2
+"""After so many forks in a row that could not capture the state, the replica does that itself. One
+fork may just have met a lock that another thread held."""
+_COPIES: Final = 3
+"""A trial holds at least so many times the bytes of a state: written, received and restored."""
 
 _T = TypeVar("_T")
 _templates: Final[WeakValueDictionary[Service, Template]] = WeakValueDictionary()
@@ -80,10 +86,11 @@ class StateWriter:
             if service.has_own_snapshot:
                 return self._own(instances)
             lives = [LiveState(service, each, level, is_bucket=is_bucket) for each in instances]
-            child = self._forked(partial(self._capture, lives))
+            size = partial(sizes.least_bytes, service, instances, level)
+            child = self._forked(partial(self._capture, lives), size)
         except StateUnwritable as error:
             return [_failing(error) for _ in instances]
-        return _in_turn(child, [self._received(child) for _ in instances])
+        return _in_turn(self._template, child, [self._received(child) for _ in instances])
 
     def of_bucket(self, instance: object, level: int) -> Iterator[bytes]:
         """As :meth:`captured`, for a frozen bucket."""
@@ -101,20 +108,25 @@ class StateWriter:
         finally:
             worker.close()
 
-    def _forked(self, work: Callable[[Trial, Channel | Unforked], None]) -> Child | Unforked:
-        """The fork waits for its reader. So queued snapshots do not work at the same time."""
-        if not self.forks:
-            work(Trial(self._service), done := Unforked())
-            return done
-        template = self._template.process()
+    def _forked(
+        self, work: Callable[[Trial, Channel | Unforked], None], size: Callable[[], int]
+    ) -> Child | Unforked:
+        """What does ``work`` on the states as they are now. ``size`` gives their bytes."""
 
-        def when_asked(channel: Channel) -> None:
-            be_killed_first()
-            channel.receive()
+        def in_fork(template: Child, channel: Channel) -> None:
+            check_memory(_COPIES * size())
             work(Trial(template), channel)
 
+        done, unfit = Unforked(), self._template.unfit
+        if not self.forks:
+            work(Trial(self._service), done)
+            return done
         with self.capturing:
-            return Child.forked(when_asked, [template.socket.fileno()])
+            if len(unfit) < _UNFIT_MAX:
+                return self._template.fork_replica(in_fork)
+            why = f"{unfit[-1]}. Until a restart, commands also wait while the state is written"
+            self._template.run_unforked(partial(work, Trial(self._service, why), done))
+        return done
 
     def _capture(self, lives: list[LiveState], trial: Trial, channel: Channel | Unforked) -> None:
         """In the fork."""
@@ -140,7 +152,7 @@ class StateWriter:
             f"{{}}. Snapshots keep it as it is only from feature level {OBJECTS_LEVEL} on. Run "
             "`trex upgrade raise`.",
         )
-        self._losses.warn_of(passed.findings.lost)
+        self._warn_of_trial(passed)
         for _ in range(count):
             yield (yield from child.receiving())
 
@@ -149,6 +161,15 @@ class StateWriter:
             self._notices.add(key, sentences.format(fault))
         elif not self._service.keys:  # else another bucket may have it
             self._notices.remove(key)
+
+    def _warn_of_trial(self, passed: Passed) -> None:
+        self._warn(
+            _UNTRIED,
+            passed.why_untried,
+            "Snapshots are written without a trial: {}. Nothing checks that a restart brings the "
+            "state back, so test that yourself.",
+        )
+        self._losses.warn_of(passed.findings.lost)
 
     def _own(self, instances: Sequence[object]) -> list[Iterator[bytes]]:
         """The class's ``snapshot`` runs in this process: it may use its threads and files."""
@@ -160,13 +181,12 @@ class StateWriter:
                 compared = None if self._has_own_difference else instance
                 channel.send(trial.run_own(service, compared, data))
 
-        child = self._forked(verify)
+        child = self._forked(verify, lambda: sum(map(len, snapshots)))
         hasher = cache(lambda: worker_of(self._template.process()))
 
         def chunks(data: bytes) -> Iterator[bytes]:
             passed = yield from child.receiving()
-            self._losses.warn_of(passed.findings.lost)
-            self._warn(_UNTRIED, passed.why_untried, "Snapshots are written without a trial: {}.")
+            self._warn_of_trial(passed)
             if passed.own_difference:
                 self._has_own_difference = True
                 self._notices.add(
@@ -177,10 +197,12 @@ class StateWriter:
                 )
             yield from own_chunks(service.cls, data, lambda: hasher().call(_own_basis, data))
 
-        return _in_turn(child, list(map(chunks, snapshots)))
+        return _in_turn(self._template, child, list(map(chunks, snapshots)))
 
 
-def _in_turn(child: Child | Unforked, sources: list[Iterator[bytes]]) -> list[Iterator[bytes]]:
+def _in_turn(
+    template: Template, child: Child | Unforked, sources: list[Iterator[bytes]]
+) -> list[Iterator[bytes]]:
     """``sources``, of which the first lets ``child`` begin. It ends with the last, or when the
     reader stops."""
 
@@ -190,8 +212,12 @@ def _in_turn(child: Child | Unforked, sources: list[Iterator[bytes]]) -> list[It
             if source is sources[0]:
                 child.send(None)
             yield from source
-        except StateUnwritable:
+            if isinstance(child, Child):
+                template.unfit.clear()
+        except StateUnwritable as error:
             child.close()
+            if isinstance(error, UnfitForFork):
+                template.unfit.append(str(error))
             yield WorkChunk(child.waited_s - before_s)
             raise
         except BaseException:
@@ -252,7 +278,9 @@ def why_not_restorable(
     warnings about copy hooks. Raises ``TrialAborted``."""
     writer = StateWriter(service, Notices(), losses)
     writer.may_fall_back = may_fall_back
-    return _why_not(lambda: writer.captured([instance], OBJECTS_LEVEL)[0])
+    while True:  # after _UNFIT_MAX rounds there is no fork
+        with suppress(UnfitForFork):
+            return _why_not(lambda: writer.captured([instance], OBJECTS_LEVEL)[0])
 
 
 def faults_of(service: Service, instance: object, names: list[str]) -> list[str]:

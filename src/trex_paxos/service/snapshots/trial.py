@@ -14,6 +14,7 @@ import errno
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from contextvars import Context
 from functools import cached_property, partial
 from typing import Final, NamedTuple, TypeVar
@@ -40,6 +41,7 @@ from trex_paxos.service.snapshots.pieces import (
 from trex_paxos.service.snapshots.processes import (
     Child,
     TrialAborted,
+    UnfitForFork,
     Worker,
     is_in_worker,
     worker_of,
@@ -80,7 +82,7 @@ class Passed(NamedTuple):
     own_difference: str = ""
     """What a class's own ``snapshot`` and ``restore`` do not bring back."""
     why_untried: str = ""
-    """Why a class's own ``restore`` could not be tried."""
+    """Why the state could not be restored for its trial."""
 
 
 class LiveState:
@@ -134,16 +136,19 @@ class _NoInstanceLeft(TrialAborted):
 
 
 def _new_instance(service: Service) -> object:
-    """``__init__`` may need a connection of the program, which a worker lacks. Then it takes its
-    copy of the unused instance that the replica has made to learn about the class."""
-    try:
-        instance = service.cls()
-    except Exception as error:
-        if isinstance(error, MemoryError) or not is_in_worker():
-            raise TrialAborted.of(error) from error
-        instance = service.initial.instance
-        if any(each is instance for each in _restored):
-            raise _NoInstanceLeft(str(TrialAborted.of(error))) from None
+    """``__init__`` may open logs, start threads, or need the program's connections and pools. So a
+    worker first takes its copy of the unused instance that the replica has made at its start."""
+    instance = service.initial.instance
+    has_unused = is_in_worker() and not service.has_own_snapshot
+    if not has_unused or any(each is instance for each in _restored):
+        try:
+            instance = service.cls()
+        except Exception as error:
+            if isinstance(error, MemoryError) or not is_in_worker():
+                raise TrialAborted.of(error) from error
+            if has_unused:
+                raise _NoInstanceLeft from None
+            raise UnfitForFork(f"__init__ raised {error!r}. {_APART}") from None
     _restored.append(instance)
     return instance
 
@@ -201,7 +206,7 @@ def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
         finished(restoring(service, data, instance))
     except Exception as error:
         if _lacks_a_socket(error):
-            return Passed(why_untried=f"{service.cls.__name__}.restore uses a socket. {_APART}")
+            raise UnfitForFork(f"{service.cls.__name__}.restore uses a socket. {_APART}") from error
         fault = unwritable(service, "restore", "cannot load the snapshot", error)
         if isinstance(error, OSError):
             raise TrialAborted(f"{fault}. {_APART}") from error
@@ -225,6 +230,11 @@ class _Form(ABC):
         self.ranks: Mapping[int, int] = {}
         """For the verifier, once the chunks have been read."""
         self.held: Held = {}
+
+    @property
+    def drops_caches(self) -> bool:
+        """Whether the chunks that have been read leave out values of a ``cached_property``."""
+        return False
 
     @abstractmethod
     def chunks(self) -> Iterator[bytes]:
@@ -269,6 +279,10 @@ class _ObjectForm(_Form):
         for name, image in live.images.items():
             yield from database_pieces(service, name, image)
 
+    @property
+    def drops_caches(self) -> bool:
+        return self.writer.forms.has_met_caches and not self._keeps_caches
+
     def _why_not_compared(self) -> str:
         if self._keeps_caches:
             return (
@@ -289,16 +303,18 @@ def _forms_for(live: LiveState, *, may_fall_back: bool) -> Iterator[_Form]:
         yield _TypedForm(live)
     if is_possible and (is_asked or may_fall_back):
         yield (first := _ObjectForm(live, keeps_caches=False))
-        if first.writer.forms.has_met_caches:
+        if first.drops_caches:
             yield _ObjectForm(live, keeps_caches=True)
 
 
 class Trial:
     """The trial of all states in one snapshot, by workers of the process ``template``. For a
-    service in its place, this process restores them."""
+    service in its place, this process restores them. Once there is a ``why_untried``, states are
+    only written."""
 
-    def __init__(self, template: Child | Service) -> None:
+    def __init__(self, template: Child | Service, why_untried: str = "") -> None:
         self._template = template
+        self._why_untried = why_untried
         self._worker: Worker | None = None
 
     def run(self, live: LiveState, *, may_fall_back: bool) -> tuple[list[bytes], Passed]:
@@ -309,7 +325,13 @@ class Trial:
             try:
                 # Some empty chunks say how replicas compare the state.
                 chunks = [each for each in form.chunks() if each or type(each) is not bytes]
-                return chunks, Passed(self._verified(live, form, chunks), why_not_typed)
+                findings = self._verified(live, form, chunks)
+                if findings is not None:
+                    return chunks, Passed(findings, why_not_typed)
+                if not form.drops_caches:  # only a trial shows that they can be computed again
+                    return chunks, Passed(
+                        why_not_typed=why_not_typed, why_untried=self._why_untried
+                    )
             except StateUnwritable as error:
                 if TrialAborted.is_cause_of(error):  # another replica would get another form
                     raise
@@ -320,13 +342,15 @@ class Trial:
 
     def run_own(self, service: Service, instance: object | None, data: bytes) -> Passed:
         """For a class's own snapshot. Without an ``instance``, it is only restored."""
-        try:
-            record = None if instance is None else record_of(_own_side(service, instance), {})
-        except Exception:  # noqa: BLE001 - it may hold anything, such as objects of other threads
-            record = None
-        return self._ask(_verify_own, data, record)
+        record = None
+        if instance is not None and not self._why_untried:
+            with suppress(Exception):  # it may hold anything, such as objects of other threads
+                record = record_of(_own_side(service, instance), {})
+        return self._ask(_verify_own, data, record) or Passed(why_untried=self._why_untried)
 
-    def _verified(self, live: LiveState, form: _Form, chunks: list[bytes]) -> Findings:
+    def _verified(self, live: LiveState, form: _Form, chunks: list[bytes]) -> Findings | None:
+        if self._why_untried:
+            return None
         side = _side(live.service, live.instance, live.given.values(), form.ranks)
         try:
             record = record_of(side, form.held)
@@ -335,8 +359,10 @@ class Trial:
         data = list(filter(None, chunks))
         return self._ask(_verify, data, list(live.given), record, live.level)
 
-    def _ask(self, function: Callable[..., _T], *args: object) -> _T:
-        """A failed restore may have changed variables of modules, so its worker ends."""
+    def _ask(self, function: Callable[..., _T], *args: object) -> _T | None:
+        """The answer of a worker; None if no worker can give one."""
+        if self._why_untried:
+            return None
         if isinstance(self._template, Service):
             try:
                 return function(self._template, *args)
@@ -346,11 +372,10 @@ class Trial:
         try:
             answer = worker.call(function, *args)
         except _NoInstanceLeft:
-            worker.close()
             return self._ask(function, *args)
-        except StateUnwritable:
-            worker.close()
-            raise
+        except UnfitForFork as error:
+            self._why_untried = str(error)
+            return None
         self._worker = worker
         return answer
 

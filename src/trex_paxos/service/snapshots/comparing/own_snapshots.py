@@ -13,6 +13,7 @@ import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from trex_paxos.core.monitoring.fingerprints import BasisChunk, LazyChunks
 from trex_paxos.service.definition.databases import size_of
 from trex_paxos.service.definition.versions import object_versions
 from trex_paxos.service.snapshots.comparing.rows import batches_in
+from trex_paxos.service.snapshots.processes import TrialAborted
 
 CONTENT_BYTES_MAX: Final = 1 << 20
 """The objects of at most this many bytes are hashed, for all buckets together. That may take a
@@ -41,9 +43,10 @@ def own_chunks(cls: type, data: bytes, basis: Callable[[], BasisChunk]) -> tuple
     replicas compare it. ``basis`` runs :func:`basis_of` in another process."""
 
     def compute(earlier_bytes: int) -> list[BasisChunk]:
-        if earlier_bytes + len(data) > CONTENT_BYTES_MAX:
-            return [_only_bytes(cls, data)]
-        return [basis()]
+        if earlier_bytes + len(data) <= CONTENT_BYTES_MAX:
+            with suppress(TrialAborted):
+                return [basis()]
+        return [_only_bytes(cls, data)]
 
     return LazyChunks(compute), data, BasisChunk()
 
