@@ -458,9 +458,9 @@ class Template:
 
         return Child.forked(when_asked, [process.socket.fileno()])
 
-    def run_unforked(self, work: Callable[[], None]) -> None:
+    def run_unforked(self, work: Callable[[], object]) -> None:
         """Do ``work`` in a thread of this process, and wait for at most UNFORKED_S."""
-        result: Future[None] = Future()
+        result: Future[object] = Future()
 
         def run() -> None:
             try:
