@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from tests.command import Ran
 from tests.core.monitoring.hashes import state_hash
+from tests.service.groups import LocalGroup
 from tests.service.local import Local
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.seed import SeedTail, encode_seed
@@ -233,6 +234,19 @@ def test_each_edit_is_named(plain_state, edit):
     (line,) = lines
     assert part in ran.out and part in line and all(name in line for _, name, _ in taken)
     assert local.machine.warnings == ()
+
+
+def test_a_constant_is_counted_in_all_buckets():
+    sharded = ("    @command\n", "    @command(key='cents')\n")
+    with deployed(files_of("plain", sharded)) as cls:
+        group = LocalGroup(cls, "a")
+        group.apply(group.machine.level_command(9))
+        for cents in (1, 2, 3):
+            group("buy", cents, True)
+        state = group.snapshot()
+    with deployed(files_of("plain", sharded, EDITS["constant"], EDITS["base"])):
+        taken = json.loads(rehearsal(state, "--json").out)["taken_as_is"]
+    assert {it["name"]: it["objects"] for it in taken} == {"Order": 3, "store.CURRENT": 3}
 
 
 def test_the_option_fails_for_an_edit_but_not_for_comments_and_layout(plain_state):

@@ -108,7 +108,9 @@ class Deployment:
         upgrade.write(self.folder, upgrade.hook)
         code, found = await self.rehearse(SECOND)
         assert (code, found["way_back"]) == (0, "no"), found
-        of_library, of_data = found["unchecked"]
+        assert found["verdict"] == "changed" and upgrade.package in found["edited_code"]
+        of_edits, of_library, of_data = found["unchecked"]
+        assert "keep the meaning" in of_edits
         assert f"both versions of {upgrade.package}" in of_library
         assert "inside plain dicts" in of_data
         assert {f"{it['class']}.{it['attribute']}" for it in found["changes"]} == upgrade.changed

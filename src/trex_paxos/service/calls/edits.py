@@ -37,10 +37,12 @@ class Edits:
             if self._in_full(part.partition(":")[0] + ":") not in self.unread
         }
         # The version of a package without a release is a hash of its files, with their comments.
+        # So the fingerprints speak for such a package, if they cover it.
         self._packages = {
             change.package
             for change in version_changes(old.versions if old.prints else {}, self._new.versions)
-            if change.package != "Python" and f"{change.package}:" not in now.code
+            if change.package != "Python"
+            and (_is_release(change.new) or f"{change.package}:" not in now.code)
         }
         self.parts: Final = {*map(self._in_full, self._parts), *self._packages}
         """The functions, classes, variables and libraries that were edited, added or removed."""
@@ -69,7 +71,7 @@ class Edits:
             for base in cls.__mro__
             if names.is_listed(base.__module__)
             and self._prefix(base) not in self._code
-            and versions.get(_package_of(base), "(source").startswith("(source")
+            and not _is_release(versions.get(_package_of(base)))
         }
 
     def warning(self, instances: Collection[object]) -> str:
@@ -107,6 +109,10 @@ def stored_classes(
     """The number of objects of each class in the state of ``instances``."""
     no_state = [getattr(each, name, None) for each in instances for name in service.not_state]
     return Counter(map(type, reached(instances, no_state, limit=limit).values()))
+
+
+def _is_release(version: str | None) -> bool:
+    return version is not None and not version.startswith("(source")
 
 
 def _package_of(cls: type) -> str:
