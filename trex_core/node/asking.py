@@ -7,7 +7,6 @@ time. So the question is a copy of a single token, which in practice no key has.
 from __future__ import annotations
 
 import zlib
-from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.metadata.nodes.view import NodeRing
@@ -63,6 +62,7 @@ def question_to_peer(me: NodeProcess, view: NodeRing, turn: int) -> SourceCopy |
 
 def stamp_in(answer: str, question: SourceCopy) -> int:
     """The stamp in the text ``answer``; 0 if that text is no answer to ``question``."""
-    with suppress(StampError):
+    try:
         return answer_in(answer, question.stamp).stamp
-    return 0
+    except StampError:
+        return 0

@@ -20,9 +20,9 @@ _WAYS_BACK: Final = {
     "no": f"To go back, the old code needs a hook for the opposite change. {_TRY_IT}",
 }
 _VERDICTS: Final = {
-    "unchanged": "Unchanged: the service's source, the own modules that it imports, and the stored "
-    "constants are the same. Python, unlisted libraries, and the files or settings that the code "
-    "reads are not part of that.",
+    "unchanged": "Unchanged: the service's source, the own modules that its import statements "
+    "name, and the stored constants are as at the old voter's start. Python, unlisted libraries, "
+    "and the other modules, files or settings that the code loads are not part of that.",
     "changed": "Changed, and taken as it is: TRex cannot judge whether stored data keeps its "
     "meaning.",
     "unknown": "TRex cannot tell whether the code has changed.",
