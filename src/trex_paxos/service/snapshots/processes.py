@@ -59,7 +59,7 @@ RESERVE_BYTES: Final = 32 << 20
 
 _WAIT: Final = struct.pack("ll", 0, 5000)
 """A ``timeval``: how long a reader waits before it gives its caller a turn."""
-_WATCH_S: Final = 0.025
+_WATCH_S: Final = 0.05
 """How often a parent that waits looks at its child, and at the memory."""
 _IDLE_TICKS: Final = 2
 """A wait that wakes up now and then uses this much processor time within HANG_S."""
