@@ -20,6 +20,7 @@ from tests.waiting import handle_of
 from trex_paxos import connect_service
 from trex_paxos.core.machine import CaptureAgain
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.runtime.aio.forks import capture_until_s
 from trex_paxos.service import command
 from trex_paxos.service.snapshots import processes, vitals
 from trex_paxos.service.snapshots.processes import TrialAborted
@@ -215,6 +216,33 @@ def test_commands_do_not_wait_for_ever_for_a_hook(monkeypatch):
             live.snapshot()
     assert [each.name for each in threading.enumerate()].count("trex-capture") == 1
     over.set()
+
+
+def test_a_capture_without_a_fork_ends_with_the_time_of_a_stop():
+    HOOKS["write"] = (over := threading.Event()).wait
+    live = holder()
+    without_forks(live)
+    token = capture_until_s.set(0)
+    try:
+        with pytest.raises(TrialAborted, match="took more than 0 s"):
+            live.snapshot()
+    finally:
+        capture_until_s.reset(token)
+        over.set()
+    for thread in [each for each in threading.enumerate() if each.name == "trex-capture"]:
+        thread.join(SOON_S)
+
+
+def test_a_trial_that_takes_long_is_logged_while_it_runs(monkeypatch, caplog, tmp_path):
+    monkeypatch.setattr(processes, "SLOW_S", 0)
+    processes._log_slow_trial.cache_clear()
+    os.mkfifo(pipe := tmp_path / "pipe")
+    handler = logging.Handler()
+    handler.emit = lambda _: pipe.write_bytes(b"")  # only the warning lets the hook go on
+    monkeypatch.setattr(logging.getLogger("trex.service.trial"), "handlers", [handler])
+    live = holder()
+    HOOKS["write"] = lambda: HOOKS.pop("write") and pipe.read_bytes()
+    assert live.snapshot() and "service.trial.slow" in caplog.text
 
 
 def set_memory(root, kind, left):

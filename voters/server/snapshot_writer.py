@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import threading
 import time
 from collections import deque
@@ -17,6 +18,7 @@ from msgspec.structs import replace
 from trex_paxos.core.machine import CaptureAgain, StateUnwritable
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
+from trex_paxos.runtime.aio.forks import capture_until_s
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
@@ -159,6 +161,7 @@ class SnapshotWriter:
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
         self._replica: Replica | None = None
+        self._until_s = math.inf
 
     def add(self, replica: Replica, due: Due) -> None:
         """Queue the current state, because the schedule asks for it. During a rest a newer state
@@ -193,11 +196,14 @@ class SnapshotWriter:
 
     def _capture(self, replica: Replica, waiting: Waiting) -> Capture | None:
         self._replica, self._is_service = replica, replica.is_service
+        token = capture_until_s.set(self._until_s)
         try:
             return replica.capture()
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
             self._failed(replica.applied, why_unwritable(error), waiting)
             return None
+        finally:
+            capture_until_s.reset(token)
 
     def _failed(self, slot: int, why: str, waiting: Waiting) -> None:
         self._report.count("snapshot.failed")
@@ -227,7 +233,7 @@ class SnapshotWriter:
         """Write the state of a voter that stops, without pauses. At the time ``until_s`` it gives
         up, and leaves no file. Returns why there is no snapshot of that state; "" if there is."""
         self._captures.clear()
-        self._deferred, self._may_pause = None, False
+        self._deferred, self._may_pause, self._until_s = None, False, until_s
         if await self._ends(until_s):
             self.add_now(replica, [lambda *_: None])  # a request is written without pauses
             self.start()

@@ -7,6 +7,7 @@ merely outlives the parent, ports stay bound, locks stay held, and peers do not 
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import socket
@@ -45,6 +46,11 @@ def why_not_here(what: str, process: int) -> str:
         f"This {what} was opened in process {process}. Process {_here} was forked from it and "
         f"cannot use it. Open a new {what} in this process, after the fork."
     )
+
+
+capture_until_s: Final[ContextVar[float]] = ContextVar("capture_until_s", default=math.inf)
+"""When a voter that stops gives up its last snapshot, by ``time.monotonic``. A state that cannot be
+captured in a fork blocks the event loop, so no timer of the voter could end that wait."""
 
 
 def keep_from_children(descriptor: int) -> None:

@@ -35,13 +35,14 @@ from collections.abc import Callable, Collection, Generator
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, Self, TypeVar
 
 from trex_paxos.core.machine import CaptureAgain, StateUnwritable, message_of
-from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
+from trex_paxos.runtime.aio.forks import capture_until_s, keep_from_children, pass_to_children
+from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.runtime.portable import IS_LINUX
 from trex_paxos.service.snapshots import forking, vitals
 from trex_paxos.service.snapshots.confinement import confine, is_deployed
@@ -54,6 +55,8 @@ HANG_S = 2.0
 """A child that waits so long for a lock or a thread, and does no work, lacks that thread."""
 UNFORKED_S = 15.0
 """So long commands wait at most while the replica itself captures a state."""
+SLOW_S = 10.0
+"""A wait for a child that lasts longer is logged, once in the life of the process."""
 RESERVE_BYTES: Final = 32 << 20
 """A trial leaves this much memory to the replica."""
 
@@ -114,6 +117,17 @@ def check_memory(needed_bytes: int = 0) -> None:
             f"the trial of the snapshot does not fit into memory: it needs at least {needed >> 20} "
             f"MiB more, and {max(0, left) / (1 << 20):.0f} MiB are left. {_MORE_MEMORY}"
         )
+
+
+@cache
+def _log_slow_trial() -> None:
+    logger = logging.getLogger("trex.service.trial")
+    logger.addFilter(spell_out)
+    why = (
+        f"The trial of a snapshot has given no answer for {SLOW_S:g} s, and is ended after "
+        f"{_limit_s():.0f} s. Unless the state is large, __init__, restore or a copy hook waits"
+    )
+    log_event(logger, logging.WARNING, "service.trial.slow", {"why": why})
 
 
 def _ended() -> TrialAborted:
@@ -251,6 +265,8 @@ class Child(Channel):
             return
         self._watched_s = self.waited_s
         check_memory()
+        if waited_s > SLOW_S:
+            _log_slow_trial()
         ticks = vitals.ticks_while_waiting(self._pid)
         if not math.isfinite(self._ticks) or ticks > self._ticks + _IDLE_TICKS:
             self._ticks, self._worked_s = ticks, self.waited_s
@@ -468,14 +484,15 @@ class Template:
             except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
                 result.set_exception(error)
 
+        limit_s = max(0.0, min(UNFORKED_S, capture_until_s.get() - time.monotonic()))
         if self._unforked is None or not self._unforked.is_alive():
             self._unforked = threading.Thread(target=run, name="trex-capture", daemon=True)
             self._unforked.start()
-            self._unforked.join(UNFORKED_S)
+            self._unforked.join(limit_s)
         if not result.done():
             raise TrialAborted(
                 f"the state cannot be captured in a fork, and without one that took more than "
-                f"{UNFORKED_S:.0f} s. Check whether a copy hook waits for something, or give the "
+                f"{limit_s:.0f} s. Check whether a copy hook waits for something, or give the "
                 "class its own `snapshot` and `restore`"
             )
         result.result()
