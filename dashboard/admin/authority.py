@@ -1,9 +1,10 @@
 """The cluster's certificate authority: issuing and renewing certificates, rotating keys.
 
-``trex init`` creates one for each cluster, in the folder ``authority`` beside the cluster file. The
-folder holds the authority's certificate, its private key and all datagram keys. Anyone who has it
-can grant access to the cluster; a running cluster does not need it. Each holder's credentials
-are issued into a separate folder (see ``trex_core.credentials``), to be copied to its machine.
+``trex init`` creates an authority for each cluster, in the folder ``authority`` beside the cluster
+file. The folder holds the authority's certificate and private key, and all datagram keys. Anyone
+who has the folder can grant access to the cluster; a running cluster does not need the folder. Each
+holder's credentials are issued into a separate folder (see ``trex_core.credentials``), to be copied
+to the holder's machine.
 """
 
 from __future__ import annotations
@@ -75,13 +76,14 @@ CLOCK_SLACK: Final = dt.timedelta(minutes=10)
 """How far a certificate is backdated, because clocks differ."""
 FIRST_EPOCH: Final = 1
 ISSUED_FOLDER: Final = "issued"
-"""The subfolder of the authority with a copy of every certificate it has issued, as SERIAL.pem."""
+"""The subfolder of the authority with a copy of every issued certificate, as SERIAL.pem."""
 REVOKED_FILE: Final = "revoked.json"
 """The file of the authority with the last known revocation list of the cluster."""
 FILE_NAME_BYTES_MAX: Final = 255
 _SERIAL: Final = re.compile(r"[0-9a-f]{32,40}")
-"""A serial number: 159 random bits in hexadecimal, without leading zeros. One in 2^31 is
-shorter."""
+"""Matches a serial number: 159 random bits in hexadecimal, without leading zeros. One serial in
+2^31 is too short to match.
+"""
 _HOST: Final = re.compile(r"(?=.{1,253}$)(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 
 
@@ -90,7 +92,8 @@ def _write_private(path: Path, text: str | bytes) -> None:
     data = text.encode() if isinstance(text, str) else text
     like = None
     if os.geteuid() == 0 and path.exists():
-        # If root renews the files of a process that runs as another user, it must still read them.
+        # If root renews the files of a process that runs as another user, that process must still
+        # be able to read them.
         before = path.stat()
         if not why_exposed(before.st_mode, before.st_uid, before.st_uid):
             like = before
@@ -115,7 +118,7 @@ def _name(text: str) -> x509.Name:
 
 
 def _host(text: str) -> x509.GeneralName:
-    """A value of ``--host``, as a certificate names it. Raises :class:`ConfigError`."""
+    """Convert a value of ``--host`` to a name for a certificate. Raises :class:`ConfigError`."""
     with suppress(ValueError):
         return x509.IPAddress(ipaddress.ip_address(text.removeprefix("[").removesuffix("]")))
     if not text.isascii() or not _HOST.fullmatch(text.lower()):
@@ -157,8 +160,9 @@ def _usage(authority: bool) -> x509.KeyUsage:
 
 
 class Authority:
-    """The certificate authority in ``folder``. Create it with :func:`make_authority`, or load it
-    with :func:`read_authority`."""
+    """The certificate authority in ``folder``. Create an authority with :func:`make_authority`, or
+    load an existing one with :func:`read_authority`.
+    """
 
     def __init__(
         self,
@@ -187,13 +191,15 @@ class Authority:
         """Write credentials for ``grant`` into ``folder``: a new certificate, its private key, and
         the datagram keys of the role.
 
-        Issuing into a used folder keeps a voter's signing key. It cannot change the folder's role,
-        or remove all its prefixes for writing, or all for reading. A new voter gets a signing key;
-        ``new_key`` replaces a lost one. The certificate is valid for ``days``, by default DAYS (a
-        little less for voters, see SPREAD). Raises :class:`ConfigError`, ``OSError``.
+        Issuing into a used folder keeps a voter's signing key. Issuing cannot change the folder's
+        role, or remove all of the folder's write prefixes, or all read prefixes. A new voter gets a
+        signing key; ``new_key`` replaces a lost key. The certificate is valid for ``days``, by
+        default DAYS (a little less for voters, see SPREAD). Raises :class:`ConfigError`,
+        ``OSError``.
 
         A certificate ``for_etcd`` has a P-256 key, because gRPC's C core refuses Ed25519, and may
-        name the ``hosts`` of an endpoint. A folder keeps both, unless other hosts are given.
+        name the ``hosts`` of an endpoint. Later certificates in the same folder keep that key type,
+        and keep the hosts unless other hosts are given.
         """
         before = etcd_hosts(folder)
         for_etcd = for_etcd or before is not None
@@ -254,7 +260,8 @@ class Authority:
         holder = holder_of(certificate, self._cluster_id)
         issued = self.folder / ISSUED_FOLDER
         _folder(issued)
-        _write_private(issued / f"{holder.serial}.pem", certificate)  # recorded before its use
+        # Record the certificate before anybody can use it.
+        _write_private(issued / f"{holder.serial}.pem", certificate)
         _folder(folder)
         _write_private(folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
         _write_private(folder / KEYS_FILE, keys_text(keys))
@@ -266,7 +273,8 @@ class Authority:
         self, base: Path, names: Sequence[str], days: int | None
     ) -> list[tuple[Path, Holder]]:
         """Issue new certificates into the credentials folders ``names`` in ``base``. Without names,
-        renew all that are not revoked. Raises :class:`ConfigError`, ``OSError``."""
+        renew all certificates that are not revoked. Raises :class:`ConfigError`, ``OSError``.
+        """
         revoked = self.revoked()
         held = read_holders(base, self._cluster_id)
         known = {path.parent.name for path, _ in held}
@@ -281,8 +289,9 @@ class Authority:
         return [(folder, self.issue(holder.grant, folder, days)) for folder, holder in due]
 
     def advice_for_absent(self, base: Path) -> dict[str, str]:
-        """How to renew each unrevoked name that has no folder in ``base``, by name. Such a
-        certificate was issued with ``--out``, or its folder was moved away."""
+        """Advice on how to renew each unrevoked certificate that has no folder in ``base``, by the
+        holder's name. Such a certificate was issued with ``--out``, or the folder was moved away.
+        """
         here = {holder.grant.name for _, holder in read_holders(base, self._cluster_id)}
         revoked = self.revoked()
         oldest_first = sorted(_issued(base, self._cluster_id), key=lambda each: each.not_before_s)
@@ -301,7 +310,8 @@ class Authority:
 
     def _prolong(self) -> None:
         """Renew the authority's own certificate with the same key. Issued certificates stay valid,
-        and each holder gets the new one with its next renewal."""
+        and each holder gets the authority's new certificate at the holder's next renewal.
+        """
         self._certificate = _authority_certificate(self._certificate.subject, self._key)
         _write_private(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
 
@@ -317,14 +327,14 @@ class Authority:
         _write_private(self.folder / REVOKED_FILE, revoked_text(serials))
 
     def grant_in(self, folder: Path) -> Grant | None:
-        """The grant of the certificate in ``folder``; None if it has no readable one."""
+        """The grant of the certificate in ``folder``; None if no certificate there is readable."""
         try:
             return holder_of(_read(folder / CERTIFICATE_FILE), self._cluster_id).grant
         except (OSError, ConfigError):
             return None
 
     def _why_taken(self, grant: Grant, folder: Path) -> str:
-        """Why ``folder`` must not be written for ``grant``; "" if it may."""
+        """The reason why ``folder`` must not be written for ``grant``, or "" if there is none."""
         instead = "Choose another name or another folder (--out), or move this folder away"
         held = self.grant_in(folder) or grant  # without a certificate, the folder may be repaired
         if held.role != grant.role:
@@ -348,7 +358,8 @@ class Authority:
         """Put a signing key for ``voter`` into ``folder``, if the voter is new or lost its key."""
         if voter in self.keys.public and not new_key:
             return
-        signing = b"" if new_key else _signing_of(folder)  # left by an interrupted command
+        # An interrupted command may have left a key.
+        signing = b"" if new_key else _signing_of(folder)
         signing = signing or secrets.token_bytes(KEY_BYTES)
         public = Signer(signing, self._cluster_id, voter).public
         keys = replace(self.keys, public={**self.keys.public, voter: public})
@@ -426,8 +437,9 @@ class Authority:
 
 
 def _why_reserved(grant: Grant) -> str:
-    """Why this role may not have this name, or "" if it may. Processes find their credentials by
-    the reserved names."""
+    """The reason why the role of ``grant`` may not have the name of ``grant``, or "" if there is
+    none. Some names are reserved, because processes find their credentials by these names.
+    """
     named = re.fullmatch(r"(voter)-\d+|listener|admin", grant.name)
     role = named and (named[1] or named[0])
     if role in (None, grant.role):
@@ -440,7 +452,7 @@ def _read(path: Path) -> bytes:
 
 
 def _signs(folder: Path) -> bool:
-    """Whether ``folder`` holds a signing key, even in a damaged file."""
+    """True if ``folder`` holds a signing key, even in a damaged file."""
     try:
         return b"signing" in _read(folder / KEYS_FILE)
     except FileNotFoundError:
@@ -541,9 +553,12 @@ def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]
 
 
 def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
-    """The serials that ``who`` refers to: of every certificate that the authority in ``base``
-    issued to that name, of the certificate in the folder of that name, or ``who`` itself if it is a
-    serial. Raises :class:`ConfigError`."""
+    """The serials that ``who`` refers to.
+
+    These are the serials of all certificates that the authority in ``base`` issued to the name
+    ``who``, and of the certificate in the folder of that name. If there are none and ``who`` is a
+    serial, the result is that serial. Raises :class:`ConfigError`.
+    """
     found = {holder.serial for holder in _issued(base, cluster_id) if holder.grant.name == who}
     for path, holder in read_holders(base, cluster_id):
         if who in (path.parent.name, holder.grant.name):

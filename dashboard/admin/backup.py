@@ -1,4 +1,6 @@
-"""Backups: taking one from a voter or a listener's store, inspecting it, and merging seeds."""
+"""Backups: taking a backup from a voter or a listener's store, inspecting a backup, and merging
+seed files.
+"""
 
 from __future__ import annotations
 
@@ -39,23 +41,27 @@ from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.recovery.seed_file import read_seed_file
 
 TRIES: Final = 3
-"""Download attempts. A voter may delete a snapshot during the download because it has newer ones;
-the next attempt takes the newest."""
+"""The maximum number of download attempts. A voter may delete a snapshot during the download
+because newer snapshots exist; the next attempt takes the newest.
+"""
 IF_OWN: Final = (
     ". If it is from a `Machine` of your own whose bytes begin like those of the built-in one, "
     "restore it with `trex init --seed FILE --machine MODULE:CLASS`"
 )
-"""Added to an error in a state whose machine was judged by its first bytes."""
+"""Advice that is added to an error about a state, if the type of the state machine was only guessed
+from the first bytes of the state.
+"""
 
 
 class Contents(msgspec.Struct, frozen=True):
     """A summary of a snapshot file.
 
-    ``cluster`` and ``cluster_id`` are None for a file from a voter's ``snapshots`` folder, which
-    does not name its cluster. ``keys``, ``members`` and ``leases`` are None for a user's
-    ``Machine``, and if there are slots that only a service's class can apply. For a salvaged file,
-    ``voter`` is its source and ``accepted`` the number of further slots that voter had accepted;
-    otherwise both are None. ``machine`` is a name of ``core.machine``.
+    ``cluster`` and ``cluster_id`` are None for a file from a voter's ``snapshots`` folder, since
+    such a file does not name the cluster. ``keys``, ``members`` and ``leases`` are None for a
+    user's ``Machine``, and if there are slots that only a service's class can apply. For a salvaged
+    file, ``voter`` is the voter that the file came from, and ``accepted`` is the number of further
+    slots that this voter had accepted; otherwise both are None. ``machine`` is the name of the
+    state machine, as defined in ``core.machine``.
     """
 
     file: str
@@ -74,7 +80,8 @@ class Contents(msgspec.Struct, frozen=True):
 async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s: float) -> bytes:
     """Return a backup: a snapshot from ``voter`` (0: the leader) with every write that was
     acknowledged before this call. ``deadline_s`` limits the time to write the snapshot; the
-    download has no limit while it makes progress. Raises ``TrexError``."""
+    download has no limit as long as data keeps arriving. Raises ``TrexError``.
+    """
     for _ in range(TRIES):
         chosen, status, _ = which = await snapshots.written(driver, voter, deadline_s)
         with suppress(snapshots.SnapshotGoneError):
@@ -92,8 +99,10 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
 
 
 def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
-    """Return a backup made from the store of listener ``name``, as of its stored slot. Raises
-    :class:`ConfigError`, also if the listener is running, because it locks its store."""
+    """Return a backup made from the store of listener ``name``, as of the last stored slot. Raises
+    :class:`ConfigError`, also if the listener is running, because a running listener locks the
+    store.
+    """
     path = directory / STORE_FILE
     if not path.exists():
         raise ConfigError(f"listener {name} has no store: there is no {path}")
@@ -164,7 +173,9 @@ def read_seeds(files: Sequence[Path]) -> Merged:
 
 
 def slots_in_words(merged: Merged) -> str:
-    """A message for the operator: where the slots go on, and when that is too low."""
+    """A message for the operator: above which slot the new cluster continues, and what to do if
+    that slot is too low.
+    """
     return (
         f"Its slots, and so its versions and fencing tokens, go on above {merged.first_slot}. If "
         "an earlier restore got that far, they would be given out twice: then do not start this "

@@ -1,7 +1,7 @@
-"""Creating a cluster: its cluster file, which lists every setting with its unit and default.
+"""Creating a cluster and its cluster file, which lists every setting with unit and default.
 
-``trex_core.cluster`` defines the settings. A test checks that none is missing here and that the
-defaults match. Settings with their default value are written as comments, because programs
+``trex_core.cluster`` defines the settings. A test checks that no setting is missing here and that
+the defaults match. Settings with their default value are written as comments, because programs
 refuse settings that their version does not know.
 """
 
@@ -44,7 +44,8 @@ BASE_PORT: Final = 7400
 STREAM_PORTS: Final = 2
 VOTER_COUNTS: Final = (1, 3, 5, 7)
 """Allowed numbers of voters in a new cluster. An even number tolerates no more failures than the
-odd number below it."""
+next lower odd number.
+"""
 
 KNOBS: Final = {
     "stream": {
@@ -108,7 +109,7 @@ def _toml(value: object) -> str:
 
 
 def _setting_lines(table: str, changed: Mapping[str, object]) -> list[str]:
-    """The lines of a table: settings that are not the default, and the others as comments."""
+    """The lines of one TOML table. Settings that have their default value are comments."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(TABLES[table])}
     lines = []
     for setting, meaning in KNOBS[table].items():
@@ -144,7 +145,7 @@ def cluster_file(
         stream["mode"] = mode
     if not local and all(map(is_ipv6, hosts)):
         group = f"ff15::{0x8000 + secrets.randbelow(0x8000):x}:{1 + secrets.randbelow(0xFFFF):x}"
-        stream["interface"] = AUTO  # the kernel would choose any
+        stream["interface"] = AUTO  # otherwise the kernel would choose any interface
     stream |= {"group": group, "port": ports[len(hosts) * PORTS_A_VOTER]}
     voters = []
     for voter, host in enumerate(hosts, 1):
@@ -235,8 +236,8 @@ def init_cluster(
     data: Path | None = None,
     listen_host: str = "",
 ) -> tuple[Path, ClusterConfig]:
-    """Write ``directory/cluster.toml``, and beside it the cluster's authority and the credentials
-    of all holders.
+    """Write ``directory/cluster.toml``, and in the same directory the cluster's authority and the
+    credentials of all holders.
 
     ``hosts`` is empty (all voters on 127.0.0.1), one host for all voters, or one for each. ``life``
     encodes the initial data of the cluster, which is written to LIFE_FILE. ``mode``, ``data`` and
@@ -285,7 +286,9 @@ def write_cluster(
     life: Callable[[ClusterConfig], Iterable[bytes]] | None,
     issue: Callable[[Authority], None] = lambda _: None,
 ) -> tuple[Path, ClusterConfig]:
-    """As :func:`init_cluster`, with ``text`` as the cluster file. ``issue`` adds credentials."""
+    """Like :func:`init_cluster`, but with ``text`` as the cluster file. ``issue`` is called with
+    the new authority, and may issue more credentials.
+    """
     path = directory / "cluster.toml"
     config = parse_cluster(text, str(path))
     made = [directory / AUTHORITY_FOLDER, directory / FOLDER, path]

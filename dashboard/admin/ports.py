@@ -11,11 +11,13 @@ from trex_paxos.core.addresses import is_loopback
 from trex_paxos.runtime.net.sockets import interfaces, socket_for
 
 PORTS_FIRST: Final = 10_240
-"""Lowest port used: above the well-known ones."""
+"""The lowest port used, which is above the well-known ports."""
 PORTS_LAST: Final = 32_000
-"""Highest port used: below those the kernel hands out to outgoing connections."""
+"""The highest port used, which is below the ports that the kernel gives to outgoing connections."""
 BLOCK_PORTS: Final = 32
-"""Ports of one block: one that reserves it, three for each of seven voters, two for the stream."""
+"""The number of ports in a block: one reserves the block, each of seven voters needs three, and the
+stream needs two.
+"""
 PORTS_A_VOTER: Final = 3
 
 
@@ -30,8 +32,9 @@ class PortBlock:
         addresses = [each for _, each in interfaces() if is_loopback(each)]
         blocks = list(range(PORTS_FIRST, PORTS_LAST, BLOCK_PORTS))
         random.shuffle(blocks)
-        # The port of a closed connection stays in use for a minute, but a voter can bind it. Such
-        # a block is the second choice: quick tests use up all others in less time.
+        # The port of a closed connection stays in use for a minute, but a voter can bind that port.
+        # A block with such a port is the second choice. It must be allowed, because quick tests use
+        # up all other blocks in less than a minute.
         for reuses, base in product((False, True), blocks):
             guard = socket.socket()
             try:

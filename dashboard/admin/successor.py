@@ -1,7 +1,8 @@
-"""A new cluster like an old one: the same addresses and settings, and its certificates again.
+"""Creating the successor of a cluster, for ``trex init --like``.
 
-Of the old cluster's folder, only the cluster file, the authority's copies of the certificates and
-the lists of revoked ones are needed. Nothing there is written. No key is carried over.
+The new cluster has the same addresses and settings, and new certificates for the same holders. Only
+the cluster file, the authority's copies of the certificates and the revocation lists are needed
+from the old cluster's folder. Nothing is written there. No key is carried over.
 """
 
 from __future__ import annotations
@@ -53,8 +54,9 @@ LISTENER: Final = "listener"
 
 
 class OldCertificate(msgspec.Struct, frozen=True):
-    """A certificate of the old authority. ``hosts`` is None unless it is for etcd's clients.
-    ``is_current``: it is the one in the old ``credentials/NAME``."""
+    """A certificate of the old authority. ``hosts`` is None unless the certificate was issued for
+    etcd's clients. ``is_current`` is True if this certificate is in the old ``credentials/NAME``.
+    """
 
     holder: Holder
     hosts: tuple[str, ...] | None
@@ -62,7 +64,9 @@ class OldCertificate(msgspec.Struct, frozen=True):
 
 
 class OldCluster(msgspec.Struct, frozen=True):
-    """The folder ``base`` of an old cluster. ``issued`` has its certificates, the oldest first."""
+    """An old cluster, read from the folder ``base``. ``issued`` has the cluster's certificates, the
+    oldest first.
+    """
 
     base: Path
     config: ClusterConfig
@@ -71,7 +75,10 @@ class OldCluster(msgspec.Struct, frozen=True):
 
 
 class Witness(msgspec.Struct, frozen=True):
-    """What a backup or the old cluster itself knows; ``name`` says which. None: it does not."""
+    """The voters (``eras``) and the revoked serials, according to a backup or to the running old
+    cluster. ``name`` says which of the two is the source. A field is None if the source lacks that
+    information.
+    """
 
     name: str
     eras: Eras | None
@@ -79,8 +86,9 @@ class Witness(msgspec.Struct, frozen=True):
 
 
 class Successor(msgspec.Struct, frozen=True):
-    """The new cluster. ``copies`` says which folder goes where, and ``notes`` what was left out,
-    or needs a look."""
+    """The new cluster. ``copies`` says which folder must be copied where. ``notes`` says what was
+    left out, and what the operator should check.
+    """
 
     path: Path
     config: ClusterConfig
@@ -89,8 +97,9 @@ class Successor(msgspec.Struct, frozen=True):
 
 
 def read_old(place: Path) -> OldCluster:
-    """Read an old cluster, given by its folder, its cluster file or its authority's folder. Raises
-    :class:`ConfigError`."""
+    """Read an old cluster. ``place`` is the cluster's folder, the cluster file or the authority's
+    folder. Raises :class:`ConfigError`.
+    """
     if (place / ISSUED_FOLDER).is_dir() and not (place / "cluster.toml").exists():
         place = place.resolve().parent
     file = place if place.is_file() else place / "cluster.toml"
@@ -108,7 +117,7 @@ def read_old(place: Path) -> OldCluster:
         for path in (folder / ISSUED_FOLDER).glob("*.pem"):
             data = read_regular(path)[0]
             holder = holder_of(data, config.cluster_id_bytes)
-            # Certificates tell their time in whole seconds, and a script issues several in one.
+            # Certificates have times in whole seconds, and a script may issue several per second.
             current = base / FOLDER / _folder_name(holder) / CERTIFICATE_FILE
             is_current = current.is_file() and read_regular(current)[0] == data
             age = (holder.not_before_s, is_current, path.stat().st_mtime_ns, holder.serial)
@@ -130,7 +139,7 @@ def read_old(place: Path) -> OldCluster:
 
 
 def witness_of(replica: Replica) -> Witness:
-    """What the data in ``replica`` knows. That of a user's ``Machine`` holds no revocations."""
+    """The voters and revocations in ``replica``. A user's ``Machine`` holds no revocations."""
     revoked = None
     if machine_name(replica) != OWN_MACHINE:
         state = state_from(split_state(b"".join(replica.capture().machine))[1])
@@ -179,7 +188,9 @@ def init_like(
 
 
 def outside(directory: Path, config: ClusterConfig) -> list[str]:
-    """The voters' directories that would be the old ones, because they are not in ``directory``."""
+    """The voters' directories that are outside ``directory``. The new cluster would share these
+    directories with the old cluster.
+    """
     places = (
         each for voter in config.voters for each in (voter.directory, voter.journal_directory)
     )
@@ -188,7 +199,9 @@ def outside(directory: Path, config: ClusterConfig) -> list[str]:
 
 
 def _seated(config: ClusterConfig, witnesses: Sequence[Witness], notes: list[str]) -> ClusterConfig:
-    """``config`` with the newest known voters. A change of the voters writes no cluster file."""
+    """``config`` with the newest voters that a witness knows. The cluster file may be out of date,
+    because a change of the voters does not rewrite the file.
+    """
     known = [(each.eras.coming or each.eras.now, each.name) for each in witnesses if each.eras]
     if not known:
         return config
@@ -227,8 +240,10 @@ def _reissue(
     revoked: frozenset[str],
     notes: list[str],
 ) -> bool:
-    """Issue the like of ``old``, unless its holder has lost its access. Returns whether it has new
-    credentials. Those of the voters, ``admin`` and ``listener`` exist already."""
+    """Issue a certificate like ``old``, unless the holder has lost access. Returns True if the
+    holder is to get new credentials. The credentials of the voters, ``admin`` and ``listener``
+    exist already.
+    """
     holder, grant = old.holder, old.holder.grant
     folder = authority.folder.parent / FOLDER / _folder_name(holder)
     is_revoked = holder.serial in revoked
@@ -262,7 +277,7 @@ def _reissue(
                 for_etcd=old.hosts is not None,
                 hosts=old.hosts or (),
             )
-        except ConfigError as error:  # an older version allowed it
+        except ConfigError as error:  # an older version allowed this certificate
             why = str(error)
         else:
             return True
@@ -280,13 +295,15 @@ def _valid(history: Sequence[OldCertificate], revoked: frozenset[str]) -> list[O
 
 
 def _last(history: Sequence[OldCertificate]) -> OldCertificate:
-    """The certificate in the name's old folder, or else its newest."""
+    """The certificate in the holder's old folder, or else the holder's newest certificate."""
     return next((each for each in history if each.is_current), history[-1])
 
 
 def _chosen(history: Sequence[OldCertificate], revoked: frozenset[str]) -> OldCertificate:
-    """The certificate of a name that its new folder is to be like. If that of the old folder is
-    unknown or no longer valid, another may stand in, but never with wider rights."""
+    """Choose which of a holder's certificates is the model for the new certificate. If the
+    certificate in the old folder is unknown or no longer valid, another may be chosen, but never
+    one with wider rights.
+    """
     last, valid = _last(history), _valid(history, revoked)
     if last.is_current and last in valid:
         return last
@@ -299,7 +316,7 @@ def _chosen(history: Sequence[OldCertificate], revoked: frozenset[str]) -> OldCe
 
 
 def _is_within(grant: Grant, limit: Grant) -> bool:
-    """Whether ``limit`` allows all that ``grant`` does."""
+    """True if ``limit`` allows everything that ``grant`` allows."""
 
     def covers(outer: tuple[str, ...] | None, inner: tuple[str, ...] | None) -> bool:
         return not outer or all(each.startswith(outer) for each in inner or ("",))
@@ -318,7 +335,7 @@ def _is_within(grant: Grant, limit: Grant) -> bool:
 def _others(
     history: Sequence[OldCertificate], chosen: OldCertificate, revoked: frozenset[str]
 ) -> list[str]:
-    """Notes on the certificates of a name that are not taken over, if they matter."""
+    """Notes on those certificates of a holder that are not issued again, if they matter."""
     name, last = chosen.holder.grant.name, _last(history)
     commands = {
         f"`{issue_command(each.holder.grant)}`"
@@ -340,7 +357,7 @@ def _others(
 
 
 def _folder_name(holder: Holder) -> str:
-    """The holder's name, if a folder can have it."""
+    """The holder's name if that is a valid folder name, and otherwise the serial."""
     name = holder.grant.name
     fits = "/" not in name and name not in (".", "..") and len(name.encode()) <= FILE_NAME_BYTES_MAX
     return name if fits else holder.serial
