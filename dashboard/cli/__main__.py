@@ -43,7 +43,9 @@ from trex_paxos.dashboard.cli.common import (
 from trex_paxos.version import VERSION
 
 GC_OBJECTS: Final = 200_000
-"""New objects between two garbage collections. Most commands end before the first."""
+"""The number of new objects between two garbage collections. Most commands end before the first
+collection.
+"""
 SETTINGS = {"help_option_names": ["-h", "--help"]}
 
 

@@ -1,4 +1,4 @@
-"""The frame of every ``trex`` command: shared options, the client, error messages and exit codes.
+"""What every ``trex`` command shares: options, the client, error messages and exit codes.
 
 ``trex --help`` imports this module, so anything slow is imported inside the functions.
 """
@@ -98,7 +98,8 @@ FromFile = Annotated[
 
 def say(text: str) -> None:
     """Print a message on stderr. Control characters are escaped, because part of the text may come
-    from a voter or another user. A stderr that fails does not change the exit code."""
+    from a voter or another user. A failure to write to stderr does not change the exit code.
+    """
     from trex_paxos.dashboard.fmt import visible
 
     with suppress(OSError):
@@ -127,8 +128,11 @@ def output() -> Iterator[None]:
 
 @contextmanager
 def reader_may_leave() -> Iterator[None]:
-    """For a command whose exit code is an answer: go on after the block if the reader of the output
-    has left, as `head` does. Otherwise that ends a command with 0."""
+    """Continue after the block if the reader of the output has closed the pipe, as `head` does.
+
+    This is for a command whose exit code is an answer. Otherwise a closed pipe ends a command with
+    exit code 0.
+    """
     try:
         with output():
             yield
@@ -141,7 +145,7 @@ def reader_may_leave() -> Iterator[None]:
 
 
 def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
-    """Decorate a command so that an error ends it with one line and an exit code."""
+    """Decorate a command so that an expected error becomes a one-line message and an exit code."""
 
     @functools.wraps(function)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
@@ -163,7 +167,7 @@ def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
 
 
 def exit_if_expected(error: Exception) -> None:
-    """End with one line and an exit code, unless ``error`` is a bug."""
+    """Exit with a one-line message and an exit code, unless ``error`` is a bug."""
     from trex_paxos.add_ons import AddOnMissingError
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.runtime.files import drop_output
@@ -218,15 +222,17 @@ class Call(NamedTuple):
     exported: dict[str, str]
     """Environment variables that pass these options on to a program that the command starts."""
     has_deadline: bool = False
-    """Whether the user has given ``deadline_s``."""
+    """True if the user has given ``deadline_s``, and False if the default applies."""
     groups: tuple[Path, ...] = ()
     folders: tuple[Path, ...] = ()
-    """The credentials of ``groups``, if the user has given them."""
+    """The credentials folders of ``groups``, if the user has given any."""
     kept: Rows | None = None
-    """Takes the JSON rows in place of stdout, if this call is for one of several groups."""
+    """Collects the JSON rows instead of stdout, if this call is for one of several groups."""
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
-        """The cluster file and its folder. Raises :class:`ConfigError`."""
+        """Read the cluster file. Returns the configuration and the file's folder. Raises
+        :class:`ConfigError`.
+        """
         from trex_paxos.runtime.cluster_file import read_cluster
 
         return read_cluster(self.config)
@@ -245,7 +251,7 @@ class Call(NamedTuple):
             show(rows, self.as_json, empty)
 
     def explain(self, paragraphs: Iterable[tuple[str, str]]) -> None:
-        """Print sentences below a table, each with its advice. JSON does not have them."""
+        """Print pairs of a sentence and advice below a table. With ``--json``, print nothing."""
         from trex_paxos.dashboard.cli import tables
 
         if not self.as_json:
@@ -257,10 +263,11 @@ class Call(NamedTuple):
         work: Callable[[Client], Awaitable[Rows | None]],
         interrupted: Callable[[bool], str] | None = None,
     ) -> None:
-        """Run ``work`` with a client of the cluster, and print the rows that it returns.
+        """Run ``work`` with a client of the cluster, and print the rows that ``work`` returns.
 
-        After Ctrl-C, exit with a message on the outcome. ``interrupted`` replaces the usual
-        message; its argument is whether a command that was sent may still be applied.
+        After Ctrl-C, exit with a message on the outcome. If given, ``interrupted`` builds that
+        message. The argument of ``interrupted`` is True if a command that was sent may still be
+        applied.
         """
         import anyio
 
@@ -302,7 +309,7 @@ def for_each_group(call: Call, work: Callable[[Call], None]) -> None:
 
 
 def outcome_text(uncertain: bool) -> str:
-    """What to say after Ctrl-C. ``uncertain``: a command that was sent may still be applied."""
+    """The message after Ctrl-C. ``uncertain`` is True if a sent command may still be applied."""
     if uncertain:
         return "The command may be applied, now or later. Check the state before you repeat it"
     return "Nothing was written"
@@ -316,16 +323,19 @@ def on_cluster(
     groups: bool = False,
     cluster_wins: bool = False,
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
-    """Decorate a command that uses a cluster. It gets ``--config``, ``--deadline`` with this
-    default (None: no such option), ``--json`` and ``--credentials``, and :func:`reports_errors`.
-    The help lists them after the command's own options, except ``--config`` if ``config_first``.
-    With ``groups`` it gets ``--group`` too, and these options may also precede its subcommand.
-    With ``cluster_wins``, TREX_GROUP counts only if the command would find no cluster file.
+    """Decorate a command that uses a cluster.
+
+    The command gets :func:`reports_errors` and the options ``--config``, ``--deadline`` (with the
+    default ``deadline``; None: no such option), ``--json`` and ``--credentials``. The help lists
+    these options after the command's own, except that ``config_first`` puts ``--config`` first.
+    With ``groups`` the command gets ``--group`` too, and the shared options may also precede a
+    subcommand. With ``cluster_wins``, TREX_GROUP counts only if the command would find no cluster
+    file.
 
     An ``async def`` takes a connected ``client`` first, and may return rows to print. A plain
-    ``def`` is for a command that must check or read something before it connects, or needs no
-    client. Either gets the :class:`Call` if it has a parameter ``call``. The callback of a group
-    runs only when no subcommand follows.
+    ``def`` is for a command that must check or read something before connecting, or needs no
+    client. Either kind of function may have a parameter ``call``, which gets the :class:`Call`. The
+    callback of a group of commands runs only when no subcommand follows.
     """
     shared = [
         _option("context", typer.Context, None),
@@ -348,7 +358,7 @@ def on_cluster(
                     _refuse_options_before_subcommand(context)
                 return
             if cluster_wins and (os.environ.get("TREX_CONFIG") or os.path.lexists("cluster.toml")):
-                arguments["groups"] = None  # those on the command line are read from the context
+                arguments["groups"] = None  # groups on the command line are read from the context
             call = (_take_groups if groups else _take_call)(context, arguments)
             if "call" in own:
                 arguments["call"] = call
@@ -368,8 +378,10 @@ def on_cluster(
 
 
 class _Signature(inspect.Signature):
-    """A signature whose annotations are objects, also where ``function`` has them as texts. typer
-    before 0.29 needs that. Evaluating waits until typer asks, because only one command will run."""
+    """A signature whose annotations are objects, even where ``function`` has them as strings. typer
+    before 0.29 needs objects. The strings are evaluated only when typer asks, because only one
+    command will run.
+    """
 
     def __init__(self, parameters: list[inspect.Parameter], function: Callable[..., Any]) -> None:
         super().__init__(parameters)
@@ -392,8 +404,9 @@ def _option(name: str, kind: object, default: object) -> inspect.Parameter:
 
 
 def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
-    """Take the shared options out of ``arguments``. An option after the subcommand overrides one
-    before it, which overrides the environment."""
+    """Take the shared options out of ``arguments``. An option after the subcommand overrides the
+    same option before the subcommand, which in turn overrides the environment.
+    """
     from trex_paxos.runtime.files import is_stream
 
     outer: GlobalOptions = context.obj or GlobalOptions()
@@ -404,7 +417,7 @@ def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
         credentials = outer.credentials or credentials
     variables = {"TREX_CONFIG": config, "TREX_CREDENTIALS": credentials}
     exported = {
-        name: str(path.absolute())  # the program may change its folder
+        name: str(path.absolute())  # the program may change its working directory
         for name, path in variables.items()
         if path is not None and not is_stream(path)
     }
@@ -415,8 +428,9 @@ def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
 
 
 def _take_groups(context: typer.Context, arguments: dict[str, Any]) -> Call:
-    """As :func:`_take_call`, for a command that takes several groups. Those before and after the
-    subcommand add up."""
+    """Like :func:`_take_call`, for a command that takes several groups. Groups given before and
+    after the subcommand are all used.
+    """
     levels = [context]
     while levels[0].parent is not None:
         levels.insert(0, levels[0].parent)  # type: ignore[arg-type]
@@ -431,7 +445,8 @@ def _take_groups(context: typer.Context, arguments: dict[str, Any]) -> Call:
     if files and typed("config"):
         end(USAGE, "Give --config for one cluster or --group for each group, not both")
     folders = (*map(Path, typed("credentials")), *folders)
-    in_variable, _ = arguments.pop("groups"), arguments.pop("folders")  # find_groups reads theirs
+    # Find_groups reads the variable for the folders itself.
+    in_variable, _ = arguments.pop("groups"), arguments.pop("folders")
     if not typed("config"):
         files = files or tuple(in_variable or ())
     if len(files) == 1 and len(folders) > 1:
@@ -473,8 +488,10 @@ def given_text(what: str, text: str | None) -> str | None:
 
 
 def given_value(what: str, text: str | None, file: Path | None = None) -> str | bytes | None:
-    """The value of the argument named ``what``: ``text``, standard input if that is ``-``, or the
-    content of ``--file``. Content that is not UTF-8 is returned as bytes. Nothing is stripped."""
+    """The value of the argument named ``what``: ``text``, or standard input if ``text`` is ``-``,
+    or the content of ``--file``. Content that is not UTF-8 is returned as bytes. Nothing is
+    stripped.
+    """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
     from trex_paxos.runtime.files import input_name, read_file
@@ -528,7 +545,8 @@ def listener_sockets(base: Path) -> list[Path]:
 
 def listener_socket(call: Call, listener: str | None, directory: Path | None) -> Path:
     """The SQL socket of the listener that ``--listener`` or ``--dir`` names, or else of the only
-    one beside the cluster file. Raises :class:`ConfigError`."""
+    listener beside the cluster file. Raises :class:`ConfigError`.
+    """
     from trex_paxos.core.cluster import ConfigError
 
     if directory is not None:
@@ -549,12 +567,12 @@ def listener_socket(call: Call, listener: str | None, directory: Path | None) ->
 
 
 def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
-    """Further sentences of an error, if the credentials in ``folder`` cannot run a listener."""
+    """Sentences to add to an error if the credentials in ``folder`` cannot run a listener."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.listeners.source.no_stream import why_no_listener
     from trex_paxos.runtime.credentials import Credentials as HeldCredentials
 
-    with suppress(ConfigError):  # the command itself does not need them
+    with suppress(ConfigError):  # the command itself needs no credentials
         held = folder and HeldCredentials(folder, cluster.cluster_id_bytes)
         if held and held.keys.stream is None:
             return f". Your credentials cannot run one. {why_no_listener(held)}"
@@ -562,7 +580,9 @@ def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
 
 
 def if_readable(client: Client, nothing: str, prefix: str = "") -> str:
-    """The text ``nothing`` for an empty list of ``prefix``, with the limit that may have cut it."""
+    """The message for an empty listing of ``prefix``: the text ``nothing``, plus the certificate's
+    read limit if that limit may have hidden entries.
+    """
     from trex_paxos.core.access import may_read
     from trex_paxos.voters.driver.driver import grant_held_by
 

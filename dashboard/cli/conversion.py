@@ -2,8 +2,8 @@
 
 Newer versions of typer convert every value with pydantic, which takes longer to import than the
 rest of a command takes to run. This module converts values that are clearly valid and rejects
-nothing: every other value goes to typer, so typer still decides what is an error and how it reads.
-With a typer that converts differently, this module does nothing.
+nothing: every other value goes to typer, so typer still decides what is an error and words the
+message. With a typer that converts differently, this module does nothing.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _is_usable(text: str, info: ParameterInfo) -> bool:
 
 
 class _Converter:
-    """Takes the place of typer's converter for one parameter, and falls back to it."""
+    """Replaces typer's converter for one parameter, and passes unusual values on to typer."""
 
     def __init__(self, parameter: Any, kind: object, info: ParameterInfo) -> None:  # noqa: ANN401
         self._fallback = parameter.get_runtime_param

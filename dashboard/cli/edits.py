@@ -1,4 +1,4 @@
-"""Changing many configuration keys in one command: show the difference, then write it."""
+"""Changing many configuration keys in one command: show the difference, then write the keys."""
 
 from __future__ import annotations
 
@@ -30,14 +30,15 @@ DIFFERENT: Final = 1
 """Exit code of ``--dry-run`` when something would change."""
 COMPLETES: Final = "The same command completes it"
 PROGRESS_KEYS: Final = 1000
-"""Minimum number of keys for a progress bar. Fewer are written too quickly to read one."""
+"""Minimum number of keys for a progress bar. Fewer keys are written too quickly to read a bar."""
 
 
 def carry_out(
     call: Call, wanted: Mapping[str, str | bytes], prune: str | None, *, dry_run: bool
 ) -> None:
-    """Show how ``wanted`` differs from the keys in the cluster, and write it unless this is a
-    ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay)."""
+    """Show how ``wanted`` differs from the keys in the cluster, and write the difference unless
+    this is a ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay).
+    """
     slots: dict[str, int] = {}
     planned: tuple[Edit, ...] = ()
 
@@ -115,7 +116,7 @@ def _print_difference(planned: tuple[Edit, ...]) -> None:
 
 @contextmanager
 def progress_bar(keys: int, what: str) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar on a terminal. Yields the function that updates it."""
+    """Show a progress bar on a terminal. Yields the function that updates the bar."""
     if keys < PROGRESS_KEYS or not sys.stderr.isatty():
         yield lambda _: None
         return
@@ -129,8 +130,9 @@ def progress_bar(keys: int, what: str) -> Iterator[Callable[[int], None]]:
 
 @contextmanager
 def refusals(code: int) -> Iterator[None]:
-    """Exit with one line and ``code`` if the block is refused. Where 1 is an answer, such as
-    DIFFERENT, a refusal needs another code."""
+    """Exit with a one-line message and ``code`` if the block raises a refusal. Where exit code 1 is
+    an answer, such as DIFFERENT, a refusal needs another code.
+    """
     try:
         yield
     except (NoQuorum, Unavailable, OutcomeUnknown):

@@ -1,4 +1,6 @@
-"""The options of ``trex config import --from-etcd``. Those for TLS and users are etcdctl's."""
+"""The options of ``trex config import --from-etcd``. The options for TLS and for logging in are the
+same as etcdctl's.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +92,7 @@ UsersFile = Annotated[
 
 
 def login_of(user: str | None, password: str | None) -> tuple[str, str]:
-    """The name and the password, as etcdctl finds them. Both are empty without a ``user``."""
+    """The user's name and password, found by etcdctl's rules. Both are empty without a ``user``."""
     if not user:
         return "", ""
     if password:

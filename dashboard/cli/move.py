@@ -1,7 +1,8 @@
 """``trex config import --from-etcd``: copy a running etcd, and compare both sides.
 
-A run reads one revision of etcd. It then compares the cluster with that and writes the difference,
-until a comparison finds none. At last it asks etcd whether it has changed since.
+A run reads one revision of etcd. The run then compares the cluster with that revision and writes
+the difference, until a comparison finds no difference. Finally the run checks whether etcd has
+changed since that revision.
 """
 
 from __future__ import annotations
@@ -45,11 +46,13 @@ from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, Unavailab
 from trex_paxos.voters.driver.driver import grant_held_by
 
 COMPARISONS_MAX: Final = 4
-"""The second finds no difference, unless a lease has run out or somebody else writes."""
+"""The maximum number of comparisons in one run. The second comparison finds no difference, unless a
+lease has run out or somebody else writes.
+"""
 
 
 def move(call: Call, access: EtcdAccess, permits: Permits, *, dry_run: bool) -> None:
-    """Carry out the command. It returns only if both sides are equal."""
+    """Carry out the import. Returns only if both sides are equal, and otherwise exits."""
     run = EtcdMove(call, permits, dry_run=dry_run)
 
     async def work(client: Client) -> None:
@@ -78,11 +81,11 @@ class EtcdMove:
         self._counts = Counter(created=0, changed=0, deleted=0, granted=0, revoked=0)
 
     def so_far(self) -> str:
-        """The end of a message that stops the run."""
+        """Whether anything was written, in words, for the end of a message that stops the run."""
         return f"The copy has begun. {COMPLETES}" if self._has_written else "Nothing was written"
 
     async def carry_out(self, client: Client, source: EtcdSource, file: IO[bytes]) -> None:
-        """Copy and compare. ``file`` is empty, and takes the values."""
+        """Copy and compare. ``file`` is an empty file that will hold the values read from etcd."""
         await _check_cluster(client)
         copy = await self._read(source, file)
         async with writing.renewing(client, copy) as renewed:
@@ -123,7 +126,9 @@ class EtcdMove:
     async def _make_equal(
         self, client: Client, source: EtcdSource, copy: EtcdCopy, renewed: set[int]
     ) -> EtcdTarget:
-        """Returns the cluster as a comparison without a difference has found it."""
+        """Compare and write until a comparison finds no difference. Returns the cluster's side of
+        that last comparison.
+        """
         for number in range(COMPARISONS_MAX):
             target = await target_of(client, source, copy)
             steps = await self._compare(target, copy, is_first=number == 0)
@@ -141,7 +146,7 @@ class EtcdMove:
             keys = len(steps.deleted) + len(steps.changed) + len(steps.created)
             with suppress(OvertakenError), progress_bar(keys, "writing") as told:
                 await writing.write(copy, target, steps, renewed, told)
-            del target, steps  # or the next comparison needs memory for two
+            del target, steps  # or the next comparison needs twice the memory
         raise ConfigError(
             "The cluster keeps changing during the copy. Stop other imports and the programs that "
             "write these keys in the cluster, and run the same command again"

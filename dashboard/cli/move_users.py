@@ -25,7 +25,9 @@ _T = TypeVar("_T")
 
 
 def move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
-    """Write ``file``, unless it exists, and say on stderr what it cannot hold."""
+    """Write etcd's users to ``file``, unless the file exists. Say on stderr which rights the file
+    cannot express.
+    """
     if not file.parent.is_dir():  # before anybody types passwords
         end(USAGE, f"--users {file}: name a file in a folder that exists")
     with refusals(USAGE if dry_run else REFUSED):  # for --dry-run, 1 means "there is a difference"
@@ -58,7 +60,9 @@ def _move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
 
 
 def _asked(access: EtcdAccess, ask: Callable[[EtcdSource], Awaitable[_T]]) -> _T:
-    """Each question has a loop of its own, so that Ctrl-C works at the prompts between them."""
+    """Connect to etcd and run ``ask``. Each call has its own event loop, so that Ctrl-C works at
+    the prompts between the calls.
+    """
 
     async def connected() -> _T:
         with closing(EtcdSource(access)) as source:
@@ -68,7 +72,9 @@ def _asked(access: EtcdAccess, ask: Callable[[EtcdSource], Awaitable[_T]]) -> _T
 
 
 def _compare(file: Path, wanted: dict[str, User]) -> None:
-    """A file that exists may have been edited, and has the passwords. So it is never changed."""
+    """Report whether the existing ``file`` differs from ``wanted``. The file is never changed,
+    because it may have been edited, and has the passwords.
+    """
     present = read_users(file)
     rights, wanted_rights = (
         {(name, user.grant(name)) for name, user in each.items()} for each in (present, wanted)
@@ -84,7 +90,9 @@ def _compare(file: Path, wanted: dict[str, User]) -> None:
 
 
 def _with_password(access: EtcdAccess, name: str, user: User) -> User:
-    """Ask for the password, which etcd never gives out. Trying it there finds a typing error."""
+    """Prompt for the user's password, which etcd never gives out. The password is tried at etcd to
+    catch a typing error.
+    """
     for _ in range(PASSWORD_TRIES if sys.stdin and sys.stdin.isatty() else 0):
         question = visible(f"Password of {name} in etcd (Enter: set it later)")
         password = typer.prompt(question, "", hide_input=True, show_default=False, err=True)
@@ -97,7 +105,7 @@ def _with_password(access: EtcdAccess, name: str, user: User) -> User:
 
 
 def _accepts(access: EtcdAccess) -> bool:
-    """Whether etcd lets this user log in. It lets everybody in while authentication is off."""
+    """True if etcd lets this user log in. While authentication is off, etcd lets everybody in."""
     try:
         _asked(access, lambda source: source.call("cluster/member/list", {}, dict))
     except EtcdError as error:

@@ -66,8 +66,9 @@ PROGRAMS: Final = {
 """Words that users may try for tasks of the other TRex programs, with advice for each."""
 
 UsageError: Final[Any] = typer.BadParameter.__mro__[1]
-"""The base class of all usage errors. typer has no public name for it, nor for the context that its
-own classes take."""
+"""The base class of all usage errors. typer has no public name for this class, nor for the context
+type that typer's own classes take.
+"""
 
 
 class Verbs(PlainGroup):
@@ -101,7 +102,7 @@ class Verbs(PlainGroup):
             raise
 
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401
-        """Run the subcommand. If an unknown option may be a value, explain how to pass it."""
+        """Run the subcommand. If an unknown option may be a value, explain how to pass a value."""
         try:
             return super().invoke(ctx)
         except UsageError as error:
@@ -119,7 +120,7 @@ def _is_no_option(error: Exception) -> bool:
 
 
 def _quotes_arguments(error: Exception) -> bool:
-    return type(error).__name__ != "NoArgsIsHelpError"  # its message is the help
+    return type(error).__name__ != "NoArgsIsHelpError"  # this error's message is the help
 
 
 def _advice(at: typer.Context, option: str) -> str:

@@ -1,10 +1,11 @@
 """Output of the command line: tables and JSON.
 
 Data goes to stdout: a table for people, or with ``--json`` one array of objects for programs. Rich
-is slow to import, so it draws only tables that need colours or wrapping.
+is slow to import, so Rich is used only for tables that need colours or wrapping.
 
-A table fits the terminal, or ``COLUMNS``: long values wrap, and if that is not enough, it becomes a
-list of names and values. No value is cut. A pipe is not fitted to a screen: scripts read its lines.
+A table fits the terminal, or ``COLUMNS``: long values wrap, and if that is not enough, the table
+becomes a list of names and values. No value is truncated. Output to a pipe is not fitted to a
+screen, because scripts read the lines.
 """
 
 from __future__ import annotations
@@ -38,13 +39,16 @@ UNBROKEN_COLUMNS: Final = 20
 GAP_COLUMNS: Final = 2
 """Spaces between two columns of a table."""
 MANY_ROWS: Final = 200
-"""Rich takes over a millisecond a row. On any kind of output, a longer table is printed without
-it."""
+"""On any kind of output, a table with more rows than this is printed without Rich, which takes over
+a millisecond a row.
+"""
 RICH_VARIABLES: Final = ("FORCE_COLOR", "TTY_COMPATIBLE")
 """Environment variables that change what Rich takes for a terminal."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", {}, [], ())
 STATUS_SPARED: Final = ("address", "journal", "applied", "accepted", "fsync p50/p99")
-"""Columns of the status that are only named, in this order, if the terminal is too narrow."""
+"""The columns that are dropped from the status, in this order, if the terminal is too narrow. A
+line below the table names the dropped columns.
+"""
 
 
 def show(
@@ -91,7 +95,7 @@ def show_json(value: object) -> None:
 
 
 def show_paragraphs(paragraphs: Sequence[tuple[str, str]]) -> None:
-    """Print sentences below a table, each with its advice indented under it."""
+    """Print sentences below a table. Each sentence is followed by its advice, indented."""
     columns_max = _plain_width() or PIPE_COLUMNS
     if paragraphs:
         print()
@@ -102,7 +106,7 @@ def show_paragraphs(paragraphs: Sequence[tuple[str, str]]) -> None:
 
 
 def _wrapped(text: str, indent: str, columns_max: int) -> Iterator[str]:
-    """The lines of ``text``. A command in backquotes stays on one, so that it can be copied."""
+    """Wrap ``text`` into lines. A command in backquotes is not broken, to make copying easy."""
     first, *rest = re.findall(r"(?:`[^`]*`|\S)+", one_line(text))
     line = indent + first
     for word in rest:
@@ -115,8 +119,9 @@ def _wrapped(text: str, indent: str, columns_max: int) -> Iterator[str]:
 
 
 def _plain_width() -> int:
-    """The width that Rich would use for stdout, if that is an ordinary file, pipe or terminal in
-    UTF-8. Otherwise 0: then only Rich knows how to draw on it."""
+    """The width that Rich would use for stdout, if stdout is an ordinary file, pipe or terminal in
+    UTF-8. Otherwise 0, which means that only Rich can draw the output.
+    """
     is_terminal = sys.stdout.isatty()
     if (
         not (sys.stdout.encoding or "").lower().startswith("utf")
@@ -164,8 +169,9 @@ def _heading(column: str, *, verbatim: bool = False) -> str:
 
 
 def _widths(shown: Sequence[str], rows: Sequence[Row], *, verbatim: bool) -> list[tuple[int, int]]:
-    """For each column, its minimum width and the width at which nothing wraps. Words of a heading
-    and short values never wrap; long values wrap into at most three lines."""
+    """For each column, the minimum width and the width at which nothing wraps. Words of a heading
+    and short values never wrap; long values wrap into at most three lines.
+    """
     widths = []
     for column in shown:
         heading = _heading(column, verbatim=verbatim)
@@ -187,7 +193,9 @@ def _fits(
 def _shares(
     shown: Sequence[str], rows: Sequence[Row], columns_max: int, *, verbatim: bool
 ) -> list[int]:
-    """The width of each column: its minimum, and from the left as much more as it can use."""
+    """The width of each column. Every column gets the minimum width, and the spare room goes to the
+    columns that need more, from left to right.
+    """
     widths = _widths(shown, rows, verbatim=verbatim)
     spare = columns_max - sum(least for least, _ in widths) - GAP_COLUMNS * (len(shown) - 1)
     shares = []
@@ -220,7 +228,8 @@ def _lines(
     wrap: bool = False,
 ) -> list[str]:
     """The same table as :func:`_table`, as lines of text. Empty if a value must be wrapped, unless
-    ``wrap``: then its lines are cut at the edge of the column, also within a word."""
+    ``wrap`` is set: then the value is broken at the edge of the column, even within a word.
+    """
     if not columns_max:
         return []
     headings = [_heading(name, verbatim=verbatim) for name in shown]
@@ -336,7 +345,7 @@ def status_table(
 def _status_summary(
     found: Mapping[int, Status | Unavailable], judged: Health, rings: RingVerdicts | None
 ) -> list[str]:
-    """The paragraphs below the status. A ring that does not work comes before all else."""
+    """The paragraphs below the status. If a ring does not work, the rings come first."""
     from trex_paxos.dashboard.health.status_report import status_words
 
     lines = status_words(found, judged)

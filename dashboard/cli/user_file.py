@@ -16,8 +16,10 @@ if TYPE_CHECKING:
 
 @contextmanager
 def edited_users(given: Path) -> Iterator[dict[str, User]]:
-    """The users of a file, which gets them back in one step. It keeps its owner and mode, so that
-    its listener can still read it. Other edits wait, so none is lost."""
+    """Yield the users in the file ``given``, and write them back atomically after the block. The
+    file's owner and mode are kept, so that the listener can still read the file. Concurrent edits
+    wait, so no edit is lost.
+    """
     import errno
     import fcntl
 
@@ -50,8 +52,9 @@ def edited_users(given: Path) -> Iterator[dict[str, User]]:
 
 
 def stored_password(password: bytes, before: Password | None) -> Password:
-    """The hash of ``password``. The same password keeps its hash: a new salt would give a new
-    token, and so end the user's streams."""
+    """The hash of ``password``. An unchanged password keeps the hash ``before``: a new salt would
+    give a new login token, and so end the user's streams.
+    """
     from trex_paxos.runtime.http.users import SALT_BYTES, hashed
 
     if before is not None and hashed(password, before.salt) == before:

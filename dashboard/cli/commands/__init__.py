@@ -1,8 +1,10 @@
-"""The subcommands of ``trex``, one module for each subject, and the table that finds them.
+"""The subcommands of ``trex``, one module for each subject, and the tables that find them.
 
-A module is imported, and a command is built, only when it is looked up. ``trex --help`` imports all
-of these modules, so each imports anything slow (asyncio, msgspec, the client) inside its functions.
-The commands for services are in that add-on, and the tables name them with ``service.cli.``.
+Start reading at COMMANDS and GROUPS, which name the module of each command. A module is imported,
+and a command is built, only when the command is looked up. ``trex --help`` imports all of these
+modules, so each module imports anything slow (asyncio, msgspec, the client) only inside functions.
+The commands for services are in the service add-on, and the tables name their modules with the
+prefix ``service.cli.``.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ COMMANDS: Final = {
     "demo": "demo",
     "dev": "demo",
 }
-"""Top-level commands, each with the module whose ``app`` has it."""
+"""Top-level commands, each with the module whose ``app`` has the command."""
 GROUPS: Final = {
     "config": "config",
     "members": "members",
@@ -68,13 +70,13 @@ SECTIONS: Final = {
 }
 """The headings of ``trex --help``, each with its commands."""
 ADD_ON: Final = "service.cli."
-"""How the modules of the add-on begin in COMMANDS and GROUPS."""
+"""The prefix of the service add-on's modules in COMMANDS and GROUPS."""
 FOLDERS: Final = ("directory", "out", "credentials")
 """The parameters that name a folder."""
 
 
 class LazyCommands(MutableMapping[str, Any]):
-    """The commands of a group, by name. Each is built by its function at the first lookup."""
+    """The commands of a group, by name. A command's builder is called at the first lookup."""
 
     def __init__(self, builders: Mapping[str, Callable[[], object]]) -> None:
         self._builders = dict(builders)
@@ -101,8 +103,10 @@ class LazyCommands(MutableMapping[str, Any]):
 
 
 def _prepare(parameters: list[Any]) -> None:
-    """Speed up the parameters, and let unreadable folders pass: typer would only say "is not
-    readable", while the error of the command says how to mend the permission."""
+    """Speed up the conversion of the parameters, and turn off typer's check that a folder is
+    readable. Typer would only say "is not readable", while the command's own error says how to
+    correct the permission.
+    """
     for each in parameters:
         if each.name in (*FOLDERS, "folders", "config"):
             descriptor = getattr(each, "type_descriptor", None)  # only in newer versions of typer
@@ -111,7 +115,7 @@ def _prepare(parameters: list[Any]) -> None:
 
 
 class Subcommand(PlainCommand):
-    """The class of every command, unless it names a subclass of this."""
+    """The class of every command, unless the command names a subclass of this class."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
         """Parse the words after the command's name."""
@@ -130,7 +134,7 @@ class _LazyGroup(Verbs):
 
 
 class Trex(_LazyGroup):
-    """The top-level group: its own commands, then COMMANDS and GROUPS."""
+    """The top-level group: the commands of ``__main__``, then COMMANDS and GROUPS."""
 
     sections = SECTIONS
 

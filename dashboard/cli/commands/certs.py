@@ -226,7 +226,7 @@ def cert_show(
 
 
 def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]:
-    """The revoked serials, from the cluster or, if it does not answer, from the authority."""
+    """The revoked serials, from the cluster or, if that fails, from the authority."""
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
@@ -398,8 +398,10 @@ async def _revoke_at_each(
     serials: frozenset[str],
     deadline_s: float,
 ) -> tuple[frozenset[str], dict[int, TrexError]]:
-    """Send ``serials`` to each voter until it answers. Returns all that the voters have revoked,
-    and the reason for each voter that has not confirmed."""
+    """Send ``serials`` to each voter, and retry until the voter answers or the deadline passes.
+    Returns all serials that the voters have revoked, and the error of each voter that has not
+    confirmed.
+    """
     import anyio
 
     from trex_paxos.dashboard.health.revoked import ask_lists, joined
@@ -412,14 +414,15 @@ async def _revoke_at_each(
     }
     revoked: frozenset[str] = frozenset()
     own = credentials.holder
-    revokes_itself = own.serial in serials and own.grant.role == "admin"  # which lacks no right
+    revokes_itself = own.serial in serials and own.grant.role == "admin"  # an admin lacks no right
     ends_s = anyio.current_time() + deadline_s
     voters = [voter for voter in cluster.voter_ids if voter not in missing]
     while True:
         left_s = max(RETRY_S, ends_s - anyio.current_time())
         lists = await ask_lists(cluster, credentials, voters, left_s, serials)
         for voter, answer in lists.items():
-            # An admin that revokes itself is turned away by a voter that was told by another one.
+            # An admin that revokes its own certificate is refused by a voter that has already
+            # learned of the revocation from another voter. That counts as a confirmation.
             if revokes_itself and isinstance(answer, Unauthorized):
                 lists[voter] = serials
         revoked |= joined(lists)

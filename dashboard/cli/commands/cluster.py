@@ -45,7 +45,8 @@ app = typer.Typer()
 
 STATUS_S: Final = 1.0
 """Seconds that a voter may take to answer a status request, once a majority has answered. With a
-longer ``--deadline`` than the default, it grows in proportion."""
+longer ``--deadline`` than the default, this time grows in proportion.
+"""
 OLD_S: Final = 2.0
 """Seconds that `trex init --like` waits for the voters of the old cluster."""
 
@@ -54,7 +55,7 @@ leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
 
 
 async def ask_statuses(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
-    """The status of each voter. A silent minority does not take the whole deadline."""
+    """The status of each voter. A silent minority is not awaited for the whole deadline."""
     return await driver.statuses(deadline_s, STATUS_S * max(1.0, deadline_s / DEADLINE))
 
 
@@ -261,7 +262,7 @@ def _init_like(
 
 
 async def _ask_old(old: OldCluster) -> list[Witness]:
-    """What the old cluster knows, if any of its voters answers."""
+    """Ask the old cluster for its voters and revocations. Returns [] if no voter answers."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.successor import Witness
@@ -284,7 +285,7 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
 
 
 def _start_step(path: Path, machine: str, service: str | None) -> str:
-    """What starts voter N of a cluster with the machine named ``machine``."""
+    """The instruction for starting voter N of a cluster whose state machine is ``machine``."""
     from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX
 
     if machine == OWN_MACHINE:
@@ -303,8 +304,9 @@ def _seed_encoder(
     machine: Machine | None,
     old: OldCluster | None,
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
-    """A function that encodes the seed of the new cluster, the name of its machine, and what the
-    seed knows of ``old``. Asks the user if writes may be lost."""
+    """Return a function that encodes the seed of the new cluster, the name of the state machine,
+    and what the seed knows of ``old``. Asks the user for confirmation if writes may be lost.
+    """
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.metadata.state import StateError
     from trex_paxos.core.seed import AFTER_SLOT_MAX
@@ -417,8 +419,10 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
         return found, await judge(found)
 
     async def ask_until_current() -> tuple[dict[int, Status | Unavailable], Health]:
-        """Ask the voters that answered a second time if their answers grew old while others were
-        waited for, or if the leader may not have noticed yet that it lost its majority."""
+        """Ask all voters. Then ask those that answered a second time if their answers grew old
+        during the wait for the others, or if the leader may not yet have noticed the loss of the
+        majority.
+        """
         began_s = anyio.current_time()
         found, judged = await ask()
         answered = [voter for voter, each in found.items() if not isinstance(each, Unavailable)]
@@ -456,7 +460,8 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     found, judged, rings = anyio.run(ask_all)
     with reader_may_leave():
         show(found, judged, rings)
-    if not judged.serves:  # not for a ring: scripts wait for this before they start its nodes
+    # Rings do not count: scripts wait for exit code 0 before they start a ring's nodes.
+    if not judged.serves:
         raise typer.Exit(NO_QUORUM)
 
 

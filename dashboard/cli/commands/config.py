@@ -65,7 +65,7 @@ def config_put(
 
 
 def _given(value: str | None, file: Path | None) -> str | bytes | None:
-    """VALUE or the content of --file, byte for byte. Warns if it is text in UTF-16."""
+    """VALUE or the content of --file, byte for byte. Warns if the value is text in UTF-16."""
     given = given_value("VALUE", value, file)
     if not isinstance(given, bytes):
         return given
@@ -456,6 +456,6 @@ def _check_format(given: str, known: tuple[str, ...]) -> None:
 
 
 def _not_empty(prefix: str | None) -> None:
-    """Refuse an empty prefix. It may come from an unset shell variable."""
+    """Refuse an empty prefix, which may come from an unset shell variable."""
     if prefix == "":
         end(USAGE, "--prefix is empty, and every key begins so. Say how the keys begin")

@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 app = typer.Typer()
 
 IMPORT_DEADLINE_S: Final = 30.0
-"""Default deadline for each row of an import, in seconds. It is longer than any election."""
+"""Default deadline for each row of an import, in seconds. This is longer than any election."""
 
 
 class Replay(Protocol):
-    """An import function with its cluster and its source already bound."""
+    """An import function whose cluster and source arguments are already bound."""
 
     async def __call__(self, *, in_flight_max: int, deadline_s: float, told: Told) -> Imported:
         """Import what is not imported yet."""
@@ -161,7 +161,7 @@ def _import(replay: Replay, in_flight: int, deadline_s: float, unit: str) -> Imp
 
 
 class _Rate:
-    """Rows a second since the first report, updated at most ten times a second."""
+    """Measures rows per second since the first report, updated at most ten times a second."""
 
     def __init__(self, unit: str) -> None:
         self._unit = unit

@@ -1,4 +1,6 @@
-"""``trex deploy-files``: the files for systemd and monitoring, without a clone."""
+"""``trex deploy-files`` writes the files for systemd and monitoring, so that the user needs no
+clone of the repository.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands for leases and what rests on them: ``trex lease``, ``lock``, ``elect``, ``locks``."""
+"""Commands for leases, locks and elections: ``trex lease``, ``lock``, ``elect``, ``locks``."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def lock(
     from trex_paxos.voters.client.locks import hold, holder_text
 
     ttl_ms = round(ttl * 1000)
-    pid = os.getpid()  # a signal must go to this process, not to the one that holds the lock
+    pid = os.getpid()  # a signal must go to this process, not to the keeper, which holds the lock
 
     def hold_lock(client: Client) -> AbstractAsyncContextManager[HeldClaim]:
         keeper, value = keeper_of(client), holder_text(client, pid)

@@ -58,7 +58,7 @@ FLAGS: Final = {
 
 
 def flag(name: str, command: str = "") -> Any:  # noqa: ANN401 - as typer.Option itself
-    """The option ``--name``. ``command`` is part of the name of its environment variable."""
+    """The option ``--name``. ``command`` becomes part of the environment variable's name."""
     return typer.Option(
         f"--{name}",
         envvar=f"TREX_{command}{name.upper()}",
@@ -74,7 +74,9 @@ def _check_attributes(pairs: list[str] | None) -> list[str] | None:
 
 
 def _rows(members: Sequence[Member], *, as_json: bool) -> Rows:
-    """A table has little space, so there a node's status stands in place of its state."""
+    """A row for each member. A table has little space, so in a table a node's status replaces the
+    node's state.
+    """
     from trex_paxos.dashboard.health.ring_words import status_cells
     from trex_paxos.voters.driver.connection_state import now_ms
     from trex_paxos.voters.txnfile import member_fields
@@ -105,7 +107,7 @@ async def no_members(client: Client, name: str | None) -> str:
     from trex_paxos.voters.driver.errors import TrexError
 
     text = f"The ring {name} has no members" if name else "The default ring has no members"
-    with suppress(TrexError):  # it is only a hint
+    with suppress(TrexError):  # the other rings are only a hint
         rings = await client.rings.list(linearizable=False)
         if others := [each.name for each in rings if each.name and each.members]:
             text += f". Choose one that has some with --ring: {', '.join(others)}"
@@ -113,7 +115,7 @@ async def no_members(client: Client, name: str | None) -> str:
 
 
 async def check_ring(client: Client, member: str, name: str | None) -> None:
-    """End the command unless ``member`` belongs to the ring ``name``, if one is given."""
+    """If a ring ``name`` is given, end the command unless ``member`` belongs to that ring."""
     if name is None:
         return
     from trex_paxos.core.metadata.rings.specs import ring_name_of
@@ -133,15 +135,16 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
 
 
 async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None:
-    """Warn if ``member``, which has just joined, has taken ranges from others. It takes none while
-    the ring has no more owners than a key has copies."""
+    """Warn if ``member``, which has just joined, has taken ranges from other members. A member
+    takes no ranges while the number of owners in the ring is at most the replication factor.
+    """
     from trex_paxos.core.metadata.rings.specs import ring_name_of
     from trex_paxos.voters.client.plans.view import specs_of
     from trex_paxos.voters.driver.errors import TrexError
 
     if state not in OWNING_STATES:
         return
-    with suppress(TrexError):  # the join has succeeded, whatever becomes of these reads
+    with suppress(TrexError):  # the join has succeeded, even if these reads fail
         infos = await client.rings.list()
         name = ring_name_of(specs_of(infos), member)
         ring = next((each for each in infos if each.name == name), None)
@@ -287,7 +290,7 @@ async def _keep(
         group.cancel_scope.cancel()
 
     ends = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
         ends.append(signal.SIGHUP)
     staying, reasons = anyio.CancelScope(), Reasons(logging.WARNING)
     LOG.addHandler(reasons)
@@ -298,7 +301,7 @@ async def _keep(
                 await anext(signals)
                 if kept is not None:
                     staying.cancel()
-                    await anext(signals)  # a second one cuts the wait for the voters short
+                    await anext(signals)  # a second signal ends the wait for the voters
                 group.cancel_scope.cancel()
     finally:
         LOG.removeHandler(reasons)

@@ -1,4 +1,4 @@
-"""Commands for snapshots: have a voter write one, save one as a backup, verify a file."""
+"""Commands for snapshots: make a voter write a snapshot, save a backup, verify a file."""
 
 from __future__ import annotations
 

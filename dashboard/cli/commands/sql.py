@@ -1,4 +1,4 @@
-"""``trex sql``: one SELECT to a listener on this machine."""
+"""``trex sql``: send one SELECT to a listener on this machine."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ app = typer.Typer()
 UNIT_CONFIG: Final = Path("/etc/trex/cluster.toml")
 UNIT_DATA: Final = Path("/var/lib/trex")
 UNIT_PREFIX: Final = "listener-"
-"""The cluster file of ``trex-listener@NAME.service``, and the parts of its folder's path."""
+"""The cluster file of ``trex-listener@NAME.service``, and the parts of the path of that listener's
+folder.
+"""
 
 
 @app.command()
@@ -92,8 +94,10 @@ def sql(
 
 
 def _folder_of_unit(call: Call, name: str | None) -> Path | None:
-    """The folder of the systemd unit's listener ``name``, or of the only such listener that runs.
-    None if there is no such folder, or if the user means another cluster or listener."""
+    """The folder of the listener ``name`` that systemd runs, or, without a name, of the only such
+    listener that is running. None if there is no such folder, or if the user means another cluster
+    or listener.
+    """
     from trex_paxos.runtime.cluster_file import read_cluster
 
     folders = {
@@ -127,7 +131,7 @@ def _folder_of_unit(call: Call, name: str | None) -> Path | None:
 
 
 def _unique(columns: tuple[str, ...]) -> list[str]:
-    """The names of columns; where SQL gave two the same name, the second gets a number."""
+    """Make the column names unique: a name that SQL has repeated gets a number."""
     names: list[str] = []
     for column in columns:
         name, number = column, 1
@@ -145,5 +149,5 @@ def _nested(value: object, kind: str) -> object:
         try:
             return msgspec.json.decode(value)
         except (ValueError, RecursionError):
-            return value  # only DuckDB accepts it, for example when it is nested a thousand times
+            return value  # only DuckDB accepts this JSON, such as 1000 levels of nesting
     return value.hex() if isinstance(value, bytes) else value

@@ -1,4 +1,4 @@
-"""``trex txn``: run a transaction from a file, and print its results."""
+"""``trex txn``: run a transaction from a file, and print the results."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def _lines(page: ConfigPage | MemberPage) -> str:
 
 
 def _fields(member: Member) -> dict[str, object]:
-    """A member for people: a node has its status in place of what the log knows of it."""
+    """The fields of a member, for a table. A node's status replaces the raw field ``node``."""
     from msgspec.structs import asdict
 
     from trex_paxos.dashboard.health.ring_words import status_cells

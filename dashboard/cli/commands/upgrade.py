@@ -53,7 +53,9 @@ def status(call: Call) -> None:
 async def judge_levels(
     client: Client, call: Call
 ) -> tuple[list[NodeLevels], int, Upgrade, Upgrade | None]:
-    """The nodes, how many more listeners there are, and the state of both levels."""
+    """Return the levels of the voters and listeners, the number of further listeners that are not
+    listed, and the state of the feature level and of the service's level.
+    """
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health import feature_levels
 
@@ -101,7 +103,8 @@ async def _show(client: Client, call: Call) -> None:
 def _words(judged: Upgrade, service: Upgrade | None) -> str:
     if service is None:
         return judged.words
-    if judged.newest <= judged.level and service.newest > service.level:  # there is something to do
+    # Only the service's level can be raised.
+    if judged.newest <= judged.level and service.newest > service.level:
         return f"The cluster is at feature level {judged.level}.\n{service.service_words}"
     return f"{judged.words}\n{service.service_words}"
 
@@ -161,7 +164,8 @@ async def _raise(client: Client, call: Call, level: int | None) -> None:
         reached = await client.raise_level(level or 0, deadline_s=call.deadline_s)
     except Rejected as error:
         end(REFUSED, error.detail or str(error))
-    # A cluster with a service is also raised for each new class, perhaps by a newer `trex`.
+    # A cluster with a service is also raised for each new version of the service's class, perhaps
+    # by a newer `trex`. So only a cluster without a service gets this error.
     if level is None and before.machine == METADATA and before.level == reached < LEVEL:
         end(
             REFUSED,
@@ -179,8 +183,9 @@ async def _raise(client: Client, call: Call, level: int | None) -> None:
 
 
 async def _service_level(client: Client, deadline_s: float) -> int:
-    """The level of the service at the voter that has just answered. It is 0 if there is no service,
-    or if that voter has failed since: the levels were raised all the same."""
+    """The level of the service at the voter that has just answered. Returns 0 if there is no
+    service, or if that voter has failed since: the levels were raised all the same.
+    """
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.voters.client import TrexError
 

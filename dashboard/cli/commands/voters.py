@@ -30,9 +30,11 @@ if TYPE_CHECKING:
 voters_app = typer.Typer(help="Show the voters, or add, replace and remove some.")
 
 CHANGE_S: Final = 30.0
-"""Default deadline of a change: that of ``change_voters``, which is too slow to import here."""
+"""Default deadline of a change, in seconds. Equal to the default of ``change_voters``, whose module
+is too slow to import here.
+"""
 LEADER_S: Final = 2.0
-"""Seconds until a missing leader is reported. Trying a voter that drops packets takes one."""
+"""Seconds until a missing leader is reported. Trying a voter that drops packets takes 1 s."""
 SHOWN: Final = "`trex voters` shows who votes. You may give the same command again"
 Id = Annotated[int, typer.Argument(metavar="ID", min=1, max=65535, help="Id of the voter.")]
 
@@ -133,8 +135,9 @@ def remove(
 
 
 def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -> None:
-    """Add the voters at ``places`` and remove those in ``gone``. A place of None is the address of
-    the removed voter."""
+    """Add the voters at ``places`` and remove the voters in ``gone``. A place of None stands for
+    the address of the removed voter.
+    """
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, Rejected, Unavailable
     from trex_paxos.voters.client.change_voters import address_of, change_voters
@@ -217,8 +220,10 @@ def _addresses(
 
 
 class _Progress:
-    """The progress of new voters, on stderr. A terminal gets one changing line, for the voter that
-    is furthest behind. Other outputs get one line for each voter, when it begins to copy."""
+    """Shows the progress of new voters on stderr. A terminal gets one changing line, for the voter
+    that is furthest behind. Other outputs get one line for each voter, when that voter begins to
+    copy.
+    """
 
     def __init__(self) -> None:
         self._live = sys.stderr.isatty()
@@ -234,7 +239,7 @@ class _Progress:
         if self._live:
             copied = min(self._latest.values(), key=lambda each: each.slot)
         what = "has a new disk" if copied.is_known else "is new"
-        begin = copied.of - copied.of % LIFE_SLOTS  # a restored cluster has no slots below it
+        begin = copied.of - copied.of % LIFE_SLOTS  # a restored cluster has no lower slots
         has, of = max(0, copied.slot - begin), copied.of - begin
         text = f"Voter {copied.voter} {what}. Copied {has:,} of {of:,} slots."
         if self._live:
@@ -244,7 +249,7 @@ class _Progress:
             typer.echo(text, err=True)
 
     def waits(self, why: str) -> None:
-        """Report that a required node does not answer yet. ``why`` begins with its name."""
+        """Report that a required process does not answer yet. ``why`` says which process."""
         self.end()
         typer.echo(f"Waiting: {why}", err=True)
 

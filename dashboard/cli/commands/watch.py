@@ -1,4 +1,4 @@
-"""``trex watch``: each change when it is committed."""
+"""``trex watch``: print each change as soon as it is committed."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
     from trex_paxos.listeners.source.network import SourceError
 
     def is_news(record: logging.LogRecord) -> bool:
-        return record.msg != "listener.metadata.absent"  # an error says it in words
+        return record.msg != "listener.metadata.absent"  # an error message reports this event
 
     log = logging.getLogger("trex.listener")
     log.addFilter(is_news)
@@ -169,7 +169,7 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
 async def _print(
     deliveries: AsyncIterator[Delivery], as_json: bool, count: int, why_lagged: str
 ) -> None:
-    """Print the changes, ``count`` of them or all."""
+    """Print the changes. Stop after ``count`` changes, unless ``count`` is 0."""
     from trex_paxos.runtime.deliveries import Lagged, Reset, SlotChanges
 
     shown = 0

@@ -1,15 +1,15 @@
 """Running a command under a lock, for ``trex lock`` and ``trex elect``, or once for each partition.
 
-::
+Start reading at ``front``, then ``keeper``. These processes take part::
 
-    front          the process that the caller started. It stands in for the command
-      witness      tells a signal to the process group from a signal to the front alone
-      keeper       holds the lock, in a session of its own, and adopts the command's orphans
+    front          the process that the caller started, which stands in for the command
+      witness      distinguishes a signal to the process group from a signal to the front alone
+      keeper       holds the lock, in a separate session, and adopts the command's orphans
         command    in the caller's process group, with the caller's files and terminal
 
 No signal to the job reaches the keeper, so the lock is held while any process of the command
 exists, stopped or running. If the front or the keeper is killed, the other ends the command.
 
-``trex partitions run`` has the same front. Its keeper (``partition_keeper``) is a worker of the
-group, and has one command for each partition that it owns (``trees``).
+``trex partitions run`` has the same front. There the keeper (``partition_keeper``) is a worker of
+the group, and runs one command for each partition that the worker owns (``trees``).
 """

@@ -1,5 +1,6 @@
-"""The front: the process that the caller started. It passes signals on to the command, stops when
-the command stops, and ends with its exit code."""
+"""The front: the process that the caller started. The front passes signals on to the command, stops
+when the command stops, and exits with the command's exit code.
+"""
 
 from __future__ import annotations
 
@@ -29,18 +30,18 @@ _UNDONE_BY: Final[dict[int, frozenset[int]]] = {
     signal.SIGCONT: processes.STOPS,
     **dict.fromkeys(processes.STOPS, frozenset({signal.SIGCONT})),
 }
-"""The signals that make the kernel forget a pending one."""
+"""For a pending signal, the signals that make the kernel discard that signal."""
 _FROM_TERMINAL: Final = 0x80
-"""SI_KERNEL, the ``si_code`` of a signal that a key has caused."""
+"""SI_KERNEL, the ``si_code`` of a signal caused by a key press at the terminal."""
 _KEYS: Final = processes.STOPS | {signal.SIGINT, signal.SIGQUIT}
 _MESSAGE_BYTES_MAX: Final = 1 << 16
 
 Keep: TypeAlias = Callable[[CallerSignals, FrontLine], None]
-"""All that the keeper's process does."""
+"""The main function of the keeper's process."""
 
 
 def run_job(call: Call, job: Job, hold: Hold) -> int:
-    """Run ``job`` while holding its lock, and return the exit code. See :func:`run_keeper`."""
+    """Run ``job`` under its lock, and return the exit code. See :func:`run_keeper`."""
     if not IS_LINUX:
         end(
             REFUSED,
@@ -55,9 +56,12 @@ def run_job(call: Call, job: Job, hold: Hold) -> int:
 
 
 def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
-    """Be the front of a keeper, and return the exit code. If the keeper dies, end what it has
-    started and say ``if_it_dies``. This takes over the signals and files of the process, which must
-    have one thread and exit afterwards."""
+    """Fork a keeper that runs ``keep``, act as the keeper's front, and return the exit code.
+
+    If the keeper dies, end the processes that the keeper has started, and print ``if_it_dies``.
+    This function takes over the signals and files of the process, which must have one thread and
+    must exit afterwards.
+    """
     ignored = frozenset(each for each in _ALL if signal.getsignal(each) == signal.SIG_IGN)
     # Until the command runs, Ctrl-Z stops the front and the keeper, so a stopped job gets no lock.
     signals = CallerSignals(
@@ -73,7 +77,7 @@ def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
 
 
 def _fork(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
-    """Run ``work`` in a child process. Returns its id and a connection to it."""
+    """Run ``work`` in a child process. Returns the child's id and a socket to the child."""
     here, there = socket.socketpair(type=socket.SOCK_SEQPACKET)
     if pid := os.fork():
         there.close()
@@ -86,9 +90,12 @@ def _fork(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
 
 
 class _SignalWitness:
-    """An idle process in the job's process group. A signal that it has received too was sent to the
-    whole group, as by Ctrl-C or ``kill %1``. The command then has it already. Linux signals the
-    newest member of a group first, so the witness has it before the front can ask."""
+    """An idle process in the job's process group, which detects signals to the whole group.
+
+    If the witness has received a signal too, the signal was sent to the whole group, as by Ctrl-C
+    or ``kill %1``. The command has then received the signal already. Linux signals the newest
+    member of a group first, so the witness has the signal before the front can ask.
+    """
 
     def __init__(self, unwanted: socket.socket) -> None:
         def answer(front: socket.socket) -> None:
@@ -104,8 +111,10 @@ class _SignalWitness:
         self.pid, self._channel = _fork(answer)
 
     def has_received(self, number: int) -> bool:
-        """Whether it has received this signal since the last question, or one that undoes it."""
-        if stopped := processes.is_stopped(self.pid):  # and only the front was continued
+        """True if the witness has received the signal ``number`` since the last such question, or
+        has received a signal that cancels that signal.
+        """
+        if stopped := processes.is_stopped(self.pid):  # only the front was continued
             processes.send(self.pid, signal.SIGCONT)
         try:
             self._channel.send(bytes([number]))
@@ -114,7 +123,7 @@ class _SignalWitness:
             return False
 
     def close(self) -> None:
-        """End the process."""
+        """End the witness process."""
         with suppress(ChildProcessError):
             if not os.waitpid(self.pid, os.WNOHANG)[0]:
                 os.kill(self.pid, signal.SIGKILL)
@@ -123,7 +132,7 @@ class _SignalWitness:
 
 
 class _JobFront:
-    """The front of one job. ``strangers`` are descendants that are no part of the command."""
+    """The front of one job. ``strangers`` are descendants that do not belong to the command."""
 
     def __init__(
         self,
@@ -153,32 +162,37 @@ class _JobFront:
                 code = self._read_reports()
             elif received.si_pid not in (self._keeper, os.getpid()):
                 self._pass_on(number, by_key=number in _KEYS and received.si_code == _FROM_TERMINAL)
-            else:  # a signal to the group may have merged with it
+            else:  # a signal to the group may have merged with this signal
                 self._witness.has_received(number)
         self._witness.close()
         self._channel.close()
         if code == -signal.SIGINT and interrupted:
-            signal.signal(signal.SIGINT, signal.SIG_DFL)  # only then does a shell leave its loop
+            # A shell leaves a loop only if the child dies of SIGINT.
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             signal.raise_signal(signal.SIGINT)
         return SIGNALLED - code if code < 0 else code
 
     def _pass_on(self, number: int, *, by_key: bool) -> None:
-        """A terminal signals the whole group, whatever the witness still remembers of it."""
+        """Pass a signal on to the keeper, with TO_GROUP if the whole group has received the signal.
+        A key at the terminal always signals the whole group, whatever the witness says.
+        """
         mark = TO_GROUP if self._witness.has_received(number) or by_key else 0
         with suppress(OSError):
             self._channel.send(bytes([number + mark]))
 
     def _read_reports(self) -> int | None:
-        """Act on the messages of the keeper. Returns the result, if there is one."""
-        if processes.is_stopped(self._keeper):  # it could neither renew the lock nor see it lost
+        """Act on the keeper's messages. Returns the job's result, or None if there is none yet."""
+        # A stopped keeper could neither renew the lock nor notice the lock's loss.
+        if processes.is_stopped(self._keeper):
             processes.send(self._keeper, signal.SIGCONT)
         while True:
             try:
                 message = self._channel.recv(_MESSAGE_BYTES_MAX, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return None
-            except ConnectionResetError:  # it left a signal unread; its messages follow
+            # The keeper exited with a signal unread; the keeper's messages can still be read.
+            except ConnectionResetError:
                 continue
             if not message:
                 return self._end_command()
@@ -198,9 +212,11 @@ class _JobFront:
                     return int(value)
 
     def _stop_too(self, number: int) -> None:
-        """Stop as the command did, so that the shell sees the job stop. The signal is raised before
-        the command is looked at: a SIGCONT that comes in between then cancels it."""
-        signal.sigtimedwait({number}, 0)  # if the group got it, it has had its effect
+        """Stop with the signal that stopped the command, so that the shell sees the job stop. The
+        signal is raised before the command's state is checked: a SIGCONT that arrives in between
+        then cancels the signal.
+        """
+        signal.sigtimedwait({number}, 0)  # a signal to the group has already had its effect
         self._witness.has_received(number)
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
@@ -209,7 +225,7 @@ class _JobFront:
             signal.pthread_sigmask(signal.SIG_BLOCK, {number})
 
     def _end_command(self) -> int:
-        """End the command, because its keeper has died."""
+        """End the command, because the keeper has died."""
 
         def have_ended() -> bool:
             with suppress(ChildProcessError):

@@ -1,4 +1,6 @@
-"""A command to run under a lock, how it is started, and what the keeper reports about it."""
+"""A job, which is a command to run under a lock: the options, starting the command, and the
+keeper's reports.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +26,17 @@ NOT_FOUND: Final = 127
 SIGNALLED: Final = 128
 """The exit code of a command that a signal ended is this plus the number of the signal."""
 TO_GROUP: Final = 0x80
-"""Added to the number of a signal from the front, if the whole process group has received it."""
+"""Added to the number of a signal that the front passes on, if the whole process group has received
+the signal.
+"""
 _CHANGED: Final = STOPS | {signal.SIGCHLD}
 """The signals whose handling the keeper changes for itself."""
 _FIRST_LINE_BYTES_MAX: Final = 256
-"""Linux reads this much of a script to find its interpreter."""
+"""Linux reads this many bytes of a script to find the interpreter."""
 
 
 class Job(NamedTuple):
-    """A command, the name of its lock, and the options for how it ends."""
+    """A command, the name of the lock to hold, and the options for ending the command."""
 
     name: str
     command: list[str]
@@ -44,15 +48,17 @@ class JobEvent(enum.IntEnum):
     """The first byte of a message from the keeper to the front. The rest is a number or text."""
 
     STARTED = 1
-    """The command runs, with this process id."""
+    """The command has started. The number is the process id."""
     STOPPED = 2
-    """This signal has stopped the command."""
+    """The command has stopped. The number is the signal that stopped the command."""
     NOTICE = 3
     """A line for standard error."""
     ENDED = 4
-    """All is released. The number is the exit code, or minus the number of a signal."""
+    """Everything is released. The number is the exit code, or minus the number of a signal."""
     LEFT = 5
-    """The command has ended with this code. The keeper stays for its background processes."""
+    """The command has ended, and the number is the exit code. The keeper stays until the command's
+    background processes have ended.
+    """
 
 
 class CallerSignals(NamedTuple):
@@ -62,10 +68,10 @@ class CallerSignals(NamedTuple):
     ignored: frozenset[int]
 
     def restore(self) -> None:
-        """Give them to this process, which is about to become the command."""
+        """Restore the caller's signal handling in this process, which will become the command."""
         end_with_parent()
         signal.set_wakeup_fd(-1)
-        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them for itself
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python itself ignores these signals
             signal.signal(number, signal.SIG_DFL)
         for number in _CHANGED | {signal.SIGINT}:
             signal.signal(number, signal.SIG_IGN if number in self.ignored else signal.SIG_DFL)
@@ -73,9 +79,11 @@ class CallerSignals(NamedTuple):
 
 
 def start(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
-    """Start the command in this process group, leave that group, and return the command's id. The
-    command runs only after that. Otherwise a SIGKILL to the group could end this process too, and
-    leave behind what the command has started elsewhere."""
+    """Start the command in this process group, leave that group, and return the command's id.
+
+    The command runs only after this process has left the group. Otherwise a SIGKILL to the group
+    could end this process too, and leave behind what the command has started in other groups.
+    """
     environment = {**_caller_environment(), **variables}
     gate, opener = os.pipe()
     if pid := os.fork():
@@ -93,8 +101,9 @@ def start(command: list[str], variables: dict[str, str], signals: CallerSignals)
 
 
 def start_apart(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
-    """Start the command in a session of its own and without input, and return its id. It adopts
-    its own orphans, so all that it starts stays below it while it runs."""
+    """Start the command in a new session and without input, and return the process id. The command
+    is the subreaper of its descendants, so they all stay below the command while the command runs.
+    """
     environment = {**_caller_environment(), **variables}
     if not (pid := os.fork()):
         with _exiting(command):
@@ -108,7 +117,9 @@ def start_apart(command: list[str], variables: dict[str, str], signals: CallerSi
 
 @contextmanager
 def _exiting(command: list[str]) -> Iterator[None]:
-    """For the child that is to become the command. It exits if the block ends."""
+    """Wrap the code of the forked child that is to become the command. If the block ends without
+    replacing the process, the child exits.
+    """
     code = NOT_EXECUTABLE
     try:
         yield
@@ -125,7 +136,9 @@ def not_started(command: list[str], error: OSError) -> int:
 
 
 def check_startable(command: list[str]) -> None:
-    """Raises the ``OSError`` that a start would, as far as that can be known without one."""
+    """Raise the ``OSError`` that starting ``command`` would raise, as far as that can be known in
+    advance.
+    """
     path = shutil.which(command[0])
     if path is None:
         exists = "/" in command[0] and os.access(command[0], os.F_OK)
@@ -149,7 +162,7 @@ def _become(command: list[str], environment: dict[str, str]) -> None:
     except OSError as error:
         if error.errno != errno.ENOEXEC:
             raise
-    script = shutil.which(command[0]) or command[0]  # it has no #!
+    script = shutil.which(command[0]) or command[0]  # the script has no #! line
     os.execve("/bin/sh", ["/bin/sh", script, *command[1:]], environment)  # noqa: S606
 
 

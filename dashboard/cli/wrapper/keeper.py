@@ -30,34 +30,38 @@ from trex_paxos.voters.client.locks import HeldClaim
 
 VARIABLE: Final = "TREX_FENCING_TOKEN"
 LINGER_S: Final = 0.5
-"""Seconds that processes may outlive the command before they count as its background."""
+"""Seconds that processes may outlive the command before they count as background processes."""
 _HARMLESS: Final = processes.STOPS | {
     signal.SIGCHLD,
     signal.SIGCONT,
     signal.SIGURG,
     signal.SIGWINCH,
 }
-"""The signals that do not end a process without a handler."""
+"""The signals whose default action does not end a process."""
 
 Hold: TypeAlias = Callable[[Client], AbstractAsyncContextManager[HeldClaim]]
 
 
 def is_fatal(number: int, signals: CallerSignals) -> bool:
-    """Whether this signal would end a command of the caller that has no handler for it."""
+    """True if the signal ``number`` would end a command that has no handler for the signal, and
+    that inherits the caller's blocked and ignored ``signals``.
+    """
     return number not in {*_HARMLESS, *signals.ignored, *signals.blocked}
 
 
 class FrontLine:
-    """A keeper's connection to its front, the process ``pid``. The numbers of signals come in, and
-    reports go out."""
+    """A keeper's connection to the front, which is the process ``pid``. The keeper receives signal
+    numbers, and sends reports.
+    """
 
     def __init__(self, channel: socket.socket, pid: int) -> None:
         self.channel: Final = channel
         self.pid: Final = pid
 
     def receive(self) -> int | None:
-        """The next signal, perhaps with TO_GROUP. None if the front has died: the event loop then
-        stops reading."""
+        """The number of the next signal, perhaps plus TO_GROUP. None if the front has died: the
+        event loop then stops reading the channel.
+        """
         with suppress(ConnectionError):
             if message := self.channel.recv(1):
                 return message[0]
@@ -65,15 +69,16 @@ class FrontLine:
         return None
 
     def report(self, event: JobEvent, value: int | str | None) -> None:
-        """Send the front a message. SIGCHLD makes it look. Only the last one may wait for it, since
-        a keeper that waits renews nothing."""
+        """Send the front a message, and wake the front with SIGCHLD. Only the last message (ENDED)
+        may block, because a blocked keeper does not renew the lease.
+        """
         flags = 0 if event == JobEvent.ENDED else socket.MSG_DONTWAIT
         with suppress(OSError):
             self.channel.send(bytes([event]) + str(value).encode(), flags)
         self.signal(signal.SIGCHLD)
 
     def signal(self, number: int) -> None:
-        """Send the front a signal, if it lives."""
+        """Send the front a signal, if the front is alive."""
         if os.getppid() == self.pid:
             processes.send(self.pid, number)
 
@@ -86,17 +91,17 @@ class JobKeeper:
         self._signals = signals
         self._front = front
         self._command: int | None = None
-        """The id of the command's process, once it is started."""
+        """The process id of the command, or None before the start."""
         self._code: int | None = None
-        """The result for the front, as soon as there is one."""
+        """The job's result for the front, or None while there is no result."""
         self._must_end = False
-        """Whether what the command leaves behind is to be ended."""
+        """True if the processes that the command leaves behind must be ended."""
         self._abandoned = False
         self._childless = False
         self._changed = asyncio.Event()
 
     def run(self, call: Call, hold: Hold) -> None:
-        """Wait for the lock, run the job, and report its result."""
+        """Wait for the lock, run the job, and report the result to the front."""
         processes.set_title(b"lock-keeper")
         processes.adopt_orphans()
         try:
@@ -165,7 +170,9 @@ class JobKeeper:
         self._front.report(JobEvent.STARTED, self._command)
 
     async def _stay_for_background(self, held: HeldClaim) -> None:
-        """Wait for what the command has left running. Its caller need not, as with ``flock``."""
+        """Wait for the processes that the command has left running. As with ``flock``, the caller
+        of ``trex`` does not have to wait for them.
+        """
         with anyio.move_on_after(LINGER_S):
             await self._until(lambda: self._childless)
         if not self._childless and (left := processes.descendants()):
@@ -195,7 +202,9 @@ class JobKeeper:
             await self._changed.wait()
 
     def _read_signal(self, waiting: anyio.CancelScope) -> None:
-        """Pass on a signal from the front. Before the start, it ends the wait instead."""
+        """Pass a signal from the front on to the command. Before the command has started, a fatal
+        signal ends the wait for the lock instead.
+        """
         received = self._front.receive()
         if received is None:
             self._abandoned = True
@@ -208,13 +217,13 @@ class JobKeeper:
             processes.send(self._command, number)
 
     def _end_wait(self, number: int, waiting: anyio.CancelScope) -> None:
-        """Give up waiting, if the signal would have ended the command."""
+        """Give up waiting for the lock, if the signal would have ended the command."""
         if is_fatal(number, self._signals):
             self._code = -number
             waiting.cancel()
 
     def _reap(self) -> None:
-        """Collect the children that have ended, and report what the command does."""
+        """Reap the children that have ended, and tell the front if the command stops or resumes."""
         if self._command is None:
             return
         try:
@@ -225,7 +234,7 @@ class JobKeeper:
                 if pid != self._command or self._code is not None:
                     continue
                 if not os.WIFSTOPPED(status):
-                    self._front.signal(signal.SIGCONT)  # it may have stopped with the command
+                    self._front.signal(signal.SIGCONT)  # the front may have stopped too
                 elif os.WSTOPSIG(status) == signal.SIGSTOP:
                     self._front.signal(signal.SIGSTOP)
                 else:

@@ -42,7 +42,7 @@ _NOTICES: Final = {
     "client.partition.stalled": "partition {partition!r}: {why}, so the command is ended",
     "client.partition.overdue": "partition {partition!r}: the command has not ended in time",
 }
-"""The worker's events that the command prints."""
+"""The worker's log events that ``trex partitions run`` prints, each with its message."""
 PROGRESS_VARIABLE: Final = "TREX_PROGRESS_FILE"
 
 Join: TypeAlias = Callable[
@@ -51,8 +51,9 @@ Join: TypeAlias = Callable[
 
 
 class PartitionJob(NamedTuple):
-    """The command for each partition, and the seconds from its SIGTERM to SIGKILL. With
-    ``touch_s``, the command must touch a file within each such time."""
+    """The command to run for each partition, and the seconds from SIGTERM to SIGKILL. If
+    ``touch_s`` is set, the command must touch the progress file at least every ``touch_s`` seconds.
+    """
 
     command: list[str]
     kill_after_s: float
@@ -61,26 +62,26 @@ class PartitionJob(NamedTuple):
 
     @property
     def look_s(self) -> float:
-        """Seconds between two looks at the file."""
+        """Seconds between two checks of the progress file."""
         return min(1.0, (self.touch_s or math.inf) / 4)
 
     @property
     def progress_s(self) -> float | None:
-        """The worker's deadline for a sign of progress. A touch is seen only at the next look."""
+        """The worker's deadline for a sign of progress. A touch is seen only at the next check."""
         return None if self.touch_s is None else self.touch_s + self.look_s
 
     @property
     def stop_s(self) -> float:
-        """After this time, a command that was told to stop is overdue."""
+        """Seconds after which a command that was told to stop is overdue."""
         return STOP_S if math.isinf(self.kill_after_s) else self.kill_after_s + KILLED_S
 
 
 class CommandError(Exception):
-    """A partition's command has failed, so the worker starts it again."""
+    """A partition's command has failed, so the worker starts the command again."""
 
 
 class _Notices(logging.Handler):
-    """Passes the worker's events to the front, which may wait for standard error."""
+    """Passes the worker's events to the front. Unlike the keeper, the front may block on stderr."""
 
     def __init__(self, front: FrontLine) -> None:
         super().__init__()
@@ -107,7 +108,7 @@ class PartitionKeeper:
 
     def run(self, call: Call, join: Join) -> None:
         """Be a worker until a signal comes or the front dies, and report the exit code."""
-        os.setsid()  # no signal to the job may stop or end it
+        os.setsid()  # no signal to the job may stop or end the keeper
         processes.set_title(b"worker-keeper")
         processes.adopt_orphans()
         pool_threads.are_probed.set(False)
@@ -135,7 +136,7 @@ class PartitionKeeper:
 
     async def _be_worker(self, worker: AbstractAsyncContextManager[Worker]) -> None:
         # Not in a task group, which would wrap the worker's errors. Without this task nothing would
-        # end the commands, so the keeper then dies, and leaves that to the front.
+        # end the commands. So if the task fails, the keeper exits, and the front ends the commands.
         collecting = asyncio.create_task(self._trees.run())
         collecting.add_done_callback(_exit_if_failed)
         try:
@@ -158,7 +159,7 @@ class PartitionKeeper:
                 joining.cancel()
 
     async def _work(self, partition: Partition) -> None:
-        """Run the command. The partition is released only when this has returned."""
+        """Run the command. The partition is released only after this method has returned."""
         if self._job.touch_s is None:
             await self._run_command(partition, {})
             return
@@ -201,7 +202,7 @@ class PartitionKeeper:
                     VARIABLE: str(partition.ensure()),
                 }
             )
-            lease = grant_of(partition).lease  # SIGKILL must come before it can have ended
+            lease = grant_of(partition).lease  # SIGKILL must come before this lease can have ended
             try:
                 return self._trees.start(self._job.command, variables, lease)
             except OSError as error:

@@ -18,12 +18,14 @@ POLL_S: Final = 0.05
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _ARGUMENTS: Final = slice(45, 47)
-"""Where :func:`_stat` has the first and the last address of the command line."""
+"""The fields of :func:`_stat` that hold the start and end address of the command line."""
 _libc: Final = ctypes.CDLL(None)
 
 
 def adopt_orphans() -> None:
-    """Become the parent of each descendant whose parent ends, so that none can leave the tree."""
+    """Become the subreaper: the new parent of each descendant whose parent ends. No descendant can
+    then leave the process tree.
+    """
     _libc.prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
 
 
@@ -62,7 +64,9 @@ def drop_files(numbers: Collection[int]) -> None:
 
 
 def _stat(pid: int) -> list[bytes]:
-    """The fields of /proc/PID/stat after the name: state, parent, ... Empty if it has ended."""
+    """The fields of /proc/PID/stat after the name: state, parent, ... Empty if the process no
+    longer exists.
+    """
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
@@ -70,19 +74,20 @@ def _stat(pid: int) -> list[bytes]:
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether a signal has stopped the process."""
+    """True if a signal has stopped the process."""
     return _stat(pid)[:1] == [b"T"]
 
 
 class Census(NamedTuple):
-    """The children and the session of each process, also of one that has ended but is not yet
-    collected."""
+    """The children and the session of each process, including processes that have ended but are not
+    yet reaped.
+    """
 
     children: dict[int, list[int]]
     sessions: dict[int, int]
 
     def below(self, roots: Collection[int], spared: Collection[int] = ()) -> list[int]:
-        """The descendants of ``roots``, parents first, without ``spared`` and theirs."""
+        """The descendants of ``roots``, parents first, without ``spared`` and their descendants."""
         found, seen = list(roots), {*roots, *spared}
         for parent in found:  # the list grows meanwhile
             found.extend(pid for pid in self.children.get(parent, ()) if pid not in seen)
@@ -101,7 +106,7 @@ def census() -> Census:
 
 
 def descendants(spared: Collection[int] = ()) -> list[int]:
-    """The descendants of this process, parents first, without ``spared`` and theirs."""
+    """The descendants of this process, parents first, without ``spared`` and their descendants."""
     return census().below([os.getpid()], spared)
 
 
@@ -112,7 +117,7 @@ def send(pid: int, number: int) -> None:
 
 
 def terminate(pid: int) -> None:
-    """Send SIGTERM. A stopped process is continued, so that it can act on it."""
+    """Send SIGTERM. A stopped process is continued, so that the process can handle the signal."""
     send(pid, signal.SIGTERM)
     if is_stopped(pid):
         send(pid, signal.SIGCONT)
@@ -121,8 +126,9 @@ def terminate(pid: int) -> None:
 def end_descendants(
     kill_after_s: float, have_ended: Callable[[], bool], spared: Collection[int] = ()
 ) -> bool:
-    """Send SIGTERM to all descendants, and SIGKILL after ``kill_after_s``, until ``have_ended``.
-    Returns whether SIGKILL was needed."""
+    """Send SIGTERM to all descendants, and SIGKILL after ``kill_after_s``, until ``have_ended``
+    returns True. Returns True if SIGKILL was needed.
+    """
     kill_at_s = time.monotonic() + kill_after_s
     for pid in descendants(spared):
         terminate(pid)

@@ -1,8 +1,9 @@
-"""Many commands of one keeper, each with all processes that it has started: its *tree*.
+"""Tracking the many commands of one keeper. A *tree* is a command with all of its descendants.
 
-No further process watches a command. While it runs, its orphans become its own children. When it
-has ended, they become the keeper's, and their session tells whose they are. One whose session
-nobody has seen counts for every command that has ended. So a tree may end late, but never early.
+No extra process watches a command. A running command is the subreaper of its descendants. When the
+command has ended, the orphans become children of the keeper, and an orphan's session tells which
+command the orphan belongs to. An orphan with an unknown session counts for every command that has
+ended. So a tree may be reported as ended late, but never early.
 """
 
 from __future__ import annotations
@@ -26,28 +27,29 @@ KILLED_S: Final = 2.0
 
 
 def last_chance_s(ttl_ms: int) -> float:
-    """Seconds from the loss of a lease to SIGKILL: half of the margin by which a client gives a
-    lease up before the voters end it. The other half is left for the drift of clocks."""
+    """Seconds from the loss of a lease to SIGKILL. This is half of the margin by which a client
+    gives up a lease before the voters end the lease. The other half is left for clock drift.
+    """
     return ttl_ms / 1000 * DRIFT / 2
 
 
 class Tree:
-    """The command with the id ``pid``, which may run while ``lease`` lasts."""
+    """The process tree of the command ``pid``, which may run while ``lease`` lasts."""
 
     def __init__(self, pid: int, lease: HeldLease) -> None:
         self.pid: Final = pid
         self.code: int | None = None
-        """The command's exit code, or minus the number of a signal, once it is collected."""
+        """The command's exit code, or minus the number of a signal. None until it is reaped."""
         self.must_end = False
         self.was_killed = False
         self.ended: Final = asyncio.Event()
-        """No process of it is left."""
+        """Set when no process of the tree is left."""
         self.sessions: Final = {pid}
         self.lease: Final = lease
         self._kill_at_s: float | None = None
 
     def signal(self, members: list[int], kill_after_s: float) -> None:
-        """Send its ``members`` SIGTERM at the first call, and SIGKILL when their time is up."""
+        """Send the tree's ``members`` SIGTERM at the first call, and SIGKILL when time is up."""
         now_s, lease = clock_s(), self.lease
         if self._kill_at_s is None:
             self._kill_at_s = now_s + kill_after_s
@@ -63,7 +65,9 @@ class Tree:
 
 
 class Trees:
-    """All children of this process, which must adopt orphans. :meth:`run` must be running."""
+    """The trees of all children of this process. This process must adopt orphans, and :meth:`run`
+    must be running.
+    """
 
     def __init__(self, signals: CallerSignals, kill_after_s: float) -> None:
         self._signals = signals
@@ -72,13 +76,13 @@ class Trees:
         self._wake = asyncio.Event()
 
     def start(self, command: list[str], variables: dict[str, str], lease: HeldLease) -> Tree:
-        """Start a command. When it exits, what it leaves behind is ended."""
+        """Start a command. When the command exits, the processes left behind are ended."""
         tree = Tree(start_apart(command, variables, self._signals), lease)
         self._trees.add(tree)
         return tree
 
     async def end(self, tree: Tree) -> None:
-        """End all processes of ``tree``, and wait for that."""
+        """End all processes of ``tree``, and wait until they are gone."""
         tree.must_end = True
         self._wake.set()
         await tree.ended.wait()
@@ -92,7 +96,7 @@ class Trees:
                 await self.end(tree)
 
     async def run(self) -> None:
-        """Collect and end processes until cancelled."""
+        """Reap and end processes until cancelled."""
         asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._wake.set)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
         while True:
@@ -116,8 +120,12 @@ class Trees:
                     tree.code, tree.must_end = os.waitstatus_to_exitcode(status), True
 
     def _sweep(self, ending: list[Tree]) -> None:
-        """One look at the machine serves all trees. It misses none, however quickly processes come
-        and go: each is below a child of this process, which stays until :meth:`_reap`."""
+        """Signal the processes of the ``ending`` trees, and remove the trees that have none left.
+
+        One census of the machine serves all trees. No tree is taken for empty too early, however
+        quickly processes come and go: each process is below a child of this process, and that child
+        stays until :meth:`_reap`.
+        """
         census, running = processes.census(), self._running()
         orphans = {
             pid: census.sessions[pid]

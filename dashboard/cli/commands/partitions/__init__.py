@@ -1,5 +1,8 @@
-"""``trex partitions``: what an operator does to a group (``groups``), what is shown of it
-(``views``, ``advice``), and a worker that runs a command (``run``)."""
+"""``trex partitions``: the commands for groups of workers.
+
+Start reading at ``groups``, which has the commands that show and change a group. ``views`` and
+``advice`` build their output. ``run`` is a worker that runs a command for each partition.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that a message advises."""
+"""Builds the ``trex partitions`` command lines that messages suggest to the user."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ import shlex
 
 
 def command_line(verb: str, group: str, name: str, *options: str) -> str:
-    """A command line that can be copied, whatever ``name`` is."""
+    """A command line that the user can copy into a shell, whatever characters ``name`` has."""
     words = [*options, "--", name] if name.startswith("-") else [name, *options]
     return f"`trex partitions {shlex.join([verb, group, *words])}`"

@@ -35,7 +35,7 @@ WorkerName = Annotated[str, typer.Argument(metavar="WORKER")]
 
 @contextmanager
 def _checking_names() -> Iterator[None]:
-    """The client raises ``ValueError`` for a name that nothing can have."""
+    """Turn the client's ``ValueError`` for an invalid name into a usage error."""
     try:
         yield
     except ValueError as error:
@@ -124,7 +124,8 @@ async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
     route = route_of({entry.key: entry for entry in entries}, group, key)
     if route is None:
         with _checking_names():
-            await client.partitions.info(group)  # it says why, if there is no group to be read
+            # Raises with the reason if the group cannot be read.
+            await client.partitions.info(group)
         add = command_line("add", group, key)
         end(REFUSED, f"the group {group!r} has no partition {key!r}. {add} adds it")
     return [msgspec.structs.asdict(route)]

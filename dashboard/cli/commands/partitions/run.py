@@ -151,7 +151,8 @@ def partitions_run(
     except OSError as error:
         raise typer.Exit(not_started(command, error)) from None
     job, ttl_ms = PartitionJob(command, kill_after, restart, progress), round(ttl * 1000)
-    # The worker's own default would have the keeper's id, and a signal must go to this process.
+    # The worker's default name would have the keeper's process id, but a signal must go to this
+    # process.
     worker = f"{socket.gethostname()}-{os.getpid()}" if name is None else name
     join: Join = lambda client, work: client.partitions.worker(  # noqa: E731
         group,

@@ -1,4 +1,4 @@
-"""The rows and sentences that ``trex partitions`` shows of a group."""
+"""The rows and sentences with which ``trex partitions`` describes a group."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from trex_paxos.dashboard.health.group_advice import (
 ROWS_MAX: Final = 30
 """A table of one group has at most this many rows."""
 LISTED_CHARS_MAX: Final = 40
-"""A list of partitions takes no further name beyond this length."""
+"""A list of partition names is cut before the name that would exceed this length."""
 TROUBLED_MAX: Final = 5
-"""The troubles of this many workers are spelled out."""
+"""The maximum number of workers whose troubles are described in sentences."""
 _STATES: Final = ("unowned", "kept", "moving", "owned")
 """The states of a partition, the most urgent first."""
 
@@ -62,7 +62,7 @@ def _trouble_words(counts: dict[str, int]) -> list[str]:
 
 
 def worker_rows(group: GroupInfo) -> Rows:
-    """A row for each worker. If not all will be shown, the unusual ones come first."""
+    """A row for each worker. If not all rows will be shown, the unusual workers come first."""
     rows: Rows = [
         {
             "worker": each.name,
@@ -104,7 +104,9 @@ def partition_rows(group: GroupInfo, now_ms: int) -> Rows:
 
 
 def _listed(names: Sequence[str], total: int, group: GroupInfo) -> str:
-    """``names``, which may be a part of ``total``, in few words: "0-7, 12 and 40 more"."""
+    """A short list of ``names``, such as "0-7, 12 and 40 more". ``total`` is the number of all
+    partitions meant, and may exceed the number of ``names``.
+    """
     parts = _ranges(names) if group.count else [(_quoted(name), 1) for name in names]
     text, left = "", total
     for part, size in parts:
@@ -116,15 +118,15 @@ def _listed(names: Sequence[str], total: int, group: GroupInfo) -> str:
 
 
 def _quoted(name: str) -> str:
-    """``name``, so that it does not look like several."""
+    """``name``, in quotes if it could be mistaken for several names."""
     return repr(name) if " " in name or "," in name else name
 
 
 def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
-    """Numbers as ranges, each with its size."""
+    """Join consecutive numbers into ranges. Returns the text and the size of each range."""
     runs: list[list[str]] = []
     for name in sorted(names, key=lambda each: (len(each), each)):
-        is_number = name.isdecimal() and len(name) < 10  # any writer may have stored a name
+        is_number = name.isdecimal() and len(name) < 10  # a writer may have stored any name
         if runs and is_number and runs[-1][-1] == str(int(name) - 1):
             runs[-1].append(name)
         else:

@@ -1,6 +1,9 @@
-"""``trex ring``: rings themselves (``rings``), the owners of a key (``owner``), the steps of
-plans (``steps``), waiting for their end (``run``), and holding a node out (``holds``).
-``progress`` has what ``steps`` and ``run`` share."""
+"""``trex ring``: the commands for rings.
+
+Start reading at ``rings``, which has the commands for the rings themselves. ``owner`` shows the
+owners of a key, ``steps`` takes the steps of plans, ``run`` waits for plans to end, and ``holds``
+holds a node out. ``progress`` has what ``steps`` and ``run`` share.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of ``trex ring`` that hold a node out of the writes, and let it in again."""
+"""The commands of ``trex ring`` that hold a node out of the writes, and let the node back in."""
 
 from __future__ import annotations
 

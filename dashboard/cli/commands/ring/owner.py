@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 app = typer.Typer()
 
 ATTEMPTS: Final = 5
-"""How often the owners are read at most, if each time one leaves the ring meanwhile."""
+"""The maximum number of reads of a key's owners. A read is repeated if an owner leaves the ring
+meanwhile.
+"""
 
 
 @app.command("owner")
@@ -65,8 +67,9 @@ async def ring_owner(
 async def _read_owners(
     client: Client, key: str, ring: str, *, linearizable: bool
 ) -> tuple[int, list[Owner]]:
-    """The token of ``key``, and its owners. A voter's answer has only their ids, so each member
-    takes a further read."""
+    """The token of ``key``, and the key's owners. A voter's answer has only the owners' ids, so
+    each member takes a further read.
+    """
     from trex_paxos.core.metadata.owners import as_owner
     from trex_paxos.core.metadata.rings.places import place_of
 

@@ -1,4 +1,4 @@
-"""What the commands of ``trex ring`` about plans share: a plan's row, and waiting for its end."""
+"""Helpers for the ``trex ring`` commands about plans: a plan's row, and waiting for the end."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.metadata.plans import Plan
     from trex_paxos.voters.client import Client
 
-# It has no environment variable: one that was left set would lose data unasked.
+# This option has no environment variable: a variable that was left set would lose data unasked.
 AcceptLoss = Annotated[
     bool,
     typer.Option(
@@ -56,8 +56,9 @@ async def run_plans(
     deadline_s: float | None,
     again: str,
 ) -> Rows:
-    """Run ``plans``, or those of these members, to their ends. ``again`` is the advice for the
-    deadline."""
+    """Run ``plans`` to their ends. A string stands for the plan of the member with that id.
+    ``again`` is the advice to print if the deadline passes.
+    """
     import anyio
 
     from trex_paxos.voters.driver.errors import Behind, Rejected
@@ -82,7 +83,7 @@ async def run_plans(
 
 
 async def _has_finished(client: Client, plan: Plan) -> bool:
-    """Whether ``plan``, which is gone, has had its effect."""
+    """True if ``plan``, which no longer exists, has taken effect."""
     from trex_paxos.core.metadata.plans import member_after
     from trex_paxos.core.metadata.rings.places import place_of
     from trex_paxos.voters.client.plans.view import look

@@ -33,7 +33,9 @@ NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5
 """Up to this ratio of the largest share to the smallest, a ring counts as even."""
 ASK_AGAIN_S: Final = 0.5
-"""The pause of `may-stop --wait` after its first no. Each further one is twice as long."""
+"""Seconds that `may-stop --wait` pauses after the first "no". Each further pause is twice as long,
+up to ASK_AGAIN_S_MAX.
+"""
 ASK_AGAIN_S_MAX: Final = 4.0
 
 
@@ -71,7 +73,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
 
 
 def _evenness(view: NodeRing, ratio: float) -> str:
-    """How uneven a ring is, and what evens it out."""
+    """A message that says how uneven the shares of a ring are, and how to even them out."""
     from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX, TOKENS_MAX
     from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_MAX
     from trex_paxos.core.metadata.rings.specs import key_of
@@ -161,7 +163,9 @@ async def ring_may_stop(
 
 
 async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> str:
-    """Ask until the answer is yes, for ``wait_s`` at most. Returns the last answer."""
+    """Ask whether ``members`` may stop until the answer is yes, for at most ``wait_s``. Returns the
+    last answer: the reason why they may not stop, or "" for yes.
+    """
     import random
 
     import anyio

@@ -90,7 +90,9 @@ def ring_run(
 
 
 async def _accept_loss(client: Client, member: str | None, name: str) -> list[Plan]:
-    """Accept the loss for ``member``, or for all of the ring ``name``. Returns their plans."""
+    """Accept the loss of data for ``member``, or, if ``member`` is None, for all members of the
+    ring ``name`` that wait for a source. Returns the plans of those members.
+    """
     from trex_paxos.core.metadata.nodes.view import named
     from trex_paxos.core.metadata.plans import Plan
     from trex_paxos.voters.client.plans.view import look, look_at_ring
@@ -107,7 +109,7 @@ async def _accept_loss(client: Client, member: str | None, name: str) -> list[Pl
         say(f"Accepted the loss for {named(accepted)}")
     else:
         say(f"No loss was accepted: {member or 'the ring'} is not waiting for a source")
-    # A return has no plan of its own, and ends as a join does.
+    # The return of a node has no plan of its own, and ends as a join does.
     return [view.plans.get(each) or Plan("join", "started", (), member=each) for each in accepted]
 
 

@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 app = typer.Typer()
 
 HAND_RUN: Final = "Hand-run plans (for a new store, use nodes instead)"
-"""The last heading of `trex ring --help`. Nodes need none of its commands."""
+"""The last heading of `trex ring --help`. Nodes need none of the commands under this heading."""
 PLANS: Final = "RING_"
-"""Part of the environment variables of the options that describe a plan."""
+"""Part of the names of the environment variables for the options that describe a plan."""
 Wait = Annotated[
     float,
     typer.Option(
@@ -98,7 +98,7 @@ async def _list_plans(client: Client, call: Call, name: str | None) -> None:
 
     rings = await active_rings(client) if name is None else [name]
     found: list[tuple[RingView, RingWait]] = []
-    for each in rings or [""]:  # a certificate that may read no ring is told so
+    for each in rings or [""]:  # with no readable ring, look at the default ring to get the reason
         view = await look_at_ring(client, each)
         found += ((view, wait) for wait in RingReport(view.nodes, view).plans)
     found.sort(key=lambda each: each[1].members)
@@ -117,7 +117,7 @@ def _waiting_row(call: Call, view: RingView, wait: RingWait) -> dict[str, object
     if not plan.of_nodes:
         return plan_row(call, plan, view.waits_for(plan))
     row = plan_row(call, view.with_moves(plan), fetching(view.nodes, plan))
-    if call.as_json:  # people get these in a sentence
+    if call.as_json:  # without JSON, a sentence below the table gives these facts
         row |= {
             "members": list(wait.members),
             "waits_for": list(wait.waits_for),
@@ -184,8 +184,10 @@ async def ring_leave(
 
 
 async def _asked(client: Client, call: Call, plan: Plan, *, until_done: bool) -> Rows:
-    """The row of a plan that was just asked for. A later `trex ring run` may come too late for it,
-    and could not tell then whether it has finished."""
+    """The row of a plan that was just requested. With ``until_done``, first wait for the plan to
+    end. A separate `trex ring run` may start after the plan is gone, and could then not tell
+    whether the plan has finished.
+    """
     if until_done:
         return await run_plans(client, call, [plan], None, None, "")
     return after_step(call, plan)
