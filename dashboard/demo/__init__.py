@@ -1,1 +1,4 @@
-"""``trex demo``: a local cluster under load, with processes killed."""
+"""``trex demo``: a local cluster under load, in which processes are killed.
+
+Start reading at ``scenario``. ``member`` and ``node`` are programs that the demo starts.
+"""

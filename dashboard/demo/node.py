@@ -18,7 +18,7 @@ async def run(name: str, zone: str, credentials: Path, lease_ms: int, copy_s: fl
     """Be the node ``name`` until SIGTERM. Each copy takes ``copy_s`` seconds."""
 
     async def copy(_source: Member, _ranges: TokenRanges) -> None:
-        await anyio.sleep(copy_s)  # here a store fetches the keys in the ranges from the source
+        await anyio.sleep(copy_s)  # a real store would fetch the ranges from the source here
 
     stop = anyio.Event()
     async with (

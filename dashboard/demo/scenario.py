@@ -3,8 +3,8 @@
 Voters, a listener, members and the nodes of a store start, each in its own process. Clients write,
 and the leader, a member and a node are killed. The member leaves its ring. The node returns, and no
 owner changes. At the end, the listener's SQL tables must equal exactly what was acknowledged to the
-clients. Everything runs on loopback and in one directory, and ends with this process, however that
-ends.
+clients. Everything runs on loopback and in one directory, and ends when this process ends, for
+whatever reason.
 """
 
 from __future__ import annotations
@@ -60,16 +60,17 @@ WRITERS: Final = 8
 KEYS_EACH: Final = 25
 """Number of keys that each writer overwrites in turn."""
 WRITES_BEFORE: Final = 1_000
-"""Acknowledged writes before the leader is killed, and as many again after it."""
+"""The number of acknowledged writes before the leader is killed, and again after the kill."""
 VOTER_CHOICES: Final = (3, 5, 7)
 MEMBERS_MIN: Final = 2
 LEASE_MS: Final = 5_000
 """Lease of a member, in milliseconds: longer than any change of leader here."""
 START_S: Final = 120.0
-"""Timeout for a start, an election, a catch-up or a query, in seconds. It leaves a wide margin for
-a busy machine."""
+"""Timeout for a start, an election, a catch-up or a query, in seconds. This leaves a wide margin
+for a busy machine.
+"""
 STOP_S: Final = 30.0
-"""Seconds that the demo gets to end, when it runs as a child of the dashboard."""
+"""Seconds that the demo gets to end, when the demo runs as a child of the dashboard."""
 IMPORT_ROWS_BEFORE: Final = 5_000
 """Rows of a trace that are imported before the leader is killed."""
 IMPORT_IN_FLIGHT: Final = 256
@@ -77,15 +78,17 @@ IMPORT_IN_FLIGHT: Final = 256
 REFRESH_S: Final = 0.1
 """Seconds between two updates of the status line."""
 WATCHED: Final = "TREX_DEMO_WATCHED"
-"""The variable with which ``--dash`` tells the demo, its child, that somebody is watching."""
+"""The environment variable with which ``--dash`` tells the demo, a child process, that somebody is
+watching.
+"""
 SHOWN_S: Final = 5.0
-"""Seconds for which a watched demo keeps its node down, returning and current."""
+"""Seconds for which a watched demo keeps the node in each status: down, returning and current."""
 OBSERVER: Final = "observer"
 """Name of the demo's listener."""
 LOG_FILE: Final = "demo.log"
-"""The file in the demo's directory that gets its output while the dashboard uses the terminal."""
+"""The file in the demo's directory for the demo's output while the dashboard uses the terminal."""
 TAIL_LINES: Final = 20
-"""Number of last lines of that output that are printed if the demo fails."""
+"""Number of last lines of LOG_FILE that are printed if the demo fails."""
 DONE, HARM = "✓", "✗"
 """Marks at the beginning of the demo's lines: a success, and a kill or failure."""
 STARTED: Final = "voters started"
@@ -100,7 +103,7 @@ Joined: TypeAlias = tuple[str, str, str, int, int]
 
 
 class DemoFailedError(Exception):
-    """The demo could not continue, or its end state was wrong. The message has the details."""
+    """The demo could not continue, or the end state was wrong. The message has the details."""
 
 
 @dataclass
@@ -128,7 +131,9 @@ def demo(
     keep: bool = False,
     directory: Path | None = None,
 ) -> int:
-    """Run the demo and return its exit code. ``directory`` is kept; a temporary one is removed."""
+    """Run the demo and return the exit code. A given ``directory`` is kept afterwards. Without one,
+    a temporary directory is used and removed.
+    """
     console = Console(highlight=False)
     if voters not in VOTER_CHOICES or members < MEMBERS_MIN:
         return _refused(
@@ -171,8 +176,9 @@ def demo_on_screen(
     trace: Path | None = None,
     directory: Path | None = None,
 ) -> int:
-    """Run the demo as a child process, and show its cluster in the dashboard. Everything ends when
-    the operator quits the dashboard. Returns the exit code."""
+    """Run the demo as a child process, and show the demo's cluster in the dashboard. Everything
+    ends when the operator quits the dashboard. Returns the exit code.
+    """
     from trex_paxos.dashboard.tui import main
     from trex_paxos.listeners.sql.memory import use_frugal_allocators
 
@@ -217,7 +223,7 @@ def demo_on_screen(
                 act=main.performer(admin),
             )
         except ChildProcessError:
-            failed = True  # it closed its output, so it is ending
+            failed = True  # the demo closed its output, so the demo is ending
             with suppress(TimeoutExpired):
                 child.wait(STOP_S)
         except TimeoutError as error:
@@ -243,7 +249,7 @@ def _aside(text: str) -> None:
 
 
 class _DemoFeed:
-    """The feed of the demo's cluster, with the demo's own steps and its end added as events."""
+    """The feed of the demo's cluster, with added events for the demo's steps and the demo's end."""
 
     def __init__(self, feed: Feed, child: Child) -> None:
         self.cluster = feed.cluster
@@ -306,8 +312,9 @@ def _refused(code: int, why: str) -> int:
 
 def recorded_members(path: Path) -> tuple[tuple[str, str, str, str], ...]:
     """The machines that remain at the end of a trace of machine events: id, platform, cpus and
-    memory as text, ordered by id. It uses none of the importer's code, so that it can check the
-    importer."""
+    memory as text, ordered by id. This function uses none of the importer's code, so that the
+    result can check the importer.
+    """
     alive: dict[str, tuple[str, str, str, str]] = {}
     with path.open("rb") as file:
         opened = gzip.open if file.read(2) == b"\x1f\x8b" else open
@@ -554,10 +561,11 @@ class _Scenario:
         self._done(f"voter {voter} started again and caught up to slot {goal:,}", began_s)
 
     async def _kill_member_and_node(self, client: Client) -> None:
-        """Both are killed at once, so that the demo waits for only one lease's time."""
+        """Kill a member and a node together, so that their leases run out in the same wait."""
         victim, *others = self._names
         witnesses = [self._cluster.children[name] for name in others]
-        # Begin with their newest list: on a busy machine the lease may have lapsed already.
+        # Begin with each witness's newest list of members: on a busy machine the victim's lease may
+        # have lapsed already.
         seen = [_newest(witness, MEMBERS) for witness in witnesses]
         self._cluster.children[victim].kill()
         self._store.kill()
@@ -579,7 +587,7 @@ class _Scenario:
         self._done(f"{VICTIM} started again, returned and is current", began_s)
 
     async def _repeat_return(self, client: Client) -> None:
-        """Let the node go down and return for ever, so that it is seen whenever the user looks."""
+        """Let the node go down and return for ever, so that the user sees a return at any time."""
         self._print_success(
             f"{VICTIM} now goes down and returns again and again: press 3 to see it"
         )
@@ -591,7 +599,7 @@ class _Scenario:
                 await anyio.sleep(SHOWN_S)
                 await self._store.bring_back(client, copy_s=SHOWN_S)
         except (TrexError, TimeoutError, ChildProcessError) as error:
-            # The user may be stopping processes to see what happens, so the others stay.
+            # The user may be stopping processes to see what happens, so the rest keep running.
             self._print_failure(f"{VICTIM} is left as it is from now on: {escape(str(error))}")
 
     async def _compare(self) -> int:
@@ -646,8 +654,9 @@ class _Scenario:
 
     async def _members(self) -> tuple[QueryResult, QueryResult, tuple[Joined, ...]]:
         """The demo's members and the ring as the listener has them, and the members' own reports.
-        On a busy machine a member can lose its lease and join again, so this retries until they
-        agree, for at most START_S."""
+        On a busy machine a member can lose its lease and join again, so this method retries until
+        the listener and the reports agree, for at most START_S.
+        """
         sql = (
             "SELECT id, zone, state, lease, updated_slot FROM members WHERE zone = 'demo'"
             " ORDER BY id"
@@ -721,7 +730,7 @@ _TROUBLE: Final = (
 
 
 async def _line(child: Child, pattern: str, since: int = 0) -> re.Match[str]:
-    """Wait for a line of a child, in a thread of its own."""
+    """Wait, in a separate thread, until ``child`` prints a line that matches ``pattern``."""
     return await anyio.to_thread.run_sync(
         child.wait_for_line, pattern, START_S, since, abandon_on_cancel=True
     )

@@ -16,22 +16,23 @@ from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.plans.view import read_ring
 
 RING: Final = "store"
-"""The name of the nodes' ring. They cannot share one with members that leave."""
+"""The name of the nodes' ring. Nodes cannot share a ring with members that leave."""
 PREFIX: Final = "node-"
 NODES: Final = {f"{PREFIX}1": "a", f"{PREFIX}2": "b", f"{PREFIX}3": "c"}
 """The zone of each node."""
 VICTIM: Final = f"{PREFIX}1"
 TOKENS_EACH: Final = 16
-"""So few tokens that the dashboard can draw each range."""
+"""Tokens per node: few enough for the dashboard to draw each range."""
 CREDENTIALS: Final = "nodes"
 """Name of the credentials of all nodes."""
 LOOK_S: Final = 0.1
-"""Seconds between two looks at the ring."""
+"""Seconds between two reads of the ring."""
 
 
 class DemoStore:
     """The nodes of ``cluster``. Each wait raises ``TimeoutError`` after ``deadline_s``, and
-    ``ChildProcessError`` if a node ends that should run."""
+    ``ChildProcessError`` if a node that should be running has ended.
+    """
 
     def __init__(self, cluster: LocalCluster, lease_ms: int, deadline_s: float) -> None:
         self._cluster = cluster
@@ -43,11 +44,11 @@ class DemoStore:
 
     @property
     def has_same_owners(self) -> bool:
-        """Whether every range had the same owners at each look since all nodes joined."""
+        """True if every range had the same owners at each read since all nodes joined."""
         return len(self._owners) == 1
 
     async def start(self, client: Client) -> None:
-        """Create the ring, start its nodes, and wait until all are current."""
+        """Create the ring, start the nodes, and wait until all nodes are current."""
         cluster = self._cluster
         await client.rings.create(RING, prefix=PREFIX, tokens_per_weight=TOKENS_EACH)
         grant = Grant(CREDENTIALS, "writer", follows=True)
@@ -69,8 +70,10 @@ class DemoStore:
         await self._wait(client, [VICTIM], "down")
 
     async def bring_back(self, client: Client, copy_s: float) -> None:
-        """Start VICTIM again, and wait until all are current. It copies for ``copy_s``."""
-        self._start(VICTIM, copy_s / (len(NODES) - 1))  # from each of the others in turn
+        """Start VICTIM again, and wait until all nodes are current. VICTIM's copying takes
+        ``copy_s`` seconds in total.
+        """
+        self._start(VICTIM, copy_s / (len(NODES) - 1))  # copies from each other node in turn
         await self._wait(client, NODES, "current")
 
     def _start(self, name: str, copy_s: float) -> None:
