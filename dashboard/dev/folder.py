@@ -1,4 +1,4 @@
-"""The folder of a development cluster: a temporary one, or one that is kept between runs."""
+"""The folder of a development cluster, which is either temporary or kept between runs."""
 
 from __future__ import annotations
 
@@ -26,9 +26,11 @@ DRAFT_FILE: Final = ".trex-dev-starting.toml"
 MARK_FILE: Final = ".trex-dev"
 """An empty file that marks the folder as made by ``trex dev``."""
 LISTENER: Final = "listener"
-"""The name of the listener, and of its folder."""
+"""The name of the listener, and of the listener's folder."""
 PATH_BYTES_MAX: Final = 80
-"""The longest path of the folder. That of the listener's socket in it may have 103 bytes."""
+"""The maximum length of the folder's path. The listener's socket is below the folder, and a
+socket's path may have at most 103 bytes.
+"""
 
 _JANITOR: Final = """
 import shutil, signal, sys
@@ -38,13 +40,14 @@ print(flush=True)
 sys.stdin.read()
 shutil.rmtree(sys.argv[1], ignore_errors=True)
 """
-"""A program that removes a folder when its standard input ends."""
+"""A program that waits for the end of standard input, and then removes a folder."""
 
 
 @contextmanager
 def temporary_folder() -> Iterator[tuple[Path, int]]:
-    """A new folder and a file descriptor. The folder is removed when the block has ended, or this
-    process has, even by SIGKILL, and so have all processes that inherited the descriptor."""
+    """Yield a new folder and a file descriptor. The folder is removed once the block or this
+    process has ended (even by SIGKILL), and all processes that inherited the descriptor have ended.
+    """
     name = f"trex-dev-{secrets.token_hex(6)}"
     folder = Path(tempfile.gettempdir(), name).absolute()
     if len(bytes(folder)) > PATH_BYTES_MAX:
@@ -54,7 +57,7 @@ def temporary_folder() -> Iterator[tuple[Path, int]]:
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
-        start_new_session=True,  # it must outlive a SIGKILL to the whole process group
+        start_new_session=True,  # the janitor must outlive a SIGKILL to the whole process group
     )
     assert janitor.stdin is not None
     assert janitor.stdout is not None
@@ -65,14 +68,16 @@ def temporary_folder() -> Iterator[tuple[Path, int]]:
         yield folder, janitor.stdin.fileno()
     finally:
         janitor.stdin.close()
-        with suppress(subprocess.TimeoutExpired):  # then it finishes after this process
+        with suppress(subprocess.TimeoutExpired):  # the janitor then finishes after this process
             janitor.wait(TERMINATE_S)
 
 
 @contextmanager
 def kept_folder(folder: Path) -> Iterator[Path]:
-    """Reserve ``folder`` during the block. On entry it is ready for a new cluster, or has the
-    cluster of an earlier run. Raises :class:`ConfigError` if it is in use or has other files."""
+    """Reserve ``folder`` during the block. On entry the folder is ready for a new cluster, or has
+    the cluster of an earlier run. Raises :class:`ConfigError` if the folder is in use or has other
+    files.
+    """
     folder = folder.absolute()
     if len(bytes(folder)) > PATH_BYTES_MAX:
         raise ConfigError(
@@ -101,7 +106,9 @@ def kept_folder(folder: Path) -> Iterator[Path]:
 
 
 def publish(file: Path) -> Path:
-    """Give the cluster file its final name, durably: a folder with a draft is erased at a start."""
+    """Give the cluster file its final name, and return the new path. The rename is durable, because
+    the next start erases the cluster in a folder that still has only the draft.
+    """
     final = file.with_name(CLUSTER_FILE)
     move_whole(file, final)
     return final
@@ -111,7 +118,8 @@ def _prepare(folder: Path) -> None:
     names = {path.name for path in folder.iterdir()}
     if {MARK_FILE, CLUSTER_FILE} <= names:
         return
-    if DRAFT_FILE in names and CLUSTER_FILE not in names:  # it never worked, so it has no data
+    # The cluster never worked, so there is no data to lose.
+    if DRAFT_FILE in names and CLUSTER_FILE not in names:
         own = (AUTHORITY_FOLDER, FOLDER, LOGS_FOLDER, LISTENER)
         for path in (*(folder / name for name in own), *folder.glob("voter-[1-7]")):
             shutil.rmtree(path, ignore_errors=True)

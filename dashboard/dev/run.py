@@ -40,12 +40,12 @@ from trex_paxos.runtime.process import BROKEN
 START_S: Final = 120.0
 """Seconds that each step of the start may take on a busy machine."""
 ASK_S: Final = 2.0
-"""Seconds after which a start that waits for a leader checks that its processes still run."""
+"""Seconds between two checks that the processes still run, while a start waits for a leader."""
 AGAIN_S: Final = 0.05
 WATCH_S: Final = 0.25
 """Seconds between two checks that the processes still run."""
 NODE_SETTINGS: Final = ("TREX_VOTER_", "TREX_LISTENER_", "TREX_CREDENTIALS", "TREX_SERVICE")
-"""How the environment variables begin that configure a voter or a listener."""
+"""The prefixes of the environment variables that configure a voter or a listener."""
 ETCD: Final = "etcd"
 """The name of the credentials with which a listener writes for clients of etcd and HTTP."""
 LOG: Final = logging.getLogger("trex.dev")
@@ -56,7 +56,7 @@ class DevFailedError(Exception):
 
 
 class DevService(Protocol):
-    """What ``--service`` adds to the cluster. ``trex_paxos.service.dev.run`` implements it."""
+    """What ``--service`` adds to the cluster. Implemented in ``trex_paxos.service.dev.run``."""
 
     path: str
     """The class, as ``MODULE:CLASS``."""
@@ -78,13 +78,15 @@ class DevService(Protocol):
 
 
 class DevCluster(LocalCluster):
-    """The cluster in ``directory``: that of an earlier run, or else a new one. ``voters`` is None
-    for one voter, or for as many as it has. Raises :class:`ConfigError`."""
+    """The cluster in ``directory``: the cluster of an earlier run, or else a new one. If ``voters``
+    is None, a new cluster gets one voter, and an existing cluster keeps its voters. Raises
+    :class:`ConfigError`.
+    """
 
     def __init__(self, directory: Path, voters: int | None) -> None:
         super().__init__(directory, voters or 1, name="dev")
         self.etcd = ""
-        """The address of the etcd endpoint, from :meth:`serving_etcd` on."""
+        """The address of the etcd endpoint. Empty until :meth:`serving_etcd` is entered."""
         self._is_new = not self.config_path.exists()
         self.on_line = lambda name, line: log_line(LOG, line.rstrip(b"\n"), {"process": name})
         if self._is_new:
@@ -103,20 +105,22 @@ class DevCluster(LocalCluster):
 
     @property
     def environment(self) -> dict[str, str]:
-        """As that of a local cluster, without the user's settings for another one."""
+        """The environment of a local cluster, with the user's settings for other clusters blank."""
         others = {name: "" for name in os.environ if name.startswith(NODE_SETTINGS)}
         level = "DEBUG" if os.environ.get("TREX_LOG_LEVEL", "").upper() == "DEBUG" else "INFO"
         return others | super().environment | {"TREX_LOG_LEVEL": level}
 
     @property
     def http(self) -> str:
-        """The listener's HTTP address: the first port after those of the stream."""
+        """The listener's HTTP address, on the first port after the stream's ports."""
         return f"127.0.0.1:{read_cluster(self.config_path)[0].stream.port + 2}"
 
     @contextmanager
     def serving_etcd(self, port: int) -> Iterator[None]:
-        """Prepare the etcd endpoint: its credentials, and ``port`` if that is free, or else the one
-        after that of HTTP. During the block no other ``trex dev`` chooses ``port``."""
+        """Prepare the etcd endpoint: issue credentials, and choose ``port`` if that port is free,
+        or else the port after the HTTP port. During the block no other ``trex dev`` chooses
+        ``port``.
+        """
         config = read_cluster(self.config_path)[0]
         if not (self.credentials(ETCD) / CERTIFICATE_FILE).exists():
             authority = read_authority(self.directory, config)
@@ -193,7 +197,7 @@ class DevCluster(LocalCluster):
 
 def _ended(child: Child) -> DevFailedError:
     with suppress(ChildProcessError, TimeoutError):
-        child.wait_for_line("(?!)", TERMINATE_S)  # so that its last lines are shown first
+        child.wait_for_line("(?!)", TERMINATE_S)  # so that the child's last lines are shown first
     code = child.terminate()
     if code < 0:
         return DevFailedError(f"{child.name} was ended by signal {-code}, so the cluster stops")
@@ -240,8 +244,9 @@ def run_dev(
 
 @contextmanager
 def _until_signal() -> Iterator[list[int]]:
-    """End the block quietly at Ctrl-C, SIGTERM or SIGHUP. Yields the signals that have come. The
-    block must check them too, because Python drops an exception that is raised in a finalizer."""
+    """End the block quietly at Ctrl-C, SIGTERM or SIGHUP. Yields a list of the signals received.
+    The block must check that list too, because Python drops an exception raised in a finalizer.
+    """
     came: list[int] = []
 
     def interrupt(number: int, _frame: object) -> None:
@@ -250,7 +255,7 @@ def _until_signal() -> Iterator[list[int]]:
 
     signal.signal(signal.SIGINT, interrupt)
     signal.signal(signal.SIGTERM, interrupt)
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
         signal.signal(signal.SIGHUP, interrupt)
     try:
         yield came
@@ -270,14 +275,14 @@ def _showing_warnings(service: DevService | None) -> Iterator[None]:
     try:
         yield
     finally:
-        LOG.disabled = True  # processes that stop complain of each other
+        LOG.disabled = True  # processes that are stopping complain about each other
 
 
 def _greeting(cluster: DevCluster, service: DevService | None, *, is_kept: bool) -> str:
     count = len(cluster.voter_ids)
     what = f"{count} voter{'s' if count > 1 else ''}" + (f" of {service.name}" if service else "")
     export = f"export TREX_CONFIG={shlex.quote(str(cluster.config_path))}"
-    if os.environ.get("TREX_CREDENTIALS"):  # they are another cluster's
+    if os.environ.get("TREX_CREDENTIALS"):  # those credentials are for another cluster
         export += f" TREX_CREDENTIALS={shlex.quote(str(cluster.credentials()))}"
     beside = (
         None if shutil.which("trex") else shutil.which("trex", path=Path(sys.executable).parent)
