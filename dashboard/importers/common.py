@@ -30,21 +30,23 @@ _NOT_TEXT: Final = (
 """The first bytes of files that cannot be read as text, and the message for each."""
 
 Told: TypeAlias = Callable[[int, int], None]
-"""A progress callback. It gets the number of acknowledged rows or commits, and the file's total."""
+"""A progress callback, called with the number of acknowledged rows or commits and their total."""
 
 
 class ImportRefusedError(Exception):
-    """The import stopped, and a retry would stop there too. The message names the line and the
-    reason."""
+    """The import stopped, and a retry would stop at the same place. The message names the line and
+    the reason.
+    """
 
 
 class ImportStoppedError(Exception):
-    """The import stopped because there was no quorum. A retry continues where it stopped."""
+    """The import stopped because there was no quorum. A retry continues from the same place."""
 
 
 class Imported(msgspec.Struct, frozen=True):
-    """The result of an import: the number of rows (or commits) in the file, the first one that this
-    run sent, a slot by which all are applied, and the import's key."""
+    """The result of an import: the number of rows (or commits) in the file, the first row that this
+    run sent, a slot by which all rows are applied, and the import's key.
+    """
 
     rows: int
     first_row: int
@@ -66,7 +68,7 @@ def readable(file: Path) -> Iterator[Path]:
 
 
 def _opened(path: Path) -> BufferedReader | gzip.GzipFile | lzma.LZMAFile:
-    """Open ``path``, decompressing it according to its content, not its name."""
+    """Open ``path``, with decompression if needed. The content decides that, not the name."""
     file = path.open("rb")
     magic = file.read(6)
     file.seek(0)

@@ -1,16 +1,17 @@
 """Importing a recorded conftool history: each commit becomes one transaction.
 
-A node of a cluster becomes the member ``DC/CLUSTER/HOST``, with its data centre as zone, its host
-as address, and its services as an attribute. A config object becomes a configuration key of the
-same name. Lists and objects are stored as compact JSON with sorted names.
+A node in conftool becomes the member ``DC/CLUSTER/HOST``. The node's data centre becomes the zone,
+the host becomes the address, and the services become an attribute. A config object becomes a
+configuration key of the same name. Lists and objects are stored as compact JSON with sorted names.
 
-A transaction does three things in one slot: it compares every row with the ``prev`` of its event,
-writes the rows, and advances the import's key from the previous commit to this one. So a commit is
-applied once, however many clients send it, and none is applied after one that was refused. This
-also allows many commits to be in flight at once.
+A transaction does three things in one slot: it compares every row with the ``prev`` of the row's
+event, writes the rows, and advances the import's key from the previous commit to this commit. So a
+commit is applied once, however many clients send it, and no commit is applied after a refused
+commit. This also allows many commits to be in flight at once.
 
-The key is ``import/`` and 16 hex digits of the sha256 of the first commit's name, so it stays the
-same when the file grows. Its value is ``conftool`` and the name of the last imported commit.
+The import's key is ``import/`` and 16 hex digits of the sha256 of the first commit's name, so the
+key stays the same when the file grows. The value is ``conftool`` and the name of the last imported
+commit.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ from trex_paxos.voters.driver.errors import Rejected, TrexError
 from trex_paxos.voters.driver.pipeline import Ticket
 
 LINE_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
-"""Maximum length of a line. The two values of a longer one could not fit into a command."""
+"""Maximum length of a line. The two values of a longer line could not fit into a command."""
 _MARK: Final = "conftool "
 """The prefix of the value at an import's key."""
 _FAILED_OPERATION: Final = re.compile(r"then\[(\d+)\]: ")
@@ -105,8 +106,9 @@ _decoder: Final = msgspec.json.Decoder(
 
 
 class RowChange(msgspec.Struct, frozen=True):
-    """One line of the file: a row changes from ``before`` to ``after`` (None: it does not exist).
-    ``write`` is applied only if ``guard`` holds."""
+    """One line of the file: a row changes from ``before`` to ``after`` (None: the row does not
+    exist). ``write`` is applied only if ``guard`` holds.
+    """
 
     line: int
     row: str
@@ -126,7 +128,7 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class EventFile(msgspec.Struct, frozen=True):
-    """A history file whose lines are all valid. ``name`` is its name in messages."""
+    """A history file whose lines are all valid. ``name`` is the file's name in messages."""
 
     name: str
     key: str
@@ -186,7 +188,9 @@ def _event(number: int, line: bytes) -> tuple[str, RowChange]:
 
 
 def examine(path: Path, name: str = "") -> EventFile:
-    """Read and check a whole file. ``name`` is its name in messages. Raises ImportRefusedError."""
+    """Read and check a whole file. ``name`` is the file's name in messages. Raises
+    ImportRefusedError.
+    """
     name = name or str(path)
     commits: dict[str, list[RowChange]] = {}
     latest: dict[str, RowChange] = {}
@@ -219,8 +223,9 @@ def examine(path: Path, name: str = "") -> EventFile:
 
 
 def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[Commit]:
-    """The transactions of the commits. Each applies only directly after the previous one. Raises
-    ImportRefusedError."""
+    """The transactions of the commits. Each transaction applies only directly after the previous
+    transaction. Raises ImportRefusedError.
+    """
     chained: list[Commit] = []
     for commit, events in commits.items():
         before = _MARK + chained[-1].name if chained else None
@@ -239,8 +244,9 @@ def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[C
 
 
 async def _send(client: Client, history: EventFile, first: int, told: Told) -> int | None:
-    """Send the commits from number ``first`` on. Returns the number of the first one whose
-    comparisons did not hold, None if all are done. Raises ImportRefusedError."""
+    """Send the commits from number ``first`` on. Returns the number of the first commit whose
+    comparisons did not hold, or None if all commits are applied. Raises ImportRefusedError.
+    """
     in_flight: deque[tuple[int, Ticket]] = deque()
     stopped: int | None = None
 

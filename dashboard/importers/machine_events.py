@@ -3,8 +3,8 @@
 All lines are read and checked first, then sent. The rows are the commands of one session, and **the
 row number is the sequence number** (blank lines and a header do not count). So the progress *is*
 the session's next sequence number, which is replicated. The session's id is stored at the
-configuration key ``import/<first 16 hex digits of the sha256 of the uncompressed file>``. That is
-written by compare-and-set, so that two simultaneous starts agree:
+configuration key ``import/<first 16 hex digits of the sha256 of the uncompressed file>``. That key
+is written by compare-and-set, so that two simultaneous starts agree:
 
 ===============  =============================================================================
 value            meaning
@@ -14,13 +14,13 @@ value            meaning
 ``done ROWS``    all rows are imported, and the session is closed
 ===============  =============================================================================
 
-A file without a key may be a corrected or extended version of an earlier one. Its import continues
-where the earlier one stopped, if the current members are exactly the result of applying that many
-rows of the new file (:func:`_earlier`). This needs no other record, so it also works for imports
-that an older release began.
+A file without a key may be a corrected or extended version of an earlier file. The import then
+continues where the earlier import stopped, if the current members are exactly the result of
+applying that many rows of the new file (:func:`_earlier`). This needs no other record, and so also
+works for imports that an older release began.
 
-A session can expire, but only when SESSIONS_MAX others were used after it. Then the progress is
-unknown, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.
+A session can expire, but only when SESSIONS_MAX other sessions were used more recently. Then the
+progress is unknown, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.
 """
 
 from __future__ import annotations
@@ -85,8 +85,9 @@ DONE: Final = "done"
 BREATH_ROWS: Final = 1024
 """A check yields to other tasks after this many rows."""
 READS_MAX: Final = 10
-"""Maximum number of attempts to read the progress while it keeps changing, as it does when another
-import is running."""
+"""Maximum number of attempts to read a progress that keeps changing, as happens when another import
+is running.
+"""
 
 _NUMBER: Final = re.compile(r"(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?", re.ASCII)
 _MACHINE: Final = re.compile(r"[0-9]{1,20}")
@@ -99,8 +100,9 @@ Event: TypeAlias = MemberJoin | MemberLeave | MemberUpdate
 
 
 class TraceFile(msgspec.Struct, frozen=True):
-    """A trace file whose lines are all valid: its path, the sha256 of its uncompressed bytes, its
-    number of rows, and its name in messages."""
+    """A trace file whose lines are all valid: the path, the sha256 of the uncompressed bytes, the
+    number of rows, and the file's name in messages.
+    """
 
     path: Path
     sha256: str
@@ -109,7 +111,7 @@ class TraceFile(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """The configuration key of its import."""
+        """The configuration key that records the import of this file."""
         return f"{KEYS}{self.sha256[:16]}"
 
 
@@ -136,7 +138,7 @@ def _rows(
 
 
 def _fields(line: bytes) -> list[str]:
-    """The columns of one line; none of a blank one. Raises ``ValueError``."""
+    """The columns of one line; a blank line has none. Raises ``ValueError``."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
     try:
@@ -167,7 +169,7 @@ def _fields(line: bytes) -> list[str]:
 
 
 def _is_header(fields: list[str]) -> bool:
-    """Whether these are headings. Raises ``ValueError`` if they are those of other columns."""
+    """True if ``fields`` are headings. Raises ``ValueError`` if they name the wrong columns."""
     if any(letter.isdigit() for field in fields[:3] for letter in field) or not all(fields):
         return False
     for name, heading, field in zip(COLUMNS, _HEADINGS, fields, strict=True):
@@ -205,8 +207,9 @@ def _event(fields: list[str]) -> Event:
 
 
 def examine(path: Path, name: str = "") -> TraceFile:
-    """Read a file once, to check all its lines and count its rows. ``name`` is its name in
-    messages. Raises ImportRefusedError."""
+    """Read a file once, to check all lines and count the rows. ``name`` is the file's name in
+    messages. Raises ImportRefusedError.
+    """
     digest, rows = hashlib.sha256(), 0
     for _ in _rows(path, name or str(path), digest.update):
         rows += 1
@@ -214,15 +217,18 @@ def examine(path: Path, name: str = "") -> TraceFile:
 
 
 def commands(source: TraceFile, first_row: int) -> Iterator[tuple[int, bytes]]:
-    """(row, encoded command) from ``first_row`` on. Raises ImportRefusedError."""
+    """Yield the number and the encoded command of each row from ``first_row`` on. Raises
+    ImportRefusedError.
+    """
     for row, (_, event) in enumerate(_rows(source.path, source.name), 1):
         if row >= first_row:
             yield row, encode_command(event)
 
 
 async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -> int:
-    """Wait until a row is acknowledged. Returns its slot, or 0 if another import of the file has
-    taken the result."""
+    """Wait until a row is acknowledged. Returns the row's slot, or 0 if another import of the file
+    has taken the result.
+    """
     try:
         return done(await driver.finish(ticket)).slot
     except Compacted:
@@ -254,16 +260,16 @@ async def _swap(client: Client, key: str, slot: int, value: str | None) -> int:
 
 
 class _ImportProgress(NamedTuple):
-    """The progress of an import, as its key records it."""
+    """The progress of an import, as recorded at the import's key."""
 
     entry: ConfigEntry
     session: int
-    """0: the import is done."""
+    """The id of the import's session, or 0 if the import is done."""
     before: int
     """Rows imported before this session."""
 
     async def imported(self, client: Client) -> int | None:
-        """The number of imported rows; None if it is unknown because the session has expired."""
+        """The number of imported rows; None if that is unknown because the session has expired."""
         if self.session == 0:
             return self.before
         sequence = await client.driver.next_sequence(self.session)
@@ -271,7 +277,7 @@ class _ImportProgress(NamedTuple):
 
 
 def _progress(entry: ConfigEntry) -> _ImportProgress | None:
-    """Parse the value at an import's key; None if no import wrote it."""
+    """Parse the value at an import's key; None if the value was not written by an import."""
     first, _, second = (entry.value or "").partition(" ")
     if first == DONE and second.isdecimal():
         return _ImportProgress(entry, 0, int(second))
@@ -281,7 +287,7 @@ def _progress(entry: ConfigEntry) -> _ImportProgress | None:
 
 
 async def _begun(client: Client) -> list[tuple[int, _ImportProgress]]:
-    """All imports that have imported rows, each with their number."""
+    """All imports that have imported rows, each with the number of those rows."""
     places = [place for entry in await client.list(KEYS) if (place := _progress(entry)) is not None]
     return [(rows, place) for place in places if (rows := await place.imported(client))]
 
@@ -303,11 +309,11 @@ async def _consistent_read(
 async def _earlier(
     source: TraceFile, all_begun: list[tuple[int, _ImportProgress]], members: dict[str, Member]
 ) -> tuple[_ImportProgress, int] | None:
-    """The import of an earlier version of this file, and its number of imported rows.
+    """Find the import of an earlier version of this file, and the number of rows that it imported.
 
     An import matches if applying that many rows of this file gives exactly the current members. At
-    least one of those members must exist, and none may be older than the session: otherwise any
-    file would match.
+    least one of those members must exist, and no such member may be older than the session:
+    otherwise any file would match.
     """
     begun: dict[int, list[_ImportProgress]] = {}
     for rows, place in all_begun:
@@ -324,7 +330,7 @@ async def _earlier(
             alive.discard(event.id)
             same = member is None
         elif isinstance(event, MemberJoin) and event.id in alive:
-            continue  # the cluster refused it
+            continue  # the cluster refused this row
         else:
             alive.add(event.id)
             same = member is not None and member.attributes == event.attributes
@@ -340,7 +346,7 @@ async def _earlier(
 
 
 async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -> None:
-    """Raise ImportRefusedError for a row that the cluster would refuse, given its members."""
+    """Raise ImportRefusedError for a row that a cluster with these ``members`` would refuse."""
     alive = set(members)
     for row, (line, event) in enumerate(_rows(source.path, source.name), 1):
         if row % BREATH_ROWS == 0:
@@ -363,14 +369,15 @@ async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -
 
 
 async def _begin(client: Client, source: TraceFile) -> None:
-    """Write the key of an import that has none. Raises ImportRefusedError."""
+    """Create the key for the import of ``source``. Raises ImportRefusedError."""
     begun, members = await _consistent_read(client)
     earlier = await _earlier(source, begun, members)
     imported = 0 if earlier is None else earlier[1]
     await _check(source, imported, members)
     session, value = 0, f"{DONE} {source.rows}"
     if earlier is not None and earlier[0].session:
-        value = earlier[0].entry.value  # its session goes on: rows in flight cannot come twice
+        # Keep the earlier session, so that rows in flight cannot be applied twice.
+        value = earlier[0].entry.value
     elif imported < source.rows:
         session = await client.driver.open_session()
         value = f"{session} {imported}" if imported else str(session)
@@ -381,7 +388,7 @@ async def _begin(client: Client, source: TraceFile) -> None:
 
 
 async def _session(client: Client, source: TraceFile) -> tuple[_ImportProgress, int]:
-    """The progress of the import of ``source``, and its number of imported rows."""
+    """The progress of the import of ``source``, and the number of imported rows."""
     while True:
         entry = await client.get(source.key)
         if entry is None:

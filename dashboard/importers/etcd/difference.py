@@ -1,4 +1,4 @@
-"""What an import from etcd has to write, and what keeps it from that. This module does no I/O."""
+"""What an import from etcd has to write, and what blocks the import. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ from trex_paxos.dashboard.keyfiles.group_keys import is_of_group
 
 RECORD_BYTES: Final = 16 << 10
 RECORD_LEASE_BYTES: Final = 40
-"""The import's own two keys take about RECORD_BYTES of the quota, and this much for each lease."""
+"""The import's own two keys take about RECORD_BYTES of the quota, plus RECORD_LEASE_BYTES for each
+lease.
+"""
 _NOT_OWN: Final = "was not written by this import"
 _OVERWRITE: Final = "--overwrite replaces keys of the cluster with those of etcd"
 _OTHERS: Final = "--keep-others leaves the keys that only the cluster has, and --prune deletes them"
@@ -48,13 +50,14 @@ class EtcdDifference(NamedTuple):
 
 
 def difference(copy: EtcdCopy, target: EtcdTarget, permits: Permits) -> EtcdDifference:
-    """The steps for ``target``. Check them with :func:`obstacles`."""
+    """The steps that make ``target`` equal to ``copy``. Check them with :func:`obstacles`."""
     kept = kept_leases(copy, target)
     revoked = sorted(target.own_leases - kept.keys())
     ending = {target.leases[each].id for each in revoked}
     staying = {key: each for key, each in target.keys.items() if each.lease not in ending}
 
-    # Leases run out between two runs. That must not make all younger keys be copied again.
+    # Leases run out between two runs. That must not cause all younger keys to be copied again, so
+    # keys with and without a lease are ordered separately.
     leased = [each for each in copy.keys if each.lease]
     unleased = [each for each in copy.keys if not each.lease]
     anew = {each.key for keys in (leased, unleased) for each in _misplaced(keys, staying)}
@@ -79,7 +82,9 @@ def difference(copy: EtcdCopy, target: EtcdTarget, permits: Permits) -> EtcdDiff
 
 
 def kept_leases(copy: EtcdCopy, target: EtcdTarget) -> dict[int, int]:
-    """The slots of the import's own leases that are as in etcd, by their ids."""
+    """The leases that the import has granted and that etcd still has, with the same time to live.
+    Maps each lease's etcd id to the lease's slot.
+    """
     own = (target.leases[each] for each in target.own_leases)
     return {
         each.alias: each.id for each in own if each.ttl_ms == 1000 * copy.leases.get(each.alias, 0)
@@ -87,8 +92,10 @@ def kept_leases(copy: EtcdCopy, target: EtcdTarget) -> dict[int, int]:
 
 
 def _misplaced(keys: Sequence[SourceKey], found: Mapping[bytes, TargetKey]) -> Sequence[SourceKey]:
-    """``keys`` from the first on that is missing, or was created too early. A key on a lease must
-    not share the revision of an older one, or both would hold their lock."""
+    """The tail of ``keys``, starting at the first key that is missing from ``found`` or was created
+    too early there. A key on a lease must not share a revision with an older key, or both keys
+    would hold their lock.
+    """
     revision = before = newest = 0
     for at, each in enumerate(keys):
         if each.created != revision:
@@ -101,8 +108,9 @@ def _misplaced(keys: Sequence[SourceKey], found: Mapping[bytes, TargetKey]) -> S
 
 
 def _only_in_target(copy: EtcdCopy, target: EtcdTarget) -> list[bytes]:
-    """Without the progress of other imports, which is the cluster's own, and the keys of groups of
-    partitions."""
+    """The keys that only the cluster has. The cluster's own bookkeeping (such as the progress of
+    other imports) and the keys of groups of partitions are left out, unless this import wrote them.
+    """
 
     def is_own(key: str) -> bool:
         return is_note(key) or is_of_group(key, target.groups)
@@ -159,7 +167,9 @@ def _deleted_by_others(
 
 
 def held_leases(left_ms: Mapping[int, int]) -> Iterator[MoveObstacle]:
-    """For leases that the import would end, although their holders may have moved."""
+    """The obstacles for leases that the import would end, although their holders may have moved to
+    the cluster.
+    """
     advice = (
         "Run it again when these leases have ended, as they do if nobody renews them. "
         "--overwrite ends them at once"

@@ -1,8 +1,9 @@
-"""Which of the records of earlier imports is that of this etcd.
+"""Finding out which of the records of earlier imports belongs to this etcd.
 
-The cluster id does not tell: all etcds with default flags have the same. Nor does the address. So a
-record counts only if etcd's data shows that it was made from this etcd. In doubt, the import begins
-a new record. Then it owns no key, and destroys none without the user's consent.
+The cluster id does not tell, because all etcds with default flags have the same id. Nor does the
+address. So a record counts only if etcd's data shows that the record was made from this etcd. In
+doubt, the import begins a new record. The import then owns no key, and destroys no key without the
+user's consent.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _NOT_REACHED: Final = "required revision is a future revision"
 
 
 async def target_of(client: Client, source: EtcdSource, copy: EtcdCopy) -> EtcdTarget:
-    """The cluster as it is now, with the record of this etcd or a new one."""
+    """The cluster's current state, with the record of this etcd or else a new record."""
     number = 0
     while True:
         target = EtcdTarget(client, copy.cluster_id, number)
@@ -43,7 +44,7 @@ async def _is_recorded(source: EtcdSource, copy: EtcdCopy, target: EtcdTarget) -
 
 
 async def _held_the_same(source: EtcdSource, target: EtcdTarget) -> bool:
-    """Whether etcd held at the record's revision what the import has read then."""
+    """True if etcd's data at the record's revision equals what the recorded import read."""
     content, unseen = 0, target.own_keys()
     async for page in pages(source, target.revision):
         for each in page:
@@ -52,13 +53,14 @@ async def _held_the_same(source: EtcdSource, target: EtcdTarget) -> bool:
             # A run that has not finished may have left older values.
             if found and (not target.equal_revision or found.digest == digest_of(each.value)):
                 del unseen[each.key]
-    # A record of 0.3.0 has no content, so the keys that it has written must do.
+    # A record of version 0.3.0 has no ``content``, so compare the keys that the import wrote.
     return content == target.content if target.content else not unseen
 
 
 def _has_most_keys(copy: EtcdCopy, target: EtcdTarget) -> bool:
-    """Whether most of the import's own keys have been in etcd since the record's revision, and
-    some have not changed. Keys on leases come and go, so they count only if there are no others."""
+    """True if most of the import's own keys have been in etcd since the record's revision, and some
+    have not changed. Keys on leases come and go, so they count only if there are no other keys.
+    """
     own = target.own_keys()
     lasting = {key: each for key, each in own.items() if not each.lease} or own
     old = [each for each in copy.keys if each.key in lasting and each.created <= target.revision]

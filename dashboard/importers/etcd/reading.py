@@ -1,7 +1,7 @@
-"""Reading one revision of etcd with its leases, and finding out whether it has changed since.
+"""Reading one revision of etcd with the leases, and finding out whether etcd has changed since.
 
-etcd sends keys in the order of their names, and they are written in the order of their creation.
-So the values wait in a file, and only the names stay in memory.
+etcd sends keys in the order of their names, but the import writes them in the order of their
+creation. So the values wait in a file, and only the names stay in memory.
 """
 
 from __future__ import annotations
@@ -23,25 +23,34 @@ from trex_paxos.dashboard.importers.etcd.source import EtcdError, EtcdSource
 from trex_paxos.voters.client.watch.exchange import LongAnswerError
 
 VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX - (12 << 10)
-"""The largest value. The rest of its command is for the key, and for the import's own record."""
+"""The size of the largest value. The rest of a command is for the key, and for the import's own
+record.
+"""
 PAGE_BYTES: Final = 2 << 20
-"""The size of keys and values that a page should have. etcd needs about ten times that for it."""
+"""The target size of the keys and values in a page. etcd needs about ten times as much memory to
+send the page.
+"""
 PAGE_KEYS_MAX: Final = 16
-"""etcd limits a page only by count, and tells no size beforehand. Large values may follow small
-ones, so only this bounds the first page that meets them."""
+"""etcd limits a page only by count, and gives no sizes in advance. Large values may follow small
+values, so only this limit bounds the first page with large values.
+"""
 RECENT_KEYS: Final = 256
 SHOWN_BYTES: Final = 200
 NAMED_KEYS: Final = 10
 EVENTS_MAX: Final = 1000
-"""So many of etcd's later changes are read, to name what still writes there."""
+"""About this many of etcd's later changes are read at most, to name the keys that are still being
+written.
+"""
 CHANGE_THERE: Final = "Change or delete in etcd what does not fit"
 _ALL: Final[dict[str, object]] = {"key": b"\0", "range_end": TO_LAST}
 _HIDDEN_SIZE: Final = 1
-"""The size of its data that an endpoint of TRex reports to a user who may not read all of it."""
+"""The data size that an endpoint of TRex reports to a user who may not read all data."""
 
 
 class MoveObstacle(NamedTuple):
-    """Something that keeps the import from starting: what it is, why, and what to do."""
+    """Something that blocks the import. ``what`` names the thing, ``why`` gives the reason, and
+    ``advice`` says what to do.
+    """
 
     what: str
     why: str
@@ -49,7 +58,7 @@ class MoveObstacle(NamedTuple):
 
 
 class SourceKey(msgspec.Struct, frozen=True, gc=False):
-    """A key of etcd. Its value is the ``size`` bytes at ``offset`` in the file of the copy."""
+    """A key of etcd. The value is the ``size`` bytes at ``offset`` in the file of the copy."""
 
     key: bytes
     created: int
@@ -69,7 +78,7 @@ class _EtcdKey(msgspec.Struct, gc=False):
 
 
 class EtcdHeader(msgspec.Struct):
-    """Which etcd has answered, and its newest revision."""
+    """The header of an answer: the newest revision and cluster id of the etcd that answered."""
 
     revision: int = 0
     cluster_id: int = 0
@@ -116,19 +125,20 @@ def now_s() -> int:
 
 
 def digest_of(value: bytes) -> bytes:
-    """What stands for a value when both sides are compared."""
+    """A hash of ``value``, which is used instead of the value to compare both sides."""
     return hashlib.sha256(value).digest()[:16]
 
 
 def add_to_content(content: int, sent: _EtcdKey) -> int:
-    """``content`` with one more key. From 0 on, that gives a number that stands for all keys of a
-    revision."""
+    """Add the key ``sent`` to the checksum ``content``. Starting from 0 and adding every key gives
+    the checksum of a whole revision.
+    """
     fields = msgspec.msgpack.encode(msgspec.structs.astuple(sent))
     return content ^ int.from_bytes(digest_of(fields)[:8])
 
 
 def row_bytes_of(key: bytes, size: int) -> int:
-    """What ``key`` with a value of ``size`` bytes takes of the cluster's quota."""
+    """The bytes of the cluster's quota that ``key`` takes with a value of ``size`` bytes."""
     return limits.ROW_BYTES + limits.text_bytes(config_key(key) or key) + size
 
 
@@ -143,20 +153,20 @@ def shown(key: bytes) -> str:
 
 
 class EtcdCopy:
-    """What etcd held at ``revision``. ``file`` is empty, and takes the values."""
+    """What etcd held at ``revision``. ``file`` is an empty file that will hold the values."""
 
     def __init__(self, header: EtcdHeader, file: IO[bytes]) -> None:
         self.cluster_id: Final = header.cluster_id
         self.revision: Final = header.revision
         self.address = ""
         self.content = 0
-        """See :func:`add_to_content`."""
+        """The checksum of all keys: see :func:`add_to_content`."""
         self.keys: list[SourceKey] = []
-        """In the order of their creation."""
+        """The keys, in the order of their creation."""
         self.leases: dict[int, int] = {}
-        """The time to live of each lease, in seconds, by its id."""
+        """The time to live of each lease, in seconds, by lease id."""
         self.run_out_s: dict[int, int] = {}
-        """The earliest time at which each of them can run out in etcd, in seconds since 1970."""
+        """The earliest time at which each lease can run out in etcd, in seconds since 1970."""
         self.orphans: list[bytes] = []
         """The keys whose lease etcd did not have any more. They are not in ``keys``."""
         self.on_lease: Counter[int] = Counter()
@@ -168,7 +178,7 @@ class EtcdCopy:
 
     @property
     def is_whole(self) -> bool:
-        """Whether the quotas of an empty cluster would hold it. If not, ``keys`` has only some."""
+        """True if the copy fits the quotas of an empty cluster. If not, ``keys`` is incomplete."""
         return self.count <= limits.CONFIG_KEYS_MAX and self.row_bytes <= limits.STATE_BYTES_MAX
 
     def value_of(self, key: SourceKey) -> bytes:
@@ -187,7 +197,7 @@ class EtcdCopy:
         for lease in await _lease_ids(source):
             asked_s = now_s()
             found = await source.call("lease/timetolive", {"ID": str(lease)}, _EtcdLease)
-            if found.ttl_s:  # or it has just ended
+            if found.ttl_s:  # otherwise the lease has just ended
                 self.leases[lease] = max(found.ttl_s, TTL_S_MIN)
                 self.run_out_s[lease] = asked_s + found.left_s
         ended = self.on_lease.keys() - self.leases.keys()
@@ -221,14 +231,18 @@ def _why_unfit(key: bytes, size: int) -> str:
 
 
 async def newest(source: EtcdSource) -> tuple[EtcdHeader, int]:
-    """The newest revision and its number of keys. The read is linearizable, so a member that is
-    cut off does not answer. etcd refuses it to a user who may not read every key."""
+    """The newest revision and the number of keys in that revision. The read is linearizable, so a
+    member that is cut off does not answer. etcd refuses the read to a user who may not read every
+    key.
+    """
     answer = await source.call("kv/range", {**_ALL, "count_only": True}, _EtcdRange)
     return answer.header, answer.count
 
 
 async def check_shows_all(source: EtcdSource) -> None:
-    """Unlike etcd, an endpoint of TRex does not refuse such a user, but leaves keys out."""
+    """Raise ``EtcdError`` if ``source`` hides keys from this user. Unlike etcd, an endpoint of TRex
+    does not refuse a user who may not read every key, but leaves keys out.
+    """
     try:
         status = await source.call("maintenance/status", {}, _EtcdStatus)
     except EtcdError as error:
@@ -272,8 +286,9 @@ async def pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdKe
 
 
 def _end_near(recent: deque[bytes]) -> bytes:
-    """An end for the next page: that of the prefix which the ``recent`` keys share. etcd counts
-    all keys of a range for each page, so ranges up to the last key would keep it busy."""
+    """The range end for the next page: the end of the prefix that the ``recent`` keys share. etcd
+    counts all keys of a range for each page, so ranges up to the last key would keep etcd busy.
+    """
     prefix = recent[0]
     while not recent[-1].startswith(prefix):
         prefix = prefix[:-1]
@@ -288,7 +303,7 @@ async def _lease_ids(source: EtcdSource) -> set[int]:
 
 
 async def changes_since(source: EtcdSource, copy: EtcdCopy) -> str:
-    """How etcd differs from ``copy`` by now, as the end of a sentence; empty if it does not."""
+    """How etcd differs from ``copy`` by now, as the end of a sentence; empty if both are equal."""
     header, count = await newest(source)
     if header.cluster_id != copy.cluster_id or header.revision < copy.revision:
         return "another etcd answers at this address now"
@@ -316,7 +331,9 @@ def _by_writes(written: Counter[bytes]) -> str:
 
 
 async def _written(source: EtcdSource, after: int, last: int) -> Counter[bytes]:
-    """How often keys were written or deleted after a revision, as far as etcd still says."""
+    """How often each key was written or deleted after the revision ``after``, as far as etcd still
+    reports those changes.
+    """
     written: Counter[bytes] = Counter()
     watch = {**_ALL, "start_revision": after + 1, "fragment": True}
     with closing(source), suppress(EtcdError):

@@ -1,7 +1,7 @@
-"""etcd's users and roles, as users of a listener's ``--users``.
+"""Converting etcd's users and roles to users for a listener's ``--users``.
 
-A user of TRex has prefixes, and reads all that it writes. A permission of etcd that does not fit
-this is left out and named, never rounded up.
+A user of TRex has prefixes, and may read every key that the user may write. A permission of etcd
+that does not fit this model is left out and reported, never widened.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.importers.etcd.source import EtcdSource
 
 ROOT_ROLE: Final = "root"
-"""The role that allows everything in etcd, whatever its permissions are."""
+"""The role that allows everything in etcd, whatever permissions the role lists."""
 EVERY_KEY: Final = ""
 """The prefix of all keys. A :class:`User` has no prefixes at all instead."""
 
 
 class EtcdPermission(msgspec.Struct, frozen=True):
-    """What a role of etcd allows: on ``key``, or on all from there to before ``range_end``."""
+    """A permission of a role of etcd: for ``key`` alone, or for all keys from ``key`` up to, but
+    excluding, ``range_end``.
+    """
 
     kind: Literal["READ", "WRITE", "READWRITE"] = msgspec.field(default="READ", name="permType")
     key: bytes = b""
@@ -41,7 +43,7 @@ class EtcdPermission(msgspec.Struct, frozen=True):
 
 
 class EtcdUser(NamedTuple):
-    """A user of etcd, with the permissions of all its roles."""
+    """A user of etcd, with the permissions of all of the user's roles."""
 
     name: str
     is_root: bool
@@ -49,7 +51,9 @@ class EtcdUser(NamedTuple):
 
 
 class MappedUser(NamedTuple):
-    """``user`` is None if no right is left. ``lost`` names what it lacks, each with the reason."""
+    """A converted user. ``user`` is None if no right is left. ``lost`` names the rights that were
+    left out, each with the reason.
+    """
 
     user: User | None
     lost: list[str]
@@ -75,7 +79,9 @@ async def read_etcd_users(source: EtcdSource) -> list[EtcdUser]:
 
 
 def map_user(theirs: EtcdUser) -> MappedUser:
-    """The user of TRex that has as many of these rights as can be written, and no other key."""
+    """Convert a user of etcd to a user of TRex, who keeps as many rights as TRex can express, and
+    gains access to no other key.
+    """
     try:
         Grant(theirs.name, "reader")
     except ConfigError as error:
@@ -100,7 +106,9 @@ def map_user(theirs: EtcdUser) -> MappedUser:
 
 
 def differences_of(users: Collection[User]) -> list[str]:
-    """What these users may do in TRex, although etcd may have refused it. None gives a key."""
+    """What these users may do in TRex, although etcd may have refused the same. None of these
+    differences gives access to a further key.
+    """
     writers = [user for user in users if user.role == "writer"]
     found = []
     if any(user.prefixes for user in writers):
@@ -115,12 +123,14 @@ def _as_limit(prefixes: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _prefix_of(permission: EtcdPermission) -> str | None:
-    """The prefix that has exactly the keys of ``permission``; None if no user can have one."""
+    """The prefix that matches exactly the keys of ``permission``; None if there is no such prefix
+    that a user may have.
+    """
     return None if _why_no_prefix(permission) else _text_of(permission)
 
 
 def _text_of(permission: EtcdPermission) -> str:
-    # etcd has no empty key, so it writes "all" as the range without end from the lowest key.
+    # etcd has no empty key, so "all keys" is the range without end from the lowest key.
     is_all = permission.key == permission.range_end == b"\0"
     return EVERY_KEY if is_all else permission.key.decode()
 
@@ -138,7 +148,7 @@ def _why_no_prefix(permission: EtcdPermission) -> str:
         return "this range is no prefix"
     if len(prefix) > PREFIX_CHARS_MAX:
         return f"a prefix has at most {PREFIX_CHARS_MAX} characters"
-    # At the HTTP port, such a prefix has the rings, or all keys that are not UTF-8.
+    # At the HTTP port, such a prefix gives access to the rings, or to all keys that are not UTF-8.
     for own in GUARDED_PREFIXES:
         if own.startswith(prefix) or prefix.startswith(own):
             return f"this prefix would also give the cluster's own keys in {own!r}"
@@ -158,7 +168,7 @@ def _is_kept(permission: EtcdPermission, reads: tuple[str, ...], writes: tuple[s
 
 
 def _covers(prefixes: tuple[str, ...], permission: EtcdPermission) -> bool:
-    """Whether one of ``prefixes`` has all keys of ``permission``."""
+    """True if one of ``prefixes`` covers all keys of ``permission``."""
     if EVERY_KEY in prefixes:
         return True
     key, end = permission.key, permission.range_end
@@ -169,7 +179,7 @@ def _covers(prefixes: tuple[str, ...], permission: EtcdPermission) -> bool:
 
 
 def _shortest(prefixes: Collection[str]) -> tuple[str, ...]:
-    """``prefixes`` in order, without those that begin with another."""
+    """``prefixes`` in sorted order, without any prefix that begins with another of them."""
     kept: list[str] = []
     for prefix in sorted(prefixes):
         if not kept or not prefix.startswith(kept[-1]):
@@ -178,5 +188,5 @@ def _shortest(prefixes: Collection[str]) -> tuple[str, ...]:
 
 
 def _end_of(prefix: bytes) -> bytes:
-    """The lowest key above all that begin with ``prefix``. UTF-8 has no byte 255."""
+    """The lowest key above all keys that begin with ``prefix``. UTF-8 has no byte 255."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

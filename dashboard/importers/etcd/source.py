@@ -1,6 +1,7 @@
-"""A client of a running etcd, by its JSON gateway, with etcdctl's TLS and users.
+"""A client for the JSON gateway of a running etcd, with etcdctl's options for TLS and users.
 
-It repeats a request after a broken connection, so it is only for requests that change nothing.
+The client repeats a request after a broken connection, so use it only for requests that change
+nothing.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ from trex_paxos.voters.client.watch.exchange import LongAnswerError, PortExchang
 T = TypeVar("T")
 
 SILENCE_S: Final = 30.0
-"""The shortest wait for etcd's next byte, in seconds. It builds a whole answer before it sends."""
+"""The minimum timeout for etcd's next byte, in seconds. etcd builds a whole answer before sending
+anything.
+"""
 ANSWER_BYTES_MAX: Final = 32 << 20
 TRIES: Final = 3
 _OLD_TOKEN: Final = ("invalid auth token", "revision of auth store is old")
@@ -47,11 +50,11 @@ _ADVICE: Final = {
     "page not found": _GATEWAY,
     "gRPC": _GATEWAY,
 }
-"""What to do, by a part of etcd's error."""
+"""Advice for the user, by a substring of etcd's error."""
 
 
 class EtcdError(ConfigError):
-    """etcd cannot be read. ``refusal`` is its own text; empty if it has not answered."""
+    """etcd cannot be read. ``refusal`` is etcd's own error text; empty if there is none."""
 
     def __init__(self, message: str, refusal: str = "") -> None:
         super().__init__(message)
@@ -75,8 +78,9 @@ class _Token(msgspec.Struct):
 
 
 class EtcdSource:
-    """One connection to etcd, which is opened when it is needed. Its methods raise
-    :class:`EtcdError`. Make one request at a time, and :meth:`close` it at the end."""
+    """One connection to etcd, which is opened on demand. The methods raise :class:`EtcdError`. Make
+    one request at a time, and call :meth:`close` at the end.
+    """
 
     def __init__(self, access: EtcdAccess, deadline_s: float = SILENCE_S) -> None:
         self.url: Final = access.url
@@ -99,8 +103,9 @@ class EtcdSource:
         return self._decoded(await self._ask(path, request, is_stream=False), kind)
 
     async def first_of(self, path: str, request: dict[str, object], kind: type[T]) -> T:
-        """As :meth:`call`, for the first line of a stream. :meth:`next_of` reads the others.
-        :meth:`close` ends the stream."""
+        """Like :meth:`call`, for the first line of a stream. :meth:`next_of` reads the further
+        lines. :meth:`close` ends the stream.
+        """
         return self._decoded(await self._ask(path, request, is_stream=True), kind)
 
     async def next_of(self, kind: type[T]) -> T:
@@ -180,7 +185,8 @@ class EtcdSource:
 
     def _decoded(self, data: bytes, kind: type[T]) -> T:
         try:
-            return msgspec.json.decode(data, type=kind, strict=False)  # its numbers are texts
+            # Etcd sends numbers as strings.
+            return msgspec.json.decode(data, type=kind, strict=False)
         except (ValueError, RecursionError) as error:
             raise self._no_etcd() from error
 
@@ -211,9 +217,11 @@ class EtcdSource:
 
 
 def _address_of(access: EtcdAccess) -> PortAddress:
-    """As for etcdctl, an address without a scheme has TLS if an option for TLS is given."""
+    """Parse etcd's address. As in etcdctl, an address without a scheme uses TLS if an option for
+    TLS is given.
+    """
     text = access.url
-    # The text is left out, because it may hold a password.
+    # The message leaves out the given address, which may hold a password.
     wrong = EtcdError(
         "--from-etcd takes the address of one member, as http://HOST:PORT or https://HOST:PORT"
     )
@@ -232,7 +240,8 @@ def _address_of(access: EtcdAccess) -> PortAddress:
 
 
 def _context_of(access: EtcdAccess) -> ssl.SSLContext:
-    # Not create_default_context: from Python 3.13 on it refuses certificates that etcdctl accepts.
+    # Not create_default_context, which from Python 3.13 on refuses certificates that etcdctl
+    # accepts.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # As etcdctl does, trust an authority that is no root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -1,12 +1,13 @@
-"""The cluster's side of an import from etcd: what it holds, and which of that the import wrote.
+"""The cluster's side of an import from etcd: the cluster's keys, and which ones the import wrote.
 
-A key is the import's own if one of the import's slots wrote it last. The *record*, a key below
-``trex/``, lists these slots and the leases that the import grants. So any later run knows them,
-from any machine.
+A key is the import's own if the key was last written in one of the import's slots. The *record*, a
+key below ``trex/``, lists these slots and the leases that the import grants. So any later run knows
+them, from any machine.
 
-etcd's commands cannot write that key. So each transaction also writes the *mark*, an ordinary key.
-It lists the slots that the record lacks, and its own slot is the newest of them. Thus a kill loses
-none. From time to time, and at the end, they go into the record and the mark is deleted.
+etcd's commands cannot write the record. So each transaction also writes the *mark*, an ordinary
+key. The mark lists the slots that the record lacks, except for the newest, which is the mark's own
+slot. Thus no slot is lost if the import is killed. From time to time, and at the end, these slots
+go into the record and the mark is deleted.
 """
 
 from __future__ import annotations
@@ -50,17 +51,17 @@ T = TypeVar("T")
 RECORD_PREFIX: Final = f"{RESERVED_PREFIX}etcd-import/"
 MARK_SLOTS_MAX: Final = 256
 LEASE_WAIT_MS_MAX: Final = 15_000
-"""A run waits this long to see whether anybody renews a lease."""
+"""A run waits for leases with at most this much time left, to see whether anybody renews them."""
 LEASE_LATE_MS: Final = 2000
-"""The leader ends a lease a little after its time."""
+"""Added to that wait, because the leader ends a lease a little after the lease has run out."""
 
 
 class OvertakenError(Exception):
-    """The cluster has changed since it was read, so a write was not made."""
+    """The cluster has changed since the import read it, so a write was not made."""
 
 
 class TargetKey(msgspec.Struct, frozen=True, gc=False):
-    """A key in the cluster. ``lease`` is the slot of its lease."""
+    """A key in the cluster. ``lease`` is the slot of the key's lease, or 0."""
 
     slot: int
     created: int
@@ -73,17 +74,23 @@ class _ImportRecord(msgspec.Struct):
     revision: int = 0
     """The newest revision of etcd that a run has begun to write."""
     steps: list[int] = []
-    """From 0 to the first slot, and from each to the next. That is shorter than the slots."""
+    """The import's slots, each as the difference from the previous slot (the first: from 0). The
+    differences are shorter than the slots.
+    """
     leases: list[int] = []
     run_out_s: list[int] = []
-    """For each of ``leases``: the earliest time at which it can run out in etcd."""
+    """For each of ``leases``: the earliest time at which the lease can run out in etcd."""
     has_finished: bool = False
-    """Whether any run has ended with 0. From then on, the programs may have moved."""
+    """True if any run has ended with exit code 0. From then on, the programs may have moved from
+    etcd to the cluster.
+    """
     equal_revision: int = 0
-    """The revision with which a run has ended with 0; 0 if a later run has begun to write."""
+    """The revision at which a run ended with exit code 0; 0 if a later run has begun to write."""
     content: int = 0
     address: str = ""
-    """These two are as in the copy of ``revision``. They tell etcds with one cluster id apart."""
+    """``content`` and ``address`` are taken from the copy of ``revision``. They distinguish etcds
+    that have the same cluster id.
+    """
 
 
 # Voters send the lease, the creation and the alias of each row. The client's own types drop them.
@@ -96,8 +103,9 @@ class _AliasedPage(LeasePage, frozen=True, array_like=True, tag=102):
 
 
 class EtcdTarget:
-    """The cluster as :meth:`read` has found it, for the import from one etcd. ``number`` counts
-    the etcds that have the cluster id ``source_id``, from 0."""
+    """The cluster's state as of :meth:`read`, for the import from one etcd. ``number``
+    distinguishes the etcds that have the cluster id ``source_id``, counting from 0.
+    """
 
     def __init__(self, client: Client, source_id: int, number: int) -> None:
         source = b"etcd %d %d" % (source_id, number) if number else b"etcd %d" % source_id
@@ -107,11 +115,11 @@ class EtcdTarget:
         self.record_key: Final = RECORD_PREFIX + name
         self.mark_key: Final = IMPORTS_PREFIX + name
         self.keys: dict[bytes, TargetKey] = {}
-        """What etcd's clients see, without the mark."""
+        """The keys that etcd's clients see, without the mark."""
         self.leases: dict[int, AliasedLease] = {}
-        """By their etcd ids."""
+        """The cluster's leases, by their etcd ids."""
         self.groups: set[str] = set()
-        """The names of its groups of partitions."""
+        """The names of the cluster's groups of partitions."""
         self.level = 0
         self.own_slots: set[int] = set()
         self.own_leases: set[int] = set()
@@ -121,7 +129,7 @@ class EtcdTarget:
         self.equal_revision = 0
         self.content = 0
         self.address = ""
-        """These six are as in the record."""
+        """The six attributes from ``revision`` to ``address`` are as in the record."""
         self.slot = 0
         self.record_slot = 0
         self.mark_slot = 0
@@ -147,7 +155,7 @@ class EtcdTarget:
         self.own_leases = {each.alias for each in self.leases.values()} & {*recorded.leases}
 
     def own_keys(self) -> dict[bytes, TargetKey]:
-        """The keys that the import has written last."""
+        """The keys whose last write was made by the import."""
         return {key: each for key, each in self.keys.items() if each.slot in self.own_slots}
 
     def follow(self, copy: EtcdCopy) -> None:
@@ -185,11 +193,11 @@ class EtcdTarget:
         return msgspec.msgpack.decode(answer.body, type=kind)
 
     async def may_be_held(self, ended: Iterable[int], deadline_s: float) -> dict[int, int]:
-        """Of the leases that have ``ended`` in etcd, those that a program may hold here, each with
-        the milliseconds that it has left.
+        """Find the leases that have ``ended`` in etcd but that a program may hold in the cluster.
 
-        A lease that ended before it could run out was revoked, so its holder was still at etcd.
-        The holder of any other has died or moved, and only waiting shows which.
+        Returns the milliseconds that each such lease has left. A lease that ended before it could
+        run out was revoked, so the holder was still using etcd. The holder of any other lease has
+        died or moved, and only waiting shows which.
         """
         if not self.has_finished:
             return {}
@@ -209,7 +217,7 @@ class EtcdTarget:
         return alive
 
     async def note_equal(self, copy: EtcdCopy) -> None:
-        """Record that this run ends with 0. Raises :class:`OvertakenError`."""
+        """Record that this run ends with exit code 0. Raises :class:`OvertakenError`."""
         before = self.equal_revision, self.run_out_s
         if self.has_finished and before == (copy.revision, copy.run_out_s):
             return
@@ -219,8 +227,9 @@ class EtcdTarget:
         await self.save()
 
     async def write(self, writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:
-        """Make the writes in one slot, if each key still has the slot that is given with it (0: it
-        is absent). Raises :class:`OvertakenError`."""
+        """Make the writes in one slot, if each key still has the slot that is paired with the write
+        (0: the key is absent). Raises :class:`OvertakenError`.
+        """
         mark = KvPut(self.mark_key.encode(), msgspec.json.encode(self._marked))
         writes = [*writes, (mark, self.mark_slot)]
         unchanged = tuple([KvCompare(each.key, b"", "slot", "=", slot) for each, slot in writes])
@@ -238,7 +247,8 @@ class EtcdTarget:
 
     async def save(self) -> None:
         """Write the record, and delete the mark. Raises :class:`OvertakenError` if another run has
-        written either."""
+        written the record or the mark.
+        """
         leases = sorted(self.own_leases)
         record = _ImportRecord(
             self.revision,

@@ -1,4 +1,4 @@
-"""Writing the difference to etcd into the cluster, and keeping the leases alive meanwhile."""
+"""Writing the difference from etcd into the cluster, and keeping the leases alive meanwhile."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ from trex_paxos.voters.client.base import done
 T = TypeVar("T")
 
 PART_KEYS_MAX: Final = TXN_OPERATIONS_MAX - 1
-"""One operation is for the mark."""
+"""The maximum number of keys in a transaction. One operation is reserved for the mark."""
 PART_BYTES_MAX: Final = 1 << 20
 KEY_OVERHEAD_BYTES: Final = 48
 SINGLY_KEYS_MAX: Final = 1000
-"""Up to this many new keys are few enough for each to get a revision of its own."""
+"""If there are at most this many new keys, keys from different revisions of etcd get different
+revisions in the cluster too.
+"""
 LEASES_IN_FLIGHT: Final = 128
 RENEWALS_PER_TTL: Final = 4
 _CHANGED_MEANWHILE: Final = (Reason.LEASE_NOT_FOUND, Reason.EXISTS, Reason.DENIED)
@@ -31,7 +33,9 @@ _CHANGED_MEANWHILE: Final = (Reason.LEASE_NOT_FOUND, Reason.EXISTS, Reason.DENIE
 
 @asynccontextmanager
 async def renewing(client: Client, copy: EtcdCopy) -> AsyncIterator[set[int]]:
-    """Renew the leases whose slots are in the yielded set. Their holders still renew at etcd."""
+    """Renew the leases whose slots the block puts into the yielded set. The holders of these leases
+    still renew them only at etcd.
+    """
     slots: set[int] = set()
 
     async def renew() -> None:
@@ -77,7 +81,7 @@ async def write(
         for keys in _parts(steps.deleted, lambda key: 2 * len(key)):
             await write_part([(KvDelete(key), target.keys[key].slot) for key in keys])
         await _write_leases(copy, target, steps, renewed)
-        # What shrinks comes first, so that the quota is not exceeded on the way.
+        # Values that shrink come first, so that the quota is not exceeded on the way.
         for part in _parts(sorted(steps.changed, key=growth), _size):
             await write_part([(put(each), target.keys[each.key].slot) for each in part])
         for run in _runs(steps.created):
@@ -114,8 +118,9 @@ async def _submit_all(
 
 
 def _runs(created: Sequence[SourceKey]) -> Iterator[list[SourceKey]]:
-    """The new keys in order, cut wherever two must not share a revision. Locks and elections are
-    won by the lowest revision, and their keys are on leases."""
+    """Split the new keys, in order, wherever two keys must not share a revision. Locks and
+    elections are won by the lowest revision, and their keys are on leases.
+    """
     are_few = len(created) <= SINGLY_KEYS_MAX
     run: list[SourceKey] = []
     for _, of_revision in groupby(created, lambda each: each.created):
@@ -133,7 +138,9 @@ def _size(each: SourceKey) -> int:
 
 
 def _parts(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
-    """The items in order, as many at a time as go into a transaction. A larger one comes alone."""
+    """Split the items, in order, into parts that fit into a transaction. An item above
+    PART_BYTES_MAX gets a part of its own.
+    """
     part: list[T] = []
     size = 0
     for each in items:
