@@ -1,12 +1,12 @@
-"""Bulk changes of configuration keys: computing the difference, showing it, and writing it.
+"""Bulk changes of configuration keys: computing, showing and writing the difference.
 
-A change that fits into one command is one transaction, and a larger one is several. It is written
-key by key if the cluster's feature level has no transactions. Either way, each key must still have
-the version from which the difference was computed. So no concurrent change is lost, and the next
-run completes an interrupted one.
+A change that fits into one command is one transaction, and a larger change is several. A change is
+written key by key if the cluster's feature level has no transactions. Either way, each key must
+still have the version from which the difference was computed. So no concurrent change is lost, and
+the next run completes an interrupted run.
 
-Only etcd's commands write a key that is not text, or a value above 1 MiB. Each such key is written
-on its own, before the others.
+Only etcd's commands can write a key that is not text, or a value above 1 MiB. Each such key is
+written in a separate command, before the other keys.
 """
 
 from __future__ import annotations
@@ -67,13 +67,13 @@ from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Unauthorized
 
 LINE_CHARS_MAX: Final = 1000
-"""Maximum length of a line in a diff. A longer one is cut to the part where it begins to differ."""
+"""Maximum length of a line in a diff. A longer line is cut to where the difference begins."""
 BEFORE_CHARS: Final = 40
-"""Characters of context that are shown before that point."""
+"""Characters of context that a cut line shows before the first difference."""
 COMPARED_LINES_MAX: Final = 2000
 """Two values with more lines than this are shown whole, one after the other."""
 EDIT_BYTES: Final = 32
-"""Overhead of one key in a transaction, in bytes, on top of its name (twice) and its value."""
+"""Overhead of one key in a transaction, in bytes, on top of the name (twice) and the value."""
 _PART_BYTES_MAX: Final = COMMAND_BYTES_MAX - EDIT_BYTES
 _PLACE: Final = re.compile(r"then\[(\d+)\]")
 """How the reason of a rejected transaction names the operation."""
@@ -85,8 +85,9 @@ _NOTE: Final = re.compile(
 
 
 class Edit(msgspec.Struct, frozen=True, gc=False):
-    """A change of one key: the entry that was ``found``, and the new ``value`` (None:
-    delete it)."""
+    """A change of one key: the entry that was ``found``, and the new ``value`` (None: delete the
+    key).
+    """
 
     key: str
     found: ConfigEntry | None
@@ -94,7 +95,7 @@ class Edit(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def kind(self) -> str:
-        """ "added", "changed" or "removed"."""
+        """The kind of change: "added", "changed" or "removed"."""
         if self.found is None:
             return "added"
         return "removed" if self.value is None else "changed"
@@ -113,30 +114,31 @@ class StoppedError(Exception):
 
 
 def is_note(key: str) -> bool:
-    """Whether ``key`` is the cluster's own bookkeeping, such as revoked certificates or the
-    progress of imports. Such a key means nothing in another cluster, and an old copy does harm."""
+    """True if ``key`` is the cluster's own bookkeeping, such as revoked certificates or the
+    progress of imports. Such a key means nothing in another cluster, and an old copy does harm.
+    """
     return _NOTE.match(key) is not None and not _is_binary(key)
 
 
 def _is_binary(key: str) -> bool:
-    """Whether ``key`` stands for a key of etcd's clients that is not text."""
+    """True if ``key`` stands for a key of etcd's clients that is not text."""
     return key.startswith(BYTES_PREFIX) and etcd_key(key) is not None
 
 
 def is_exported(key: str, prefix: str) -> bool:
-    """Whether an export of ``prefix`` includes ``key``."""
+    """True if an export of ``prefix`` includes ``key``."""
     return not is_note(key) or _means_notes(prefix)
 
 
 def exported(entries: Iterable[ConfigEntry], prefix: str) -> list[ConfigEntry]:
-    """Those of ``entries``, which are all below ``prefix``, that an export includes."""
+    """The ``entries`` that an export includes. All ``entries`` must be below ``prefix``."""
     included = [each for each in entries if is_exported(each.key, prefix)]
     groups = groups_among(included)
     return [each for each in included if not group_keys.is_live(each.key, groups)]
 
 
 def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
-    """Why a cluster at ``level`` would reject ``edit``; empty if it is valid."""
+    """Why a cluster at this feature ``level`` would reject ``edit``; empty if it would not."""
     if edit.value is None:
         return ""
     key, size = edit.key, len(_command(edit))
@@ -185,7 +187,7 @@ def _cas(edit: Edit) -> bytes:
 
 
 def _etcd_key(edit: Edit) -> bytes | None:
-    """The key of ``edit`` for etcd's commands, if only those can make it."""
+    """The etcd key of ``edit``, if only etcd's commands can make the edit; otherwise None."""
     is_large = _size(edit) > _PART_BYTES_MAX and len(_cas(edit)) > COMMAND_BYTES_MAX
     return etcd_key(edit.key) if is_large or edit.key.startswith(BYTES_PREFIX) else None
 
@@ -298,8 +300,9 @@ async def _level(client: Client) -> int:
 
 
 def _may_prune(key: str, prefix: str) -> bool:
-    """Whether ``key`` may be pruned. Ring settings and bookkeeping keys may only if ``prefix``
-    selects nothing else."""
+    """True if ``key`` may be pruned. Ring settings and bookkeeping keys may be pruned only if
+    ``prefix`` selects nothing else.
+    """
     if key.startswith(SETTING_PREFIX):
         return prefix.startswith(SETTING_PREFIX)
     return not is_note(key) or _means_notes(prefix)
@@ -310,8 +313,9 @@ def _means_notes(prefix: str) -> bool:
 
 
 def neighbours(planned: Iterable[Edit], prefix: str) -> list[str]:
-    """The names that ``prefix`` matches only in part, among the keys to remove: for ``app``, it is
-    ``app-dev/``. Empty if the prefix ends with a separator."""
+    """The names that ``prefix`` matches only in part, among the keys to remove. For the prefix
+    ``app``, ``app-dev/`` is such a name. Empty if the prefix ends with a separator.
+    """
     if not prefix[-1:].isalnum():
         return []
     rests = {edit.key[len(prefix) :] for edit in planned if edit.value is None}
@@ -324,17 +328,18 @@ def shared_prefix(keys: Iterable[str]) -> str:
     return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
 
 
-# --- how it is shown ----------------------------------------------------------------------------
+# --- showing the difference ---------------------------------------------------------------------
 
 
 def diff_lines(edit: Edit) -> Iterator[str]:
-    """A change in the style of `diff`: removed lines begin with ``-``, added ones with ``+``. For a
-    binary value, only its length is shown."""
+    """A change in the style of `diff`: removed lines begin with ``-``, added lines with ``+``. For
+    a binary value, only the length is shown.
+    """
     old, new = _lines(edit.key, _value_of(edit.found)), _lines(edit.key, edit.value)
     if len(old) > 1 and len(new) > 1 and len(old) + len(new) <= COMPARED_LINES_MAX:
         yield f" {old[0]}"
         hunks = difflib.unified_diff(old[1:], new[1:], n=2, lineterm="")
-        next(hunks), next(hunks)  # the names of files
+        next(hunks), next(hunks)  # skip the two header lines, which name files
         yield from map(_cut, hunks)
         return
     same = len(shared_prefix((*old, *new))) if len(old) == len(new) == 1 else 0
@@ -357,8 +362,9 @@ def _cut(line: str, place: int = 0) -> str:
 
 
 def row(edit: Edit, slots: Mapping[str, int]) -> dict[str, object]:
-    """A change as an object for machine-readable output. Its ``slot`` is that of the write, if
-    there was one."""
+    """A change as an object for machine-readable output. ``slot`` in the result is the slot of the
+    write, or None if the key was not written.
+    """
     shown: dict[str, object] = {"change": edit.kind, "key": edit.key}
     encoded: dict[str, object] = {}
     for name, value in (("old", _value_of(edit.found)), ("new", edit.value)):
@@ -377,10 +383,13 @@ async def write(
     slots: dict[str, int],
     told: Callable[[int], None] = lambda _: None,
 ) -> tuple[str, ...]:
-    """Write the ``planned`` edits, in one transaction if possible. ``slots`` receives the slot of
-    each written key, and ``told`` is called with their number. Returns the keys that another client
-    has changed meanwhile. They are left as they are; if all edits fit into one transaction, so are
-    all others. Raises :class:`StoppedError`."""
+    """Write the ``planned`` edits, in one transaction if possible.
+
+    ``slots`` receives the slot of each written key, and ``told`` is called with the number of
+    written keys. Returns the keys that another client has changed meanwhile. These keys are left as
+    they are. If there are such keys and all edits fit into one transaction, no other key is written
+    either. Raises :class:`StoppedError`.
+    """
     if await _level(client) < TXN_LEVEL:
         return await _write_each(client, planned, slots, told)
     alone = [edit for edit in planned if _goes_alone(edit)]
@@ -397,8 +406,9 @@ async def write(
 
 
 def _goes_alone(edit: Edit) -> bool:
-    """Whether ``edit`` needs a command of its own. The voters refuse to delete a group among other
-    keys."""
+    """True if ``edit`` needs a separate command. The voters refuse to delete a group of partitions
+    in one transaction with other keys.
+    """
     return _etcd_key(edit) is not None or (edit.value is None and is_group_key(edit.key))
 
 
@@ -427,7 +437,7 @@ async def _write_each(
                 return
             failures.append(StoppedError(edit.key, error))
             if isinstance(error, _LOST):
-                left_s = 0  # the others have waited as long
+                left_s = 0  # the other writes in flight have waited just as long
 
     not_begun: list[StoppedError] = []
     for edit in planned:
@@ -442,7 +452,7 @@ async def _write_each(
             break
     while in_flight:
         await settle()
-    failures += not_begun  # last, since the earlier ones are their cause
+    failures += not_begun  # last, since the earlier failures caused these
     if failures:
         unknown = (each for each in failures if isinstance(each.cause, OutcomeUnknown))
         raise next(unknown, failures[0])
@@ -454,8 +464,9 @@ def _size(edit: Edit) -> int:
 
 
 def _parts(planned: Iterable[Edit]) -> Iterator[list[Edit]]:
-    """The edits in order, as many at a time as fit into a transaction. One that fits into none
-    comes alone."""
+    """Split the edits, in order, into parts that fit into a transaction. An edit that is too large
+    for a transaction gets a part of its own.
+    """
     part: list[Edit] = []
     size = 0
     for edit in planned:

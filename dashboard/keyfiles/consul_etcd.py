@@ -17,9 +17,12 @@ from trex_paxos.runtime.files import TOO_DEEP
 
 
 class Exported(msgspec.Struct, frozen=True):
-    """The contents of an export. ``unnamed`` has the keys that are not UTF-8 text, with those bytes
-    escaped, and ``by_hex`` their values, by the configuration keys that stand for them. ``remarks``
-    describes the other system's metadata that TRex does not keep."""
+    """The contents of an export.
+
+    ``unnamed`` has the keys that are not UTF-8 text, with the invalid bytes escaped. ``by_hex`` has
+    the values of those keys, by the configuration keys that stand for them. ``remarks`` describes
+    the other system's metadata that TRex does not keep.
+    """
 
     values: Values
     unnamed: tuple[str, ...]

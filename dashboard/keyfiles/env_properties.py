@@ -1,7 +1,7 @@
-"""Reading ``.env`` files and Java's ``.properties``: one key and its text on each line.
+"""Reading ``.env`` files and Java's ``.properties``: one key and one value on each line.
 
-``.env`` has no standard. What the shell, Docker Compose and dotenv would read in different ways is
-refused, with its line.
+``.env`` has no standard. Text that the shell, Docker Compose and dotenv would read in different
+ways is refused, with the line number.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Reading and writing files of configuration keys: TOML, JSON, YAML, .env and .properties.
 
-A file maps keys to values. A table in it stands for the keys that begin with its name and a slash.
-Values are text: numbers, ``true`` and ``false`` keep their spelling. (The TOML parser loses the
-spelling of an integer, so that becomes decimal.) A list becomes JSON text. A binary value is a
-table with two entries: ``value``, which is null (TOML: an empty list), and ``value_base64``.
-
-:func:`written` writes each key in full, so that every key and value is read back unchanged.
+A file maps keys to values. A table in a file stands for the keys that begin with the table's name
+and a slash. Values are text: numbers, ``true`` and ``false`` keep their spelling. (The TOML parser
+loses the spelling of an integer, so integers in TOML become decimal.) A list becomes JSON text. A
+binary value is a table with two entries: ``value``, which is null (TOML: an empty list), and
+``value_base64``. :func:`written` writes each key in full, so that every key and value is read back
+unchanged.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ FORMATS: Final = ("toml", "json", "yaml")
 READ_FORMATS: Final = (*FORMATS, "env", "properties")
 TOML_PARTS_MAX: Final = 10 * CONFIG_KEYS_MAX
 FILE_BYTES_MAX: Final = 512 << 20
-"""Maximum size of a file: twice the largest state, so that its export in base64 fits."""
+"""Maximum size of a file: twice the largest state, so that an export in base64 fits."""
 _SUFFIXES: Final = {f".{each}": each for each in READ_FORMATS} | {".yml": "yaml"}
 _ASK_FORMAT: Final = "Name its format with --format: toml, json, yaml, env or properties"
 _JSON_WORD: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|true|false")
 _RESPELLED: Final = re.compile(r"=[ \t]*(\+\d+|0[xob]\w+|[+-]?\d+_[\d_]+|-0)(?![\w.])")
-"""A whole number that TOML does not keep as it is spelled."""
+"""Matches a whole number whose spelling the TOML parser does not keep."""
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
@@ -57,7 +57,7 @@ _UNSEEN: Final = {
 }
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _START_BYTES: Final = 4096
-"""How much of a file decides whether it is text."""
+"""The number of leading bytes that decide whether a file is text."""
 _BYTES: Final = frozenset({"value", "value_base64"})
 """The names in a table that stands for a binary value."""
 _ETCD: Final = frozenset({"header", "kvs"})
@@ -73,7 +73,7 @@ Values: TypeAlias = dict[str, str | bytes]
 
 
 def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
-    """The name of a file for messages, and its text. Raises :class:`FileFaultError`."""
+    """Return the name of ``file`` for messages, and the text. Raises :class:`FileFaultError`."""
     name = input_name(file)
 
     def check(start: bytes) -> None:
@@ -87,7 +87,7 @@ def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """Decode a file as UTF-8, or by its byte-order mark. ``name`` is its name in messages."""
+    """Decode a file as UTF-8, or as a byte-order mark says. ``name`` names the file in messages."""
     encoding = "utf-8"
     for mark, marked in _MARKS:
         if data.startswith(mark):
@@ -104,7 +104,7 @@ def text_of(data: bytes, name: str) -> str:
 
 
 def is_utf_16(data: bytes) -> bool:
-    """Whether ``data`` is UTF-16 text with a byte-order mark."""
+    """True if ``data`` is UTF-16 text with a byte-order mark."""
     try:
         return data.startswith(_UTF_16) and text_of(data, "") != ""
     except FileFaultError:
@@ -112,7 +112,7 @@ def is_utf_16(data: bytes) -> bool:
 
 
 def from_base64(text: object, name: str) -> str | bytes:
-    """Decode a value from base64, ignoring white space. ``name`` is its name in messages."""
+    """Decode a value from base64, ignoring white space. ``name`` names the value in messages."""
     try:
         if not isinstance(text, str):
             raise ValueError("it must be text")  # noqa: TRY004 - reported like the other faults
@@ -122,8 +122,9 @@ def from_base64(text: object, name: str) -> str | bytes:
 
 
 def format_of(name: str, text: str) -> str | None:
-    """The format of a file, by its name. Otherwise JSON if it begins with a brace, which no other
-    format but YAML does, and else None."""
+    """The format of a file, according to ``name``. If the name does not tell: JSON if ``text``
+    begins with a brace, which only JSON and YAML can do, and otherwise None.
+    """
     path = PurePath(name.lower())
     if known := _SUFFIXES.get(path.suffix):
         return known
@@ -141,8 +142,9 @@ def read(
     remark: Callable[[str], None] = lambda _: None,
 ) -> Values:
     """Parse a file into keys and values. Without ``format_``, see :func:`format_of`. ``document``
-    selects one of a YAML file, from 1. ``remark`` gets a message on parts that give no key. Raises
-    :class:`FileFaultError`."""
+    selects one document of a YAML file, counting from 1. ``remark`` gets a message on parts that
+    give no key. Raises :class:`FileFaultError`.
+    """
     format_ = format_ or format_of(name, text)
     empty: list[str] = []
     try:
@@ -165,7 +167,9 @@ def read(
 
 
 def _unseen_cause(text: str, fault: str) -> str:
-    """A sentence on what an editor does not show, in or just before the line of ``fault``."""
+    """A hint at a cause that is easy to miss in an editor, such as a no-break space, in or just
+    before the line that the message ``fault`` names. Empty if there is no such cause.
+    """
     if (found := re.search(r"\bline (\d+)", fault)) is None:
         return ""
     number = int(found[1])
@@ -218,7 +222,7 @@ def listed(keys: Iterable[str], keys_max: int = 5) -> str:
 def _flat(
     table: Iterable[tuple[str, object]], before: str, empty: list[str]
 ) -> Iterator[tuple[str, str | bytes]]:
-    """The keys and values in ``table``. ``empty`` receives the tables that have none."""
+    """The keys and values in ``table``. The names of empty tables are appended to ``empty``."""
     names = set()
     for name, value in table:
         key = before + name
@@ -233,7 +237,7 @@ def _flat(
                 inside = dict(pairs)
                 if inside.keys() == _BYTES and len(pairs) == 2 and inside["value"] in (None, []):
                     yield key, from_base64(inside["value_base64"], f"value_base64 of {key!r}")
-                elif len(key) > KEY_BYTES_MAX:  # each of its keys would copy the name
+                elif len(key) > KEY_BYTES_MAX:  # each key in the table would repeat this name
                     raise FileFaultError(
                         f"the key {key[:40]!r}... is too long. The limit is {KEY_BYTES_MAX} bytes"
                     )
@@ -289,7 +293,7 @@ def _toml(text: str) -> Table:
 
 
 def _surely_toml(text: str) -> Table:
-    """Parse a file of unknown format as TOML, unless it could also mean something else."""
+    """Parse a file of unknown format as TOML, unless another format would read it differently."""
     try:
         table = _toml(text)
     except ValueError as error:
@@ -383,7 +387,7 @@ def quoted(text: str) -> str:
 
 
 def _brief(text: str) -> str:
-    """``text`` quoted for TOML and YAML: in single quotes, if that saves backslashes."""
+    """``text`` quoted for TOML and YAML: in single quotes, if that avoids backslashes."""
     if re.search(r'["\\]', text) and "'" not in text and text.isprintable():
         return f"'{text}'"
     return quoted(text)
@@ -418,8 +422,9 @@ def _yaml_entry(key: str, value: str | bytes) -> str:
 
 
 def _is_rows(text: str) -> bool:
-    """Whether to write ``text`` as a multi-line string: it has several lines, and no editor would
-    alter it."""
+    """True if ``text`` should be written as a multi-line string: the text has several lines, and
+    nothing that an editor would alter.
+    """
     return (
         "\n" in text[:-1]
         and _FRAGILE.search(text) is None

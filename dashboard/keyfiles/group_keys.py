@@ -1,8 +1,8 @@
 """The keys of groups of partitions, which files of keys must leave to the workers.
 
-An owner key is copied without its lease, and would block its partition for ever. A pruned one would
-let a second worker take the partition. Keys below ``partitions/`` that belong to no group are
-ordinary keys.
+An owner key would be copied without the lease, and would block the partition for ever. Pruning an
+owner key would let a second worker take the partition. Keys below ``partitions/`` that belong to no
+group are ordinary keys.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trex_paxos.voters.driver.errors import Unauthorized
 
 
 def is_live(key: str, groups: Collection[str]) -> bool:
-    """Whether ``key`` says what the workers of one of ``groups`` do now."""
+    """True if ``key`` is *live*: it records what the workers of one of ``groups`` do now."""
     if (name := group_of(key)) not in groups:
         return False
     keys = Keys(name)
@@ -26,7 +26,9 @@ def is_live(key: str, groups: Collection[str]) -> bool:
 
 
 def is_of_group(key: str, groups: Collection[str]) -> bool:
-    """Whether ``key`` is live, or defines one of ``groups``: its count, names or drained ones."""
+    """True if ``key`` is live (see :func:`is_live`), or defines one of ``groups``: the number or
+    names of the partitions, or the drained workers.
+    """
     if (name := group_of(key)) not in groups:
         return False
     keys = Keys(name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 EXPANDED_CHARS_MAX: Final = 64 << 20
-"""Maximum text that the aliases or variables of a file may add to it."""
+"""The maximum number of characters that expanding a file's aliases or variables may add."""
 
 
 class FileFaultError(ValueError):

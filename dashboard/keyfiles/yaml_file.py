@@ -15,7 +15,7 @@ from trex_paxos.dashboard.keyfiles.values import EXPANDED_CHARS_MAX, Bare, FileF
 from trex_paxos.runtime.files import DEPTH_MAX, TOO_DEEP
 
 NODE_CHARS: Final = 64
-"""What each value counts against EXPANDED_CHARS_MAX, on top of its text."""
+"""What each value counts against EXPANDED_CHARS_MAX, on top of the length of the value's text."""
 _NOTHING: Final = frozenset({"", "~", "null", "Null", "NULL"})
 _TAG: Final = "tag:yaml.org,2002:"
 _BARE_TAGS: Final = frozenset(f"{_TAG}{kind}" for kind in ("int", "float", "bool"))
@@ -24,7 +24,7 @@ _TAGS: Final = {None, "!", *_BARE_TAGS, *(f"{_TAG}{kind}" for kind in ("str", "m
 
 @dataclass
 class _Open:
-    """A table or list whose end has not come yet. ``size`` counts its aliases as expanded."""
+    """A table or list that is still being parsed. ``size`` counts aliases at their full size."""
 
     is_table: bool
     anchor: str | None = None
@@ -33,7 +33,7 @@ class _Open:
 
 
 def documents(text: str) -> list[object]:
-    """The documents in ``text``; an empty one is None. Raises :class:`FileFaultError`."""
+    """The documents in ``text``; an empty document is None. Raises :class:`FileFaultError`."""
     # Without a final newline, the last value would lose its trailing line break.
     events = yaml.parse(
         text if text.endswith("\n") else f"{text}\n",
@@ -110,7 +110,9 @@ class _Builder:
 
 
 def _table(parts: list[Any]) -> Table:
-    """A table with its merge keys expanded. Its own entries win, then the first merged table."""
+    """Build a table, and expand the merge keys. The table's own entries win, then the entries of
+    the first merged table.
+    """
     own = []
     sources: list[object] = []
     for name, value in zip(parts[::2], parts[1::2], strict=True):
