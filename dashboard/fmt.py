@@ -94,13 +94,14 @@ def one_line(text: str) -> str:
 
 
 def written_by(writer: str | None, caller: str | None) -> str:
-    """The end of a line that names who wrote: ", by 'etcd' for 'ann'"; "" if that is not known."""
+    """The end of a line that names the writer: ", by 'etcd' for 'ann'"; "" if that is unknown."""
     return (f", by {writer!r}" if writer else "") + (f" for {caller!r}" if caller else "")
 
 
 def json_line(value: object, *, for_terminal: bool) -> str:
     """``value`` as JSON on one line. JSON escapes only the ASCII control characters below the
-    space; ``for_terminal`` escapes the others too."""
+    space; ``for_terminal`` escapes all other unprintable characters too.
+    """
     text = msgspec.json.encode(value, enc_hook=str).decode()
     if not for_terminal or text.isprintable():
         return text
@@ -108,13 +109,14 @@ def json_line(value: object, *, for_terminal: bool) -> str:
 
 
 def as_markdown(text: str) -> str:
-    """Escape ``text`` so that Markdown shows it literally, on one line."""
+    """Escape ``text`` so that Markdown shows the text literally, on one line."""
     return one_line(text).translate(_MARKDOWN)
 
 
 def entry_row(entry: ConfigEntry, as_json: bool) -> dict[str, object]:
-    """A configuration key as a row of output. For a binary value, JSON has it in base64 and a table
-    shows only its length."""
+    """A configuration key as a row of output. A binary value appears in base64 in JSON, and only as
+    a length in a table.
+    """
     row: dict[str, object] = {"key": entry.key, "value": entry.value, "slot": entry.slot}
     if entry.lease:
         row["lease"] = entry.lease
