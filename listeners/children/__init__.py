@@ -1,1 +1,5 @@
-"""The child processes of a listener: how they are started, and how they live and end."""
+"""The child processes of a listener, which serve HTTP and etcd's API: their ports, start and end.
+
+Start reading at ``ports.py``. ``launcher.py`` and ``etcd_launcher.py`` start the children, and
+``child.py`` has the code that both children run.
+"""

@@ -1,5 +1,5 @@
-"""The certificates of a port's callers that end soon. No voter sees these, so the listener reports
-the one that ends first."""
+"""Tracks the certificates of a port's callers that expire soon. No voter sees these certificates,
+so the listener reports the certificate that expires first."""
 
 from __future__ import annotations
 
@@ -15,16 +15,18 @@ from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES, Certificat
 from trex_paxos.runtime.http.guard import Admitted, Guard, Presented
 
 _USES: Final = CertificateUses()
-"""The uses at the port of this process. Each port has its own process."""
+"""The uses of certificates at the port of this process. Each port has its own process."""
 _ENDS: Final[WeakKeyDictionary[ssl.SSLObject, int]] = WeakKeyDictionary()
-"""When the caller's certificate ends, for each open connection; 0: the caller has shown none."""
+"""When the caller's certificate expires, for each open connection; 0: the caller has shown none."""
 
 
 class RecordingGuard(Guard):
-    """A guard that records the certificates of the callers whom it admits."""
+    """A guard that records the certificates of the admitted callers."""
 
     def admit(self, shown: Presented) -> Admitted:
-        """The caller of a request. Raises :class:`RefusedError`."""
+        """Admit the caller of a request, and record the caller's certificate. Raises
+        :class:`RefusedError`.
+        """
         caller = super().admit(shown)
         if shown.session is not None and (until_s := _end_of(shown.session)):
             name = caller.grant.name if caller.grant else "unnamed"
@@ -41,8 +43,8 @@ def _end_of(session: ssl.SSLObject) -> int:
 
 
 def first_caller_to_end() -> tuple[int, str]:
-    """The end and the shortened name of the caller's certificate that ends first, if that is due
-    for renewal; otherwise 0 and ""."""
+    """The expiry and the shortened name of the caller's certificate that expires first, if that
+    certificate is due for renewal; otherwise 0 and ""."""
     now_ms = time.time_ns() // 1_000_000
     _USES.forget(now_ms)
     ending = _USES.ending("caller", now_ms)

@@ -1,4 +1,4 @@
-"""The life of a listener's child process: its logs, its priority, and its end with the listener."""
+"""The life cycle of a listener's child process: logging, priority, and ending with the listener."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ from trex_paxos.runtime.process import REFUSED, collect_rarely
 from trex_paxos.runtime.supervisor import say_ready, watch_owner
 
 NICE: Final = 3
-"""The nice value of a child. When processors are scarce, its listener gets twice as much time.
-With a much higher value, health probes would go unanswered on a busy machine."""
+"""The nice value of a child. When processors are scarce, the listener gets twice as much time. With
+a much higher value, health probes would go unanswered on a busy machine."""
 FOLLOWER: Final = ListenerOptions(helps=False, reports=False)
-"""The options of a child's follower, with which it does not count as a listener."""
+"""The options of a child's follower. With these, the follower does not count as a listener."""
 
 
 @asynccontextmanager
 async def open_follower(cluster: ClusterConfig, folder: Path, name: str) -> AsyncIterator[Listener]:
-    """The child's own copy of the state. It knows the voters that its listener knew at this start,
-    and is not ready below the slot that its listener had."""
+    """Open the child's own copy of the state. The copy knows the voters that the parent listener
+    knew when starting the child, and is not ready below the slot that the parent had then."""
     handover = decode_setup(sys.argv[2], Handover) if sys.argv[2:] else NO_HANDOVER
     async with (
         replica_for(cluster, folder, name=name, options=FOLLOWER, handover=handover) as replica,
@@ -60,7 +60,7 @@ def asked_to_end(take: Callable[[bytes], None] | None = None) -> asyncio.Event:
 
 
 def started() -> None:
-    """Report to the listener that this process works, and give way to it from now on."""
+    """Report to the listener that this process works, and lower the priority of this process."""
     collect_rarely()
     os.nice(NICE)
     say_ready()
@@ -69,7 +69,7 @@ def started() -> None:
 def run_child(process: str, name: str, serve: Callable[[], Awaitable[None]]) -> int:
     """Run ``serve`` as the child ``process`` of the listener ``name``. Returns the exit code."""
     log_to_stderr(logging.getLogger(), logging.WARNING, name=name, process=process)
-    logging.getLogger("trex.listener").setLevel(logging.WARNING)  # its listener logs the progress
+    logging.getLogger("trex.listener").setLevel(logging.WARNING)  # the parent logs the progress
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the listener does
     try:
         anyio.run(serve, backend_options=loop_options())

@@ -1,4 +1,5 @@
-"""Starting the etcd endpoint as a child process of a listener, and hearing how it is.
+"""Starting the etcd endpoint as a child process of a listener, and receiving the endpoint's
+reports.
 
 The child follows the cluster itself, and only writes reports to the listener. So no etcd client can
 delay the listener.
@@ -30,20 +31,21 @@ from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.etcd"
 CREDENTIALS: Final = "etcd"
-"""The name of the credentials with which an endpoint writes if it is given no others."""
+"""The name of the credentials with which an endpoint writes by default."""
 HISTORY_MIB: Final = 256
 VERSION: Final = "3.5.99"
-"""The version of etcd that an endpoint reports: it serves the API of 3.5. Programs such as kubeadm
-demand ever newer patch releases, to avoid etcd's own bugs, so the last number is above them all."""
+"""The version of etcd that an endpoint reports. An endpoint serves the API of 3.5. Programs such as
+kubeadm demand ever newer patch releases, to avoid etcd's own bugs, so the last number is above them
+all."""
 _URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\]):[0-9]{1,5}", re.ASCII | re.IGNORECASE)
 
 
 class EtcdSetup(msgspec.Struct, frozen=True):
-    """The configuration of the endpoint, passed as one JSON argument on its command line.
+    """The configuration of the endpoint, passed as one JSON argument on the command line.
 
     ``credentials`` and ``name`` are the listener's. ``writer``, ``certificate``, ``history_mib``,
-    ``advertise``, ``hosts`` and ``version`` are the values of the options. It serves on the socket
-    ``fd``, which is bound to ``host`` ("": a unix socket).
+    ``advertise``, ``hosts`` and ``version`` are the values of the options. The endpoint serves on
+    the socket ``fd``, which is bound to ``host`` ("": a unix socket).
     """
 
     cluster: ClusterConfig
@@ -61,21 +63,21 @@ class EtcdSetup(msgspec.Struct, frozen=True):
 
 
 Started: TypeAlias = Callable[[], Callable[[EtcdVitals], None]]
-"""Called once the endpoint serves. Returns the function that takes its reports."""
+"""Called once the endpoint serves. Returns the function that takes the endpoint's reports."""
 ServeEtcd: TypeAlias = Callable[[EtcdSetup, Listener, asyncio.Event, Started], Awaitable[None]]
 """The type of ``etcd.process.serve``."""
 
 
 class EtcdChild:
-    """The endpoint as its listener sees it. The caller must run ``supervisor``, or else serve
-    ``setup`` itself."""
+    """The listener's handle for the etcd endpoint. The caller must run ``supervisor``, or else
+    serve ``setup`` itself."""
 
     def __init__(self, setup: EtcdSetup, address: str) -> None:
         self.setup: Final = setup
         self.fields: Final[dict[str, object]] = {"name": setup.name, "address": address}
-        """The fields of its events in the log."""
+        """The fields of the endpoint's events in the log."""
         self.vitals = EtcdVitals(at_s=time.monotonic())
-        """Its newest report."""
+        """The endpoint's newest report."""
         self.supervisor: Final = Supervisor(
             (MODULE, encode_setup(setup)),
             LOG,
@@ -97,15 +99,15 @@ class EtcdChild:
 
 @contextmanager
 def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
-    """Listen on ``address`` during the block. All that is wrong with the options is refused now,
-    and once, not in the child. Raises :class:`ConfigError`."""
+    """Listen on ``address`` during the block. Bad options are refused here, once, and not at each
+    start of the child. Raises :class:`ConfigError`."""
     try:
         require_add_on("listeners.etcd")
     except AddOnMissingError as error:
         raise ConfigError(f"--etcd: {error}") from error
     urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))
     hosts = tuple(allowed_host("--etcd-allow-host", each) for each in setup.hosts)
-    if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", setup.version):  # clients parse it
+    if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", setup.version):  # clients parse the version
         raise ConfigError(
             f"--etcd-version {setup.version}: write a version of etcd 3, such as 3.6.5"
         )
@@ -121,13 +123,13 @@ def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
 def check_writer(folder: Path, cluster: ClusterConfig) -> None:
     """Raise :class:`ConfigError` if ``folder`` has damaged credentials to write with."""
     if (folder / CERTIFICATE_FILE).exists():
-        with suppress(ExpiredError, NotYetValidError):  # the child reports it, and reads
+        with suppress(ExpiredError, NotYetValidError):  # the child reports this, and only reads
             _credentials("--write-credentials", folder, cluster)
 
 
 def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:
     """The TLS settings for serving on ``sock``; None if no certificate was named, and only this
-    machine can reach it or plain text is allowed. Raises :class:`ConfigError`."""
+    machine can reach the socket or plain text is allowed. Raises :class:`ConfigError`."""
     if setup.certificate is None and (is_local(sock) or setup.callers.is_insecure):
         return None
     given, option, client_ca = setup.certificate, "--etcd-certificate", setup.callers.client_ca

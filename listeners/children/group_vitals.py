@@ -23,11 +23,11 @@ from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 
 GROUPS_MAX: Final = 64
-"""The most groups that get series of their own."""
+"""Maximum number of groups that get series of their own."""
 
 
 class GroupFigures:
-    """The ``newest`` figures of the groups."""
+    """Computes the figures of the groups of workers, and keeps the last result in ``newest``."""
 
     def __init__(self) -> None:
         self.newest: tuple[GroupVitals, ...] = ()
@@ -38,7 +38,7 @@ class GroupFigures:
         seen = None
         while True:
             state, spent_s = listener.state, 0.0
-            # While it catches up, it would date the events of the past to the present.
+            # While the listener catches up, past events would be dated to the present.
             if listener.ready and state.config is not seen:
                 seen = state.config
                 if self.newest or may_have_groups(state):
@@ -74,12 +74,14 @@ def _vitals(group: GroupInfo) -> GroupVitals:
 
 
 def _bounded(count: int) -> int:
-    """Any writer may have stored this count, and a huge one would fail the whole scrape."""
+    """Clamp ``count``. Any writer may have stored the count, and a huge count would fail the whole
+    scrape.
+    """
     return max(0, min(count, PARTITIONS_MAX))
 
 
 def reported(groups: Iterable[GroupInfo]) -> tuple[GroupVitals, ...]:
-    """The figures of at most GROUPS_MAX of ``groups``, those with problems first."""
+    """The figures of at most GROUPS_MAX of ``groups``, the groups with problems first."""
 
     def urgency(group: GroupVitals) -> tuple[bool, ...]:
         idle = group.failing, group.without_thread, group.returned, group.deaths

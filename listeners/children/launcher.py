@@ -22,16 +22,18 @@ from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.http.service"
 WRITING_MODULE: Final = "trex_paxos.listeners.writes"
-"""The same service as a client too, for calls and writes. A port for health needs neither."""
+"""The module of the HTTP service that is also a client of the voters, for calls and writes. A port
+for health needs neither.
+"""
 LOG: Final = logging.getLogger("trex.listener")
 _Setup = TypeVar("_Setup", bound=msgspec.Struct)
 
 
 class HttpSetup(msgspec.Struct, frozen=True):
-    """The configuration of the service, passed as one JSON argument on its command line: the
-    cluster, credentials folder, name and SQL socket of the listener, and the ``site`` to serve
-    on. ``writer`` is the folder of the credentials with which it writes; None: it only reads.
-    ``ceiling`` is that of the credentials which limit what callers read."""
+    """The configuration of the service, passed as one JSON argument on the command line: the
+    cluster, credentials folder, name and SQL socket of the listener, and the ``site`` to serve on.
+    ``writer`` is the folder of the credentials with which the service writes; None if the service
+    only reads. ``ceiling`` is the folder of the credentials which limit what callers read."""
 
     cluster: ClusterConfig
     credentials: Path
@@ -41,10 +43,12 @@ class HttpSetup(msgspec.Struct, frozen=True):
     writer: Path | None = None
     ceiling: Path | None = None
     reports_expiry: bool = False
-    """Whether the end of the port's certificate follows the state in a report. A listener of 0.2.0,
-    which may start a newer child, reads only one number."""
+    """True if, in a report, the expiry of the port's certificate follows the state. A listener of
+    0.2.0, which may start a newer child, reads only one number."""
     reports_callers: bool = False
-    """Whether the end and the name of a caller's certificate follow. 0.4.0 reads two numbers."""
+    """True if the expiry and the name of a caller's certificate follow too. A listener of 0.4.0
+    reads only two numbers.
+    """
 
 
 @contextmanager
@@ -52,7 +56,7 @@ def service(
     options: HttpOptions, setup: HttpSetup, hear: Callable[[bytes], None] | None = None
 ) -> Iterator[Supervisor]:
     """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
-    caller must run. ``hear`` gets its reports. Raises :class:`ConfigError`."""
+    caller must run. ``hear`` gets the service's reports. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site, reports_expiry=True, reports_callers=True)
         arguments = (WRITING_MODULE if options.http else MODULE, encode_setup(setup))
@@ -61,12 +65,14 @@ def service(
 
 
 async def keep_running(child: Supervisor, listener: Listener) -> None:
-    """Run ``child`` until cancelled. At each start it is handed what ``listener`` knows then."""
+    """Run ``child`` until cancelled. At each start the child is handed what ``listener`` knows
+    then.
+    """
     await child.run(lambda: [encode_setup(Handover(listener.applied, replica_of(listener).seats))])
 
 
 def encode_setup(setup: msgspec.Struct) -> str:
-    """The configuration of a child, as its argument."""
+    """Encode the configuration of a child as a command-line argument."""
     return msgspec.json.encode(setup, enc_hook=str).decode()
 
 

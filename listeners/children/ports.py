@@ -1,7 +1,7 @@
 """The ports of ``trex-listener run``: checking their options, binding them, and serving them.
 
-Children serve them. Only a listener without a store serves etcd's API in its own process, so that
-it has one copy of the state.
+Child processes serve the ports. Only a listener without a store serves etcd's API in its own
+process, so that only one copy of the state is in memory.
 """
 
 from __future__ import annotations
@@ -50,8 +50,9 @@ from trex_paxos.runtime.supervisor import END_S_MAX, Supervisor
 
 
 class PortOptions(NamedTuple):
-    """What the command line says of the ports. ``address`` is that of ``etcd``; "": it has none.
-    ``etcd`` also has what both ports need: the cluster, the name and the credentials."""
+    """What the command line says of the ports. ``address`` is the address of the etcd endpoint; ""
+    if there is no endpoint. ``etcd`` also has what both ports need: the cluster, the name and the
+    credentials."""
 
     web: HttpOptions
     http_write: bool
@@ -84,7 +85,7 @@ class Ports:
         self._endpoint: EtcdChild | None = None
         self._serve_here: ServeEtcd | None = None
         self._of_http: deque[bytes] = deque([b""], maxlen=1)
-        """The newest line of the HTTP service."""
+        """The newest line that the HTTP service has reported."""
         self._rings = RingFigures()
         self._groups = GroupFigures()
         if web.http or web.health:
@@ -97,7 +98,7 @@ class Ports:
             self._service = stack.enter_context(service(web, setup, self._of_http.append))
         if etcd:
             self._endpoint = stack.enter_context(etcd_child(etcd, wanted))
-            if not has_store:  # by name, as for a child: the endpoint is a client too
+            if not has_store:  # loaded by name, as for a child: the endpoint is a client too
                 self._serve_here = load_add_on("listeners.etcd.process").serve
 
     @asynccontextmanager
@@ -128,7 +129,7 @@ class Ports:
             if self._service or self._endpoint:
                 tasks.start_soon(self._report, listener)
             yield
-            if self._serve_here:  # it answers the open calls, and closes its sessions
+            if self._serve_here:  # the endpoint answers the open calls, and closes its sessions
                 over.set()
                 with anyio.move_on_after(END_S_MAX):
                     await ended.wait()
@@ -160,7 +161,7 @@ class Ports:
 
 
 class PortTls(NamedTuple):
-    """The options of the HTTP port or the etcd port that decide whether it serves TLS."""
+    """The options of the HTTP port or the etcd port that decide whether the port serves TLS."""
 
     option: str
     address: str
@@ -169,7 +170,7 @@ class PortTls(NamedTuple):
 
     @property
     def has_tls(self) -> bool:
-        """Whether the port is open, and serves TLS."""
+        """True if the port is open, and serves TLS."""
         if not self.address or self.is_insecure:
             return False
         return self.certificate is not None or is_exposed(self.option, self.address)
@@ -191,8 +192,8 @@ def check_cert_auth(ports: tuple[PortTls, ...], client_ca: Path | None) -> None:
 
 
 def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path | None) -> bool:
-    """Refuse options that would protect nothing, and warn of plain text. Returns whether there is
-    such a warning. Raises :class:`ConfigError`."""
+    """Refuse options that would protect nothing, and warn of plain text. Returns True if a warning
+    was logged. Raises :class:`ConfigError`."""
     has_tls, is_plain = any(each.has_tls for each in ports), False
     for option, address, certificate, is_insecure in ports:
         if is_insecure and certificate:
@@ -221,7 +222,7 @@ def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path 
 
 
 def writer_folder(base: Path, given: Path | None) -> Path:
-    """The folder of the credentials for writes. Only the default one may be missing."""
+    """The folder of the credentials for writes. Only the default folder may be missing."""
     try:
         if given is not None:
             next(given.iterdir(), None)

@@ -1,7 +1,7 @@
 """The figures of a listener's rings of nodes, for its metrics.
 
-They take up to seconds for a large ring. So a thread computes them from the immutable state, and a
-scrape gets the last result.
+Computing the figures can take seconds for a large ring. So a thread computes them from the
+immutable state, and a scrape gets the last result.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 NAMED_MAX: Final = 32
 """Maximum number of nodes of a ring, and of waits of its plans, that get a series of their own."""
 REST_TIMES: Final = 20
-"""The thread shares the GIL with the listener's loop, so it rests this many times as long as it has
-computed."""
+"""The thread shares the GIL with the listener's loop, and so rests for this multiple of the time
+spent computing."""
 
 
 class RingFigures:
-    """The ``newest`` figures of each ring that has nodes."""
+    """Computes the figures of each ring that has nodes, and keeps the last result in ``newest``."""
 
     def __init__(self) -> None:
         self.newest: tuple[RingVitals, ...] = ()
@@ -68,8 +68,8 @@ class RingFigures:
         return self.of(state), time.thread_time() - began_s
 
     def _ring(self, state: MetadataState, name: str) -> tuple[object, Ring]:
-        """What places the data of a ring, and that ring. The listener's own would be built, and
-        then kept up to date, on its loop."""
+        """The inputs that determine the ring ``name``, and the ring itself. The listener's own ring
+        is not used, because that ring would be built and kept up to date on the event loop."""
         places = settings_in(state, name), [*filter(None, map(place_of, members_of(state, name)))]
         known = self._rings.get(name)
         if known is not None and known[0] == places:
@@ -105,6 +105,6 @@ def _vitals(view: NodeRing, reported: list[str]) -> RingVitals:
 
 
 def _is_stuck(wait: health.NodeWait) -> bool:
-    """A reported node counts in each status. It tries to return again and again, so no status of
-    it lasts long enough for an alert."""
+    """True if the node is stuck, or has a report, whatever the node's status is. A reported node
+    tries to return again and again, so no single status lasts long enough for an alert."""
     return wait.is_stuck or wait.report is not None
