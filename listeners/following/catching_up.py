@@ -21,7 +21,8 @@ from trex_paxos.listeners.source.voter_set import Voters
 class CatchingUp:
     """Takes requests from the main loop to the catch-up task, and knows why they fail.
 
-    ``voters`` returns the known voters. One that was heard within ``silence_ms`` is not lost.
+    ``voters`` returns the known voters. A voter that was heard within ``silence_ms`` does not count
+    as lost.
     """
 
     def __init__(self, archives: Archives, voters: Callable[[], Voters], silence_ms: int) -> None:
@@ -35,12 +36,14 @@ class CatchingUp:
         self._logged_trouble: tuple[float, bool] | None = None
 
     def want(self, wanted: CatchupFrom) -> None:
-        """Ask for a catch-up. It replaces one that has not begun, which is out of date."""
+        """Ask for a catch-up. The request replaces an earlier one that has not begun, which is out
+        of date.
+        """
         self._wanted = wanted
         self._wanted_event.set()
 
     async def next_wanted(self) -> CatchupFrom:
-        """Wait for a request of :meth:`want`, and take it."""
+        """Wait for a request made by :meth:`want`, and take that request."""
         await self._wanted_event.wait()
         self._wanted_event.clear()
         wanted, self._wanted = self._wanted, None
@@ -49,7 +52,7 @@ class CatchingUp:
 
     async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
         """Ask ``helper`` for the slots from ``first``. Without ``skip``, a snapshot is taken only
-        if no other voter's log has them, because it loses their changes."""
+        if no other voter's log has the slots, because a snapshot loses the individual changes."""
         found = await self.detours.ask(helper, first, skip=skip)
         if isinstance(found.answer, SnapshotOffer) and not skip:
             found = await self.detours.from_a_log(found, first)
@@ -77,16 +80,18 @@ class CatchingUp:
 
     @property
     def trouble(self) -> str:
-        """Why no voter can be followed, and what to do; "" if one can."""
+        """Why no voter can be followed, and what to do; "" if a voter can be followed."""
         return "" if 0 <= self.heard_ms() < self._silence_ms else self.detours.trouble
 
     @property
     def lacks_keys(self) -> bool:
-        """Whether the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
+        """True if the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
         return bool(self.trouble) and self.detours.lacks_keys
 
     def log_trouble(self, applied: int) -> None:
-        """Log :attr:`trouble` once it has lasted, or at once if keys are missing."""
+        """Log :attr:`trouble` once the trouble has lasted for HEARD_MS, or at once if keys are
+        missing.
+        """
         heard_s, lacks_keys = case = (self.detours.heard_s, self.lacks_keys)
         lasts = time.monotonic() - max(heard_s, self._started_s) > HEARD_MS / 1000
         if case != self._logged_trouble and (lasts or lacks_keys) and (why := self.trouble):

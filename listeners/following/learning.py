@@ -18,7 +18,7 @@ from trex_paxos.listeners.following.logs import log
 
 
 class Learning:
-    """Runs the pure learner, which puts slots in order. The caller carries out its effects."""
+    """Runs the pure learner, which puts slots in order. The caller carries out the effects."""
 
     def __init__(self, config: LearnerConfig, state: LearnerState, counters: Counter[str]) -> None:
         self.config = config
@@ -37,7 +37,7 @@ class Learning:
             self.config = msgspec.structs.replace(self.config, upstream=upstream)
 
     def step(self, event: LearnerEvent) -> LearnEffects:
-        """Give ``event`` to the learner, and count what it reports."""
+        """Give ``event`` to the learner, and count the events that the learner reports."""
         catching = self.state.catching is not None
         self.state, effects = learn(self.config, self.state, event)
         if not catching and self.state.catching is not None:

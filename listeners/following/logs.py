@@ -1,4 +1,4 @@
-"""The log of a listener's replica."""
+"""Logging for a listener's replica."""
 
 from __future__ import annotations
 

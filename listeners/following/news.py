@@ -14,7 +14,9 @@ class ClusterNews:
 
     def __init__(self) -> None:
         self._led_until_s = -math.inf
-        """Until when the cluster counts as led: in a quiet stream, until the next tip is due."""
+        """Until when the cluster counts as having a leader: in a quiet stream, until the next tip
+        is due.
+        """
         self.commit_wait_ms = 0
         self.roster = Roster()
         """The listeners whose reports arrive here."""
@@ -28,7 +30,9 @@ class ClusterNews:
         return min(self._led_until_s, time.monotonic())
 
     def hear(self, heartbeat: StreamTip) -> None:
-        """Take the figures of a voter's heartbeat. A follower tells when it last had a leader."""
+        """Take the figures of a voter's heartbeat. A follower's heartbeat says when a leader was
+        last heard.
+        """
         digest = heartbeat.digest
         if heartbeat.leading:
             self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)
@@ -39,7 +43,7 @@ class ClusterNews:
             self._led_until_s = max(self._led_until_s, heard_s)
 
     def listeners(self, own: int, now_ms: int, *, is_quiet: bool) -> int:
-        """How many listeners there are, with the ``own`` ones that share this replica. The roster
-        of a quiet listener is out of date."""
+        """How many listeners there are, including the ``own`` listeners that share this replica.
+        The roster of a quiet listener is out of date."""
         here = 0 if is_quiet else self.roster.expected(now_ms)
         return max(here + own, self._listeners_at_leader)

@@ -1,4 +1,4 @@
-"""How far a listener has come: whether it is ready or late, and who waits for a slot."""
+"""A listener's progress: whether the listener is ready or late, and which tasks wait for a slot."""
 
 from __future__ import annotations
 
@@ -10,26 +10,33 @@ import anyio
 
 
 class Readiness:
-    """Whether a listener has every write that was acknowledged before it started. It is not ready
-    below ``least_slot``, so that a child never shows less than its listener did."""
+    """Tracks whether a listener has every write that was acknowledged before the listener started.
+    A listener is not ready below ``least_slot``, so that a child process never shows an older state
+    than its parent did."""
 
     def __init__(self, least_slot: int) -> None:
         self._least_slot = least_slot
         self.slot: int | None = None
-        """A slot that includes all those writes. Only a leader or a majority can name one: any
-        other voter may lag."""
+        """A slot that includes every write acknowledged before the start. Only a leader or a
+        majority can name such a slot, because any other voter may lag."""
         self.asking: Final = anyio.CancelScope()
-        """The scope in which a majority is asked for :attr:`slot`. It ends once that is known."""
+        """The cancel scope in which a majority is asked for :attr:`slot`. Cancelled once that slot
+        is known.
+        """
         self.event: Final = anyio.Event()
 
     def require(self, slot: int) -> None:
-        """Keep the lowest of such slots: what a lost leader has proposed may never be fixed."""
+        """Note that ``slot`` includes every write acknowledged before the start. The lowest such
+        slot is kept, because a lost leader's proposals may never be committed.
+        """
         slot = max(slot, self._least_slot)
         self.slot = slot if self.slot is None else min(self.slot, slot)
         self.asking.cancel()
 
     def reached(self, applied: int) -> bool:
-        """Set :attr:`event` if ``applied`` is far enough. Returns whether that happened now."""
+        """Set :attr:`event` if ``applied`` is far enough. Returns True if this call set the
+        event.
+        """
         if self.slot is None or applied < self.slot or self.event.is_set():
             return False
         self.event.set()
@@ -39,9 +46,9 @@ class Readiness:
 class Lateness:
     """How long a listener has been behind.
 
-    This is not the time since it was last at the tip: a listener that follows a busy stream closely
-    may never be exactly there. It is measured from the oldest tip that the listener has not
-    reached. So it is 0 at the tip, and small while the listener keeps up.
+    Lateness is not the time since the listener was last at the tip: a listener that follows a busy
+    stream closely may never be exactly there. Lateness is measured from the oldest tip that the
+    listener has not reached, and so is 0 at the tip, and small while the listener keeps up.
     """
 
     def __init__(self) -> None:
@@ -68,7 +75,7 @@ class SlotWaiters:
         self._count = 0
 
     async def wait(self, slot: int) -> None:
-        """Wait until :meth:`reached` is called with ``slot`` or a later one, or until
+        """Wait until :meth:`reached` is called with ``slot`` or a later slot, or until
         :meth:`release`."""
         self._count += 1
         event = anyio.Event()
@@ -76,12 +83,12 @@ class SlotWaiters:
         try:
             await event.wait()
         finally:
-            if not event.is_set():  # given up
+            if not event.is_set():  # the wait was cancelled
                 self._waiting = [held for held in self._waiting if held[2] is not event]
                 heapq.heapify(self._waiting)
 
     def reached(self, slot: int) -> None:
-        """Wake the tasks that wait for ``slot`` or an earlier one."""
+        """Wake the tasks that wait for ``slot`` or an earlier slot."""
         while self._waiting and self._waiting[0][0] <= slot:
             heapq.heappop(self._waiting)[2].set()
 

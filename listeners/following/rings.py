@@ -1,8 +1,8 @@
-"""The rings that nodes and gateways use, kept up to date without holding the event loop.
+"""The rings that nodes and gateways use, kept up to date without blocking the event loop.
 
 A large ring takes seconds to build. Meanwhile the replica applies no further slot, and publishes
-and reports none. So its nodes answer by the view before, as those of any listener that is behind,
-and their leases are renewed.
+and reports none. So the replica's nodes answer from the previous view, like the nodes of any
+listener that is behind, and their leases are still renewed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ STEPS_MAX: Final = 3
 
 
 class UsedRings:
-    """The rings in use of a replica that has this ``machine``, and makes views by ``view_of``."""
+    """The rings of a replica that are in use. ``machine`` returns the replica's state machine, and
+    ``view_of`` makes the view of a ring.
+    """
 
     def __init__(
         self, machine: Callable[[], MetadataMachine], view_of: Callable[[str], NodeRing]
@@ -46,11 +48,11 @@ class UsedRings:
                 self._futures.pop(name, None)
 
     def are_ready(self) -> bool:
-        """Do a little work on the rings in use. Returns whether their views are quick to make."""
+        """Do a little work on the rings in use. Returns True if their views are quick to make."""
         return all(self._step(name) and self._lacking_future(name) is None for name in self._users)
 
     async def make_ready(self) -> None:
-        """Work until they :meth:`are_ready`."""
+        """Work on the rings in use until :meth:`are_ready` returns True."""
         while not self.are_ready():
             for name in tuple(self._users):
                 await self.build(name)
@@ -66,7 +68,9 @@ class UsedRings:
                 return
 
     def _step(self, name: str) -> bool:
-        """Returns whether the ring is up to date, or was deleted."""
+        """Do up to STEPS_MAX steps of work on the ring ``name``. Returns True if the ring is up to
+        date, or was deleted.
+        """
         machine = self._machine()
         kept = machine.kept_rings.named(machine.state, name)
         if kept is None:
@@ -77,8 +81,8 @@ class UsedRings:
         return kept.is_current
 
     def _lacking_future(self, name: str) -> NodeRing | None:
-        """The view of a ring that is up to date, if its first write would have to compute the ring
-        after a plan."""
+        """The view of the up-to-date ring ``name``, if the first write through the view would have
+        to compute the ring that results from a plan; otherwise None."""
         if name and name not in self._machine().state.rings:
             return None
         view = self._view_of(name)
@@ -90,6 +94,6 @@ class UsedRings:
     async def _compute_future(self, view: NodeRing) -> None:
         assert view.started is not None
         outcome = view.layout.outcome(view.started)
-        with suppress(Exception):  # whoever uses the view gets it. The listener must go on
+        with suppress(Exception):  # the view's user gets the error. The listener must go on
             await call_aside(lambda: outcome.ring)
         self._futures[view.name] = outcome

@@ -7,43 +7,45 @@ from typing import Final, Protocol
 
 
 class ReplicaCallbacks(Protocol):
-    """Callbacks from a replica to the listeners that share it."""
+    """Callbacks from a replica to the listeners that share the replica."""
 
     def moved(self, *, plans_changed: bool) -> None:
-        """Called after each turn, in which slots may have been applied. With
-        ``plans_changed``, one of them concerns a plan, or the nodes of a store."""
+        """Called after each turn, in which slots may have been applied. With ``plans_changed``, one
+        of these slots concerns a plan, or the nodes of a store."""
         ...
 
     def ended(self, failure: Exception | None) -> None:
-        """Called when the replica has stopped. ``failure`` is the cause, if it failed."""
+        """Called when the replica has stopped. ``failure`` is the cause, if the replica failed."""
         ...
 
 
 class Sharing:
-    """Who gets a replica's callbacks, and whether anybody needs the replica."""
+    """The receivers of a replica's callbacks, and the events that start and stop the replica."""
 
     def __init__(self) -> None:
         self.listeners: dict[ReplicaCallbacks, bool] = {}
-        """All who get callbacks, and whether each counts as a listener."""
+        """All receivers of callbacks. The value is True if the receiver counts as a listener."""
         self.joined: Final = asyncio.Event()
-        """Set by the first listener. The replica waits for it, so that it misses no change."""
+        """Set when the first listener joins. The replica waits for this event, so that the first
+        listener misses no change.
+        """
         self.over: Final = asyncio.Event()
         """Set when the replica is to stop."""
         self.plans_changed = False
-        """Whether a slot of this turn concerns a plan, or the nodes of a store."""
+        """True if a slot of this turn concerns a plan, or the nodes of a store."""
 
     @property
     def count(self) -> int:
-        """How many of the cluster's listeners are here; at least one."""
+        """How many of the cluster's listeners share this replica; at least one."""
         return max(1, sum(self.listeners.values()))
 
     def moved(self) -> None:
-        """Tell all that a turn has ended."""
+        """Tell all receivers that a turn has ended."""
         plans_changed, self.plans_changed = self.plans_changed, False
         for listener in self.listeners:
             listener.moved(plans_changed=plans_changed)
 
     def ended(self, failure: Exception | None) -> None:
-        """Tell all that the replica has stopped. The list may change meanwhile."""
+        """Tell all receivers that the replica has stopped. Receivers may leave meanwhile."""
         for listener in list(self.listeners):
             listener.ended(failure)
