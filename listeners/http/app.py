@@ -1,7 +1,7 @@
 """The HTTP API of a listener, as an ASGI application.
 
-It authenticates nobody: see ``runtime.http.auth``. It keeps to the limit on reading of a
-certificate that was admitted there.
+The application authenticates nobody: ``runtime.http.auth`` does that. If a certificate that was
+admitted there has a limit on reading, the application enforces that limit.
 """
 
 from __future__ import annotations
@@ -53,7 +53,9 @@ NODE_PATH: Final = "/v1/nodes/{id}"
 WORK_PATH: Final = "/v1/nodes/{id}/work"
 BEGIN_PATH: Final = "/v1/answers/{id}/begin"
 END_PATH: Final = "/v1/answers/{id}/end"
-"""These two are not below ``/v1/nodes/``, whose requests share their places with long polls."""
+"""These two paths are not below ``/v1/nodes/``, where requests share a limit on concurrency with
+long polls.
+"""
 _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
     r"(PUT|DELETE) .*/v1/(config|members|leases|nodes)/.*"
@@ -66,15 +68,16 @@ Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 
 
 class Writes(NamedTuple):
-    """What a service adds as a client of the voters: the ``watch`` for all its reads, the
-    operations that write, whether it can write, and those that call the cluster's service."""
+    """What an HTTP service adds as a client of the voters. ``watch`` serves all reads. ``served``
+    has the operations that write, ``state`` says whether the HTTP service can write, and ``calls``
+    has the operations that call the cluster's service."""
 
     watch: Watch
     served: Sequence[tuple[Operation, Answer]] = ()
     state: Callable[[], EtcdState] = lambda: EtcdState.ONLY_READS
     calls: Sequence[tuple[Operation, Answer]] = ()
     described: Callable[[Request, dict[str, Any]], Awaitable[dict[str, Any]]] | None = None
-    """Adds the methods of that service to the OpenAPI document."""
+    """Adds the methods of the cluster's service to the OpenAPI document."""
 
 
 async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:
@@ -105,7 +108,9 @@ _LIMIT_THEIR_READS: Final = {
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
     "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, *_OF_STORES),
 }
-"""The operations that keep to a limit on reading. Any other refuses a caller that has one."""
+"""The operations that enforce a limit on reading. Any other operation refuses a caller that has
+such a limit.
+"""
 
 
 async def _if_readable(
@@ -159,11 +164,11 @@ async def _failed(_request: Request, error: Exception) -> Response:
 
 
 def application(listener: Listener, sql: Path | None = None) -> Starlette:
-    """The HTTP API of ``listener``. Serve it, or mount it in your own ASGI application, on the
-    listener's event loop. ``sql`` is the SQL socket that answers queries (default: the one that
-    ``listener.serve_sql()`` serves).
+    """The HTTP API of ``listener``. Serve the result, or mount it in your own ASGI application, on
+    the listener's event loop. ``sql`` is the SQL socket that answers queries (default: the socket
+    that ``listener.serve_sql()`` serves).
 
-    It answers every request: access control is up to your application.
+    The API answers every request: access control is up to your application.
     """
     if sql is None and listener.directory is not None:
         sql = listener.directory / SOCKET_FILE
@@ -200,7 +205,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
     served = [(each, partial(_if_readable, each, answer)) for each, answer in served]
 
     async def openapi(request: Request) -> Response:
-        servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted
+        servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # the mount point
         whole = await writes.described(request, described) if writes.described else described
         whole = for_generators({**whole, "servers": servers})
         return Response(responses.encode(whole), 200, PLAIN, JSON)

@@ -1,9 +1,10 @@
 """Changes of the state as server-sent events, without a gap.
 
 The id of an event is its slot, from which a client resumes. Every stream begins with an id. Changes
-come from memory, and older ones from the listener's store. If neither has them, if the listener
-jumps to a snapshot, or if the client asks for it at the start, the client gets the whole state in
-one ``reset`` event and continues from there. While nothing changes, heartbeats advance its id.
+come from memory, and older ones from the listener's store. If neither has the changes, if the
+listener jumps to a snapshot, or if the client asks for the whole state at the start, the client
+gets the whole state in one ``reset`` event and continues from there. While nothing changes,
+heartbeats advance the client's last event id.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ EVENTS: Final = "text/event-stream"
 HEARTBEAT_S: Final = 15.0
 """The longest silence on a stream, in seconds."""
 PACE_S: Final = 0.02
-"""Pause after a stream has sent all available changes, in seconds. Under load it lets many changes
-go out together."""
+"""Pause after a stream has sent all available changes, in seconds. Under load the pause lets many
+changes go out together."""
 RETRY_MS: Final = 1000
 """How long a browser waits before it connects again."""
 _LINE_BREAKS: Final = {chr(code).encode(): b"\\u%04x" % code for code in (0x85, 0x2028, 0x2029)}
@@ -42,11 +43,11 @@ async def events(
     watch: Watch, stored: StoredChanges, since: int, about: Since, access: ReadAccess
 ) -> AsyncIterator[bytes]:
     """An event stream of the changes after slot ``since`` (0: the whole state first) that match
-    ``about`` and are readable with ``access``. It ends when the listener is closed, and raises
-    the error that stopped the listener.
+    ``about`` and are readable with ``access``. The stream ends when the listener is closed, and
+    raises the error that stopped the listener.
 
-    If the listener has just started, the stream itself waits for it, because a browser does not
-    reconnect after an error response.
+    If the listener has just started, the stream itself waits until the listener is ready, because a
+    browser does not reconnect after an error response.
     """
     yield b"retry: %d\nid: %d\n\n" % (RETRY_MS, since)
     with suppress(ListenerStoppedError):
@@ -99,7 +100,7 @@ async def _following(
                     except NotStoredError:
                         changes = None
                     continue
-                case _ if held:  # that is all there is
+                case _ if held:  # no further change is available now
                     yield bytes(held)
                     held.clear()
                     sent_s = anyio.current_time()
@@ -120,7 +121,9 @@ async def _following(
 
 
 def _resumed(listener: Listener, since: int) -> tuple[Subscription, Lagged | None]:
-    """A subscription from as near to ``since`` as memory allows, and the gap before it."""
+    """A subscription from as near to ``since`` as memory allows, and the gap between ``since`` and
+    the subscription's start.
+    """
     try:
         return listener.changes(since), None
     except CompactedError as error:
@@ -130,8 +133,8 @@ def _resumed(listener: Listener, since: int) -> tuple[Subscription, Lagged | Non
 def event(
     name: str, slot: int, changes: Iterable[responses.ChangeShown], names: Sequence[str | None] = ()
 ) -> Iterator[bytes]:
-    """One event, in pieces, with the ``names`` of its writer and its caller. The JSON has no line
-    breaks, so no string in it can end the event."""
+    """One event, in pieces, with the ``names`` of the writer and the caller. The JSON has no line
+    breaks, so no string in the JSON can end the event."""
     named = zip((b',"writer":', b',"caller":'), names, strict=False)
     who = b"".join(field + responses.encode(each) for field, each in named if each)
     head = b'event: %s\nid: %d\ndata: {"slot":%d,"changes":[' % (name.encode(), slot, slot)

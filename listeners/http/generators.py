@@ -1,7 +1,8 @@
 """The OpenAPI document in the form that generators of clients can read.
 
-Each schema allows the same values as before. The listener does this to the whole document, because
-the schemas of a service may come from older voters, and their titles must differ from its own.
+Each schema allows the same values as before. The listener converts the whole document, because the
+schemas of a service may come from older voters, and their titles must differ from the titles of the
+listener's own schemas.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ _SIMPLE: Final = ("boolean", "integer", "number", "string")
 
 
 def for_generators(document: dict[str, Any]) -> dict[str, Any]:
-    """A copy of ``document``. A generator names its classes by titles, so only the schemas with a
-    name have one, and no two are alike."""
+    """A copy of ``document`` that generators can read. A generator names classes by titles, so only
+    named schemas have a title, and no two titles are alike."""
     schemas: dict[str, Any] = {}
     named = document["components"]["schemas"]
-    taken = {  # a field's own enum or object gets a class too, named after both
+    taken = {  # a field's own enum or object gets a class too, named after schema and field
         _letters(name + key)
         for name, schema in named.items()
         for key, field in schema.get("properties", {}).items()
@@ -79,15 +80,17 @@ def _plain(schema: Any) -> Any:  # noqa: ANN401 - JSON
 
 
 def _has_simple_default(schema: dict[str, Any]) -> bool:
-    """A generator writes each default as code, and leaves out a class for which it cannot."""
+    """True if the default of ``schema`` can stay. A generator writes each default as code, and
+    omits a class whose default cannot be written.
+    """
     if schema.get("default") in (None, []):
         return True
     return schema.get("type") in _SIMPLE and "format" not in schema
 
 
 def _plain_enum(schema: dict[str, Any]) -> dict[str, Any]:
-    """An enum becomes a class. So its values must be all texts or all integers, and their names
-    must differ in more than case and punctuation."""
+    """Rewrite an enum so that a generator can make classes of it. The values of a class must be all
+    texts or all integers, and their names must differ in more than case and punctuation."""
     values = schema["enum"]
     texts = [each for each in values if isinstance(each, str)]
     integers = [each for each in values if type(each) is int]

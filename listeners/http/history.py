@@ -1,7 +1,7 @@
 """Past changes from the listener's table ``history``, for followers that resume.
 
-The service keeps only recent changes, in memory, so it has none from before its start. The
-listener's store usually has them.
+The service keeps only recent changes, in memory, and so has none from before the service started.
+The listener's store usually has the older changes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ GAP_SLOTS_MAX: Final = 100_000
 PAGE_BYTES: Final = 256 << 10
 """Approximate size of the changes that one query reads. A slot is never divided."""
 QUERY_S: Final = 15
-"""How long one query may take, in seconds, including the wait for its turn and for the store."""
+"""How long one query may take, in seconds, including the wait for a turn and for the store."""
 
 _PAGE_ENDS: Final = """
 SELECT history_from_slot, (
@@ -44,11 +44,12 @@ SELECT * EXCLUDE (op) FROM history
 WHERE slot BETWEEN {first} AND {last} AND {wanted}
     AND (SELECT history_from_slot FROM listener) <= {first}
 ORDER BY slot, row_number() OVER ()"""
-"""Slot, kind, key, old and new; from feature level 6 on also writer and caller. It has no rows if
-the beginning of the page has been removed meanwhile."""
+"""The query for a page. The columns are slot, kind, key, old and new; from feature level 6 on also
+writer and caller. The result has no rows if the beginning of the page has been removed meanwhile.
+"""
 
 Page: TypeAlias = list[tuple[int, list[responses.ChangeShown], Sequence[str | None]]]
-"""Slots in ascending order, each with its changes and the names of those who wrote."""
+"""Slots in ascending order, each with its changes and the names of the writer and the caller."""
 
 
 class NotStoredError(Exception):
@@ -56,8 +57,8 @@ class NotStoredError(Exception):
 
 
 class StoredChanges:
-    """The history of ``listener``, read through ``sql``. It runs one query at a time, so that the
-    followers that all return after a restart leave capacity for users' queries."""
+    """The history of ``listener``, read through ``sql``. Only one query runs at a time, so that
+    followers, which all return after a restart, leave capacity for users' queries."""
 
     def __init__(self, listener: Listener, sql: SqlSocketClient) -> None:
         self._listener = listener
@@ -84,7 +85,9 @@ class StoredChanges:
             first = end + 1
 
     async def _rows(self, sql: str, slot: int) -> Sequence[Sequence[Any]]:
-        """The rows of ``sql``, at least one, once ``slot`` is stored."""
+        """The rows of ``sql``, once ``slot`` is stored. Raises :class:`NotStoredError` if the query
+        fails or has no rows.
+        """
         level = Level(at_least=slot, wait=f"{QUERY_S}s")
         try:
             with anyio.fail_after(QUERY_S):
@@ -109,5 +112,5 @@ def _page(rows: Sequence[Sequence[Any]]) -> Page:
             (slot, [responses.stored_change(*row[1:5]) for row in of_slot], names)
             for (slot, *names), of_slot in groupby(rows, lambda row: (row[0], *row[5:]))
         ]
-    except msgspec.ValidationError as error:  # another version has written it
+    except msgspec.ValidationError as error:  # another version of TRex wrote the row
         raise NotStoredError from error

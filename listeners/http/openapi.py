@@ -1,4 +1,4 @@
-"""The OpenAPI document of the HTTP service, generated from its routes and types."""
+"""The OpenAPI document of the HTTP service, generated from the service's routes and types."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _UNCHANGED: Final = {"description": "Nothing of it has changed since the slot in
 
 
 class Operation(NamedTuple):
-    """One method at one ``path``. The fields of ``question`` are its path and query parameters."""
+    """One method at one ``path``. The fields of ``question`` are the path and query parameters."""
 
     method: str
     path: str
@@ -31,9 +31,9 @@ class Operation(NamedTuple):
     answer: Any
     media: str = JSON
     body: type[msgspec.Struct] | dict[str, object] | None = None
-    """The type of the request's body in JSON, or its whole description (`requestBody`)."""
+    """The type of the request's body in JSON, or the body's whole description (`requestBody`)."""
     headers: type[msgspec.Struct] | None = None
-    """Its fields are the request's headers."""
+    """A type whose fields are the request's headers."""
 
 
 def document(operations: Iterable[Operation]) -> dict[str, object]:

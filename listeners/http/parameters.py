@@ -1,7 +1,8 @@
 """The parameters of HTTP requests, as types.
 
-The OpenAPI document is generated from them. The fields of a type are the path and query parameters
-of a request. Unknown and repeated parameters are rejected, so a mistyped name is an error.
+The OpenAPI document is generated from these types. The fields of a type are the path and query
+parameters of a request. Unknown and repeated parameters are rejected, so a mistyped name is an
+error.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ from trex_paxos.runtime.http.errors import RefusedError
 
 SLOT_MAX: Final = (1 << 63) - 1
 SLOT_IN_TAG: Final = "([0-9]{1,19})(?:-(?:gzip|deflate|br|zstd))?"
-"""The pattern of an ETag within its quotes. A proxy that compresses appends its coding."""
+"""The pattern of an ETag without the quotes. A proxy that compresses appends the content coding."""
 WAIT_S_MAX: Final = 600.0
 """Longest wait that a request may ask for, in seconds."""
 PARAMETERS_MAX: Final = 16
 """Maximum number of parameters in a request."""
 DEFAULT_RING: Final = "default"
-"""The name of the default ring in requests and responses. No named ring can have it."""
+"""The name of the default ring in requests and responses. No named ring can have this name."""
 _UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
 
 Slot = Annotated[int, Meta(ge=0, le=SLOT_MAX)]
@@ -214,7 +215,7 @@ def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
 
 
 def json_of(body: bytes, kind: type[_Q]) -> _Q:
-    """Decode a body. An empty one has no fields. Raises :class:`RefusedError`."""
+    """Decode a JSON body. An empty body counts as ``{}``. Raises :class:`RefusedError`."""
     try:
         text = body.decode("utf-8-sig")
         check_depth(text)
@@ -232,8 +233,8 @@ def select_of(body: bytes) -> Select:
 
 
 def check_body_headers(headers: Headers) -> None:
-    """Raise :class:`RefusedError` if a header gives the body another meaning than its bytes have.
-    Ignoring it would write what the caller did not mean."""
+    """Raise :class:`RefusedError` if a header says that the body is compressed or partial. Ignoring
+    such a header would write what the caller did not mean."""
     codings = ",".join(headers.getlist("content-encoding")).lower().replace(",", " ").split()
     if set(codings) - {"identity"}:
         why = "Content-Encoding is not supported: send the body without compression"

@@ -1,7 +1,7 @@
 """SQL over HTTP: queries are forwarded to the listener's SQL socket, a few at a time.
 
 As with the port's limit on requests, a certificate or a remote address gets only a share of each
-limit. Local callers, whose name is "", cannot be told apart and may use all of it.
+limit. Local callers, whose name is "", cannot be told apart and may use the whole of each limit.
 """
 
 from __future__ import annotations
@@ -48,7 +48,9 @@ BODY_S: Final = 30.0
 REASON_S: Final = 1.0
 """Extra seconds after a query's deadline, to receive the listener's reason for the timeout."""
 RUNNING_MAX: Final = QUERIES_MAX - 1
-"""Maximum number of queries that run at once. It leaves one for direct users of the socket."""
+"""Maximum number of queries that run at once. One of the listener's places for queries is left for
+direct users of the socket.
+"""
 WAITING_MAX: Final = 32
 """Maximum number of queries that are running or waiting."""
 HELD_BYTES_MAX: Final = 128 << 20
@@ -138,7 +140,7 @@ class SqlSocketClient:
         share = self._shares.setdefault(caller, share)
         self._waiting[caller] += 1
         try:
-            with anyio.move_on_after(level.wait_s + REASON_S):  # time for the reason too
+            with anyio.move_on_after(level.wait_s + REASON_S):  # with time to receive the reason
                 async with share, self._places:
                     left_ms = max(1, int((until_s - anyio.current_time()) * 1000))
                     at_least = level.at_least or None
@@ -146,7 +148,7 @@ class SqlSocketClient:
                         self._path, SqlRequest(sql, left_ms, at_least, level.read, caller)
                     )
         finally:
-            self._waiting -= Counter({caller: 1})  # which drops a caller at 0
+            self._waiting -= Counter({caller: 1})  # subtraction drops a caller at 0
         raise SqlDeadlineError(f"the query was not done in {level.wait}")
 
     def _response(self, request: Request, message: bytes, caller: str) -> ASGIApp:

@@ -47,13 +47,14 @@ Content: TypeAlias = msgspec.Struct | Iterator[bytes]
 
 
 class Resource(NamedTuple):
-    """A readable ``path``: the types of its parameters (``question``) and of its response
-    (``answer``), a filter for the changes that affect it (``touches``), and the function that
-    builds the response (``content``). That function's docstring goes into the OpenAPI document.
+    """A readable ``path``, with the types of the parameters (``question``) and of the response
+    (``answer``), a filter for the changes that affect the response (``touches``), and the function
+    that builds the response (``content``). That function's docstring goes into the OpenAPI
+    document.
 
-    ``needs`` gives the name or prefix that a caller must be able to read, and words for it. By
-    default that is everything. With None all may ask, and ``touches`` and ``content`` cut to the
-    caller's read access.
+    ``needs`` gives the name or prefix that a caller must be able to read, and a description for the
+    error message. By default the caller must be able to read everything. With None, any caller may
+    ask, and ``touches`` and ``content`` leave out what the caller may not read.
     """
 
     path: str
@@ -118,13 +119,17 @@ def ring_asked(listener: Listener, about: OfRing) -> Ring:
 
 
 def _prefix_of(listener: Listener, ring: str) -> str:
-    """How the ids of a ring's members begin; "" for the default ring, and for an unknown one."""
+    """The prefix of the ids of a ring's members; "" for the default ring, and for an unknown
+    ring.
+    """
     spec = listener.state.rings.get(ring)
     return "" if spec is None else spec.prefix
 
 
 def ring_needs(listener: Listener, about: OfRing) -> tuple[str, str]:
-    """What a caller must be able to read to learn about a ring, and words for it."""
+    """The prefix that a caller must be able to read to learn about a ring, and a description for
+    the error message.
+    """
     return _prefix_of(listener, about.name), f"the ring {about.ring!r}"
 
 
@@ -197,7 +202,8 @@ def _of_ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Touches:
             return False
         state = listener.state
         now = ring_name_of(state.rings, row.id)
-        if now and not name:  # it may have been in the default ring, before the named one existed
+        # the member may have been in the default ring before the named ring existed
+        if now and not name:
             return row.joined_slot < state.config[key_of(now, PREFIX)].created
         return now == name
 
@@ -215,7 +221,7 @@ def _of_owners(listener: Listener, about: OfRingKey, access: ReadAccess) -> Touc
             return False
         if as_owner(old) == as_owner(new):
             return False
-        # The newest ring will do: if the key had other owners, that change matches above.
+        # The newest ring is enough: if the key had other owners, that change matches above.
         ring = listener.rings.get(about.name)
         return ring is not None and new.id in ring.replicas(about.key)
 
@@ -228,9 +234,9 @@ def _of_route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Tou
     def touches(change: Change) -> bool:
         if change.kind != "config" or not change.key.startswith(keys.prefix):
             return False
-        if change.key == keys.group:  # each new name writes it again, and never its count
+        if change.key == keys.group:  # each new name rewrites this key, but the count never changes
             return change.old is None or change.new is None
-        # The newest state will do: if the key had another partition, that change matches above.
+        # The newest state is enough: if the key had another partition, that change matches above.
         found = route_of(listener.state.config, about.group, about.key)
         partition = found.partition if found else about.key
         return change.key in (keys.owners + partition, keys.names + partition)
@@ -310,11 +316,11 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
         changed = await watch.touched(about.after, touches, until_s)
         if not changed and listener.applied < about.after:
             raise watch.behind(f"slot {about.after} has not come in {about.wait}")
-        _check(resource, listener, about, access)  # what a name stands for may have changed
+        _check(resource, listener, about, access)  # a name may stand for another ring by now
     slot = listener.applied
     content = resource.content(listener, about, access)
     tags = ",".join(request.headers.getlist("if-none-match"))
-    if tags == "*":  # it exists
+    if tags == "*":  # the resource exists
         return Response(None, 304, {**PLAIN, **slot_headers(slot)})
     for tag in map(int, _TAG.findall(tags)):
         if 0 < tag <= slot and not await watch.touched(tag, touches):

@@ -1,7 +1,7 @@
 """The JSON responses of the HTTP service, as types.
 
-The OpenAPI document is generated from them. Ring tokens are strings, because they have up to 64
-bits and most languages read JSON numbers as floats.
+The OpenAPI document is generated from these types. Ring tokens are strings, because they have up to
+64 bits and most languages read JSON numbers as floats.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.owners import Owner
 from trex_paxos.core.metadata.rings.ring import Range, RingSettings
 
 PIECE_BYTES: Final = 64 << 10
-"""A long response is sent in pieces. A piece ends when it reaches this many bytes."""
+"""A long response is sent in pieces. A piece ends on reaching this many bytes."""
 PIECE_ROWS: Final = 128
 """Maximum number of rows in a piece. Other requests are served between two pieces."""
 
@@ -387,8 +387,9 @@ _OWN_LABELS: Final = frozenset({"job", "instance", "le", "quantile"})
 
 
 def label_of(attribute: str) -> str:
-    """The Prometheus label for an attribute, with only letters, digits and ``_``. It is none of
-    Prometheus' own, and never begins with ``__``, because such labels control Prometheus."""
+    """The Prometheus label for an attribute, with only letters, digits and ``_``. The label is none
+    of Prometheus' own labels, and never begins with ``__``, because such labels control Prometheus.
+    """
     name = _NO_LABEL.sub("_", attribute)
     is_free = name and not name[0].isdigit() and name[:2] != "__" and name not in _OWN_LABELS
     return name if is_free else f"attribute_{name}"
@@ -396,7 +397,7 @@ def label_of(attribute: str) -> str:
 
 def labels_of(attributes: Mapping[str, str]) -> dict[str, str]:
     """A label for each attribute. If several would get the same label, an attribute with exactly
-    that name keeps it, and the others are numbered."""
+    that name keeps the label, and the others are numbered."""
     labels = {name: value for name, value in attributes.items() if label_of(name) == name}
     for name in sorted(attributes.keys() - labels.keys()):
         label, number = label_of(name), 1
@@ -408,7 +409,7 @@ def labels_of(attributes: Mapping[str, str]) -> dict[str, str]:
 
 
 def targets(members: Iterable[Member]) -> Iterator[Targets]:
-    """Those members that have an address, with their attributes as labels."""
+    """The members that have an address, with their attributes as labels."""
     for each in members:
         if each.address:
             labels = labels_of(each.attributes)

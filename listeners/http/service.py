@@ -1,8 +1,8 @@
-"""The process that serves HTTP beside a listener. ``trex-listener run --http`` starts it.
+"""The process that serves HTTP beside a listener. ``trex-listener run --http`` starts the process.
 
-It follows the cluster in memory, but sends no reports and serves no other listeners, so it does not
-count as a listener. It serves the metrics and health that its listener reports to it, and ends with
-that listener.
+The process follows the cluster in memory, but sends no reports and serves no other listeners, and
+so does not count as a listener. The process also serves the metrics and health that the parent
+listener reports, and ends with that listener.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 
 if __name__ == "__main__":
-    gc.disable()  # nothing that is imported is garbage
+    gc.disable()  # imports create no garbage
 
 import socket
 import sys
@@ -39,7 +39,9 @@ from trex_paxos.runtime.http.server import serving
 from trex_paxos.runtime.supervisor import reporter
 
 OpenWrites: TypeAlias = Callable[[Listener, HttpSetup], AbstractAsyncContextManager[Writes]]
-"""Given by ``trex_paxos.listeners.writes``, because a listener may not import a client."""
+"""Opens the operations that write. Supplied by ``trex_paxos.listeners.writes``, because a listener
+may not import a client.
+"""
 
 
 @asynccontextmanager

@@ -1,6 +1,6 @@
 """Ending long requests when the server of a mounted application stops.
 
-uvicorn waits for all responses before it asks an application to stop, and ASGI has no earlier
+uvicorn waits for all responses before asking an application to stop, and ASGI has no earlier
 notice. So one follower would keep the server running for ever.
 """
 
@@ -22,14 +22,16 @@ LOOK_S: Final = 1.0
 
 
 def _is_stopping() -> bool:
-    """Whether uvicorn is shutting down. Its handler of SIGTERM is a method of its server."""
+    """True if uvicorn is shutting down. uvicorn's handler of SIGTERM is a method of the server
+    object, and so leads to that object.
+    """
     server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
     return getattr(server, "should_exit", False) is True
 
 
 def ending_with_server(app: ASGIApp) -> ASGIApp:
     """ASGI middleware. When the server stops, event streams end and waiting requests get 503. Any
-    other response is broken off, so that its client does not take it for complete."""
+    other response is broken off, so that the client sees that the response is incomplete."""
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":

@@ -1,8 +1,8 @@
 """Waiting for changes on behalf of HTTP requests.
 
 One task reads all changes and wakes the requests that they affect. Hundreds of clients may wait for
-something that rarely changes, in a cluster that is always busy. If each read the changes itself,
-they would use a whole processor.
+something that rarely changes, in a cluster that is always busy. If each request read the changes
+itself, the requests would use a whole processor.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ LOOKED_MAX: Final = 256
 this wakes all waiting requests."""
 
 Touches: TypeAlias = Callable[[Change], bool]
-"""A filter: whether a change affects a request."""
+"""A filter that returns True if a change affects a request."""
 
 
 class Watch:
-    """The waits of HTTP requests on ``listener``. Use it on the listener's event loop."""
+    """Lets HTTP requests wait for ``listener``. Use only on the listener's event loop."""
 
     def __init__(self, listener: Listener) -> None:
         self.listener: Final = listener
@@ -49,7 +49,7 @@ class Watch:
             raise RefusedError(503, "not_ready", str(error)) from error
 
     async def is_ready(self) -> bool:
-        """Whether the listener becomes ready within READY_S."""
+        """True if the listener becomes ready within READY_S."""
         try:
             await self.ready()
         except RefusedError:
@@ -73,9 +73,9 @@ class Watch:
         return RefusedError(503, "behind", why, slot_headers(self.listener.applied))
 
     async def is_ours(self, slot: int, wait_s: float = OURS_S) -> bool | None:
-        """Whether a client can have received ``slot`` from this cluster; None if the voters do not
-        answer within ``wait_s`` seconds. A slot of another cluster, or of this one before it was
-        recreated, might not be reached for years."""
+        """True if a client can have received ``slot`` from this cluster; None if the voters do not
+        answer within ``wait_s`` seconds. A slot of another cluster, or of an earlier cluster that
+        this one replaced, might not be reached for years."""
         if slot <= self.listener.applied:
             return True
         try:
@@ -84,9 +84,9 @@ class Watch:
             return None
 
     async def touched(self, since: int, touches: Touches, until_s: float = 0.0) -> bool:
-        """Whether a change that matches ``touches`` happened after slot ``since``. It waits for one
-        until ``until_s`` on the loop's clock. The result is also True if it is unknown: the changes
-        are no longer kept, or the slot is not of this cluster."""
+        """True if a change that matches ``touches`` happened after slot ``since``. Waits for such a
+        change until ``until_s`` on the loop's clock. Also True if the answer is unknown, because
+        the changes are no longer kept, or the slot is not of this cluster."""
         if since == 0 or await self.is_ours(since, _left_s(until_s)) is False:
             return True
         try:
@@ -105,9 +105,9 @@ class Watch:
                 return False
 
     async def wait_for_change(self, touches: Touches, wait_s: float) -> bool:
-        """Wait for the next slot that may have a change matching ``touches``. Returns whether one
-        came within ``wait_s`` seconds. Call it when a subscription is drained, with no await in
-        between. Raises the error that stopped the listener."""
+        """Wait for the next slot that may have a change matching ``touches``. Returns True if such
+        a slot came within ``wait_s`` seconds. Call this when a subscription is drained, with no
+        await in between. Raises the error that stopped the listener."""
         if wait_s <= 0:
             return False
         if self._looking is None:
