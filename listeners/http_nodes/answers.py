@@ -1,8 +1,9 @@
-"""How a node over HTTP answers another: one request before it touches its data, and one after.
+"""How a node over HTTP answers another node: the node asks the listener once before touching the
+data, and once after.
 
-Its process keeps the newest stamp that it has heard of (rule 10), because it may change listeners.
-It has no clock that TRex knows, so it is never sure of its lease, and its reads are confirmed.
-Only a request without a stamp needs the voters.
+The node's own process keeps the newest stamp that the node has heard of (rule 10), because the node
+may change listeners. TRex knows no clock of the node, so the node is never sure of its lease, and
+reads are confirmed. Only a request without a stamp needs the voters.
 """
 
 from __future__ import annotations
@@ -36,19 +37,21 @@ class AnswerTicket(msgspec.Struct, omit_defaults=True):
     name: str
     lease: int
     begun: Begun | None = None
-    """None if it has no stamp."""
+    """None if the request has no stamp."""
     read: tuple[int, int] | None = None
-    """For a read without a stamp: the token of its key, and the node's epoch."""
+    """For a read without a stamp: the token of the key, and the node's epoch."""
 
 
 class NodeAnswers:
-    """Begins and ends the answers of nodes, and passes complaints on in ``tasks``. Its methods
+    """Begins and ends the answers of nodes, and passes complaints on in ``tasks``. The methods
     raise :class:`RefusedError`."""
 
     def __init__(self, tasks: TaskGroup) -> None:
         self._tasks = tasks
         self._reporting: set[str] = set()
-        """The nodes of which a complaint is on its way. Writers repeat theirs."""
+        """The nodes about which a complaint is being sent. Further complaints about these nodes are
+        dropped, since writers repeat their complaints.
+        """
 
     async def begin(self, node: NodeCaller, report: BeginReport) -> BeginAnswer:
         """Begin to answer a request."""
@@ -83,7 +86,8 @@ class NodeAnswers:
             if ticket.begun is not None:
                 return EndAnswer(me.end(view, ticket.begun, report.label))
             me.end_reading(BegunRead(ticket.lease, me.deletions, asks_voters=False), report.label)
-            # In the same epoch it cannot have given the key away, deleted it, and got it back.
+            # Within one epoch, the node cannot have given the key away, deleted the key, and got
+            # the key back.
             if ticket.read is not None and _read(me, view, ticket.read[0]) != ticket.read:
                 raise RefusalError(f"{me.name} has begun to copy during this read. Ask again")
         return EndAnswer("")
@@ -98,7 +102,9 @@ class NodeAnswers:
 
 
 async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAnswer:
-    """The sender cannot tell its view, nor wait for this node to see it. So the voters tell it."""
+    """Begin to answer a request without a stamp. The sender can neither say how new its view is,
+    nor wait for this node to catch up. So the listener asks the voters for the newest view.
+    """
     await node.ask_voters()
     view, ticket = node.view(), AnswerTicket(node.name, report.lease)
     with _refusing():
@@ -111,7 +117,7 @@ async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAn
 
 
 def _read(me: NodeProcess, view: NodeRing, token: int) -> tuple[int, int]:
-    """``AnswerTicket.read``, by a ``view`` for which the voters have just vouched."""
+    """The value for ``AnswerTicket.read``, from a ``view`` that the voters have just confirmed."""
     me.begin_reading(view, token, sure_lease=me.lease)
     return token, state_of_node(view.members[me.name]).epoch
 

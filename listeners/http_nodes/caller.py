@@ -1,4 +1,6 @@
-"""What all requests of a node share: its view, its process, and its steps at the voters."""
+"""What all requests of a node share: the view of the ring, the node's process, and the commands
+sent to the voters.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,9 @@ _NOT_HELD: Final = 412
 """The status of the receipt for a transaction whose comparisons have failed."""
 
 Aside: TypeAlias = Callable[..., Awaitable[Any]]
-"""Calls a function with its arguments in a thread, so that the service still renews leases."""
+"""Calls a function with the given arguments in a thread, so that the service still renews
+leases.
+"""
 
 
 def now_ms() -> int:
@@ -41,7 +45,7 @@ def now_ms() -> int:
 
 class NodeCaller:
     """The request of ``scope``, made for the node ``name``. Each wait for the voters may take
-    ``step_s``. Its methods raise :class:`RefusedError`."""
+    ``step_s``. The methods raise :class:`RefusedError`."""
 
     def __init__(
         self, sender: WriteSender, aside: Aside, scope: Scope, name: str, step_s: float
@@ -55,20 +59,20 @@ class NodeCaller:
         self._step_s = step_s
 
     def view(self) -> NodeRing:
-        """The ring of the node now. The caller must be able to read all of it."""
+        """The current view of the node's ring. The caller must be able to read the whole ring."""
         ring = ring_name_of(self.listener.state.rings, self.name)
         prefix, _ = ring_needs(self.listener, OfRing(ring=ring))
         self._access.need(prefix, f"the whole ring of {self.name!r}")
         return replica_of(self.listener).node_ring(ring)
 
     def new_process(self, *, carries_stamps: bool) -> NodeProcess:
-        """The node's process before it has a lease."""
+        """The node's process before the node has a lease."""
         cluster = replica_of(self.listener).cluster_id
         return NodeProcess(self.name, cluster, secrets.token_hex(8), carries_stamps)
 
     def process(self, view: NodeRing, lease: int, label: str = "") -> NodeProcess:
-        """The process that is the node on ``lease`` in ``view``. The log has only the id of its
-        disk, so the process expects ``label`` if that names this disk."""
+        """The process that is the node on ``lease`` in ``view``. The log has only the id of the
+        node's disk, so the process expects ``label`` if that label names this disk."""
         me = self.new_process(carries_stamps=view.carries_stamps(view.members[self.name]))
         me.lease = lease
         if me.carries_stamps:
@@ -76,7 +80,7 @@ class NodeCaller:
         return me
 
     def is_its_label(self, view: NodeRing, label: str) -> bool:
-        """Whether ``label`` is that of the disk on which the node was last held."""
+        """True if ``label`` is the label of the disk on which the node was last held."""
         cluster = replica_of(self.listener).cluster_id
         with suppress(UnknownDataError):
             disk = labelled_disk(view, cluster, self.name, label) if label else None
@@ -84,7 +88,7 @@ class NodeCaller:
         return False
 
     def is_held(self, view: NodeRing, lease: int) -> bool:
-        """Whether the node is held over HTTP on ``lease``."""
+        """True if the node is held over HTTP on ``lease``."""
         row = view.members.get(self.name)
         if row is None or row.node is None:
             return False
@@ -95,7 +99,9 @@ class NodeCaller:
         await self._reach(Level(read="linearizable"))
 
     async def send(self, command: Command) -> Sent:
-        """Send ``command`` with the caller's rights, and wait until the listener has its slot."""
+        """Send ``command`` with the caller's rights, and wait until the listener has the command's
+        slot.
+        """
         order = Order(command, unmet="The ring has changed" if isinstance(command, Txn) else "")
         receipt = await self.sender.send(order, self._grant, self._step_s, has_key=False)
         if receipt.status not in (200, _NOT_HELD):

@@ -22,11 +22,15 @@ from trex_paxos.listeners.writes.parameters import HoldAnswer, NodeFields
 from trex_paxos.runtime.http.errors import RETRY_AFTER_S, RefusedError
 
 ATTEMPTS_MAX: Final = 3
-"""An attempt fails if the node's row or its report changes meanwhile."""
+"""Maximum number of attempts to hold a node. An attempt fails if the node's row, or the report
+about the node, changes meanwhile.
+"""
 
 
 async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
-    """Hold the node, unless it is on that lease already. Raises :class:`RefusedError`."""
+    """Hold the node, unless the node is already on the lease of ``new``. Raises
+    :class:`RefusedError`.
+    """
     _check(node.name, new)
     await node.ask_voters()
     if new.label is not None and (level := node.listener.state.level) < STAMPS_LEVEL:
@@ -58,10 +62,12 @@ def _check(name: str, new: NodeFields) -> None:
 
 
 def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
-    """The step that holds the node. What ``Holding`` asks for before that has been done."""
+    """The step that holds the node. The actions that ``Holding`` asks for before this step (asking
+    the voters, loading the label, granting the lease) are already done.
+    """
     me = node.new_process(carries_stamps=new.label is not None)
     has_data = new.has_data is not False and not new.restored
-    listens = False  # so nobody waits for it, and it relies on no lease
+    listens = False  # so nobody waits for this node, and the node relies on no lease
     fields = new.address, new.zone, new.weight, new.attributes, new.disk
     holding = Holding(NodeHold(node.name, 0, has_data, listens, *fields))
     outcomes = {AskVoters: None, LoadLabel: new.label, Grant: new.lease}
@@ -77,7 +83,9 @@ def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
 
 
 def _with_zone_note(step: Txn, row: Member | None, new: NodeFields) -> Txn:
-    """Only a hold names the zone, so the requests for work cannot show it later."""
+    """``step``, with the note about the node's zone if a note is needed. Only a hold names the
+    zone, so the later requests for work cannot write the note.
+    """
     note = None if row is None else notes.zone_step(replace(row, lease=new.lease), new.zone)
     return step if note is None else Txn(step.compare, (*step.then, note))
 
@@ -90,7 +98,7 @@ def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:
     if node.is_held(view, new.lease) and view.carries_stamps(row := view.members[name]):
         if node.is_its_label(view, new.label):
             return new.label
-        # Later, a new label would pass off an empty disk as the one that has got the data.
+        # Later, a new label would pass off an empty disk as the disk that has received the data.
         is_first_epoch = state_of_node(row).epoch == view.config[holder_key(name)].slot
         if is_first_epoch and (status_of(row) == "joining" or not state_of_node(row).has_data):
             cluster = replica_of(node.listener).cluster_id.hex()
@@ -99,6 +107,8 @@ def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:
 
 
 def _not_now(why: str, wait_ms: int = 0) -> RefusedError:
-    """Programs of 0.3.0 try again only after this code, so it also stands for a pause."""
+    """The error that asks the program to try again later. Programs of 0.3.0 try again only after
+    the code ``exists``, so that code also stands for a pause.
+    """
     wait_s = max(RETRY_AFTER_S, math.ceil(wait_ms / 1000))
     return RefusedError(409, Reason.EXISTS, why, {"retry-after": str(wait_s)})

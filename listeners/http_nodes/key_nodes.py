@@ -1,7 +1,7 @@
-"""Who is current for a key, for programs that have no listener of their own.
+"""Which nodes are current for a key, for programs that have no listener of their own.
 
 Nobody waits until such a program has seen a change. So each answer is linearizable, and has no
-``ETag`` by which a cache could give it again.
+``ETag`` by which a cache could serve the answer again.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def nodes_asked(listener: Listener, name: str, key: str, access: ReadAccess) -> 
 
 
 def uncached(body: bytes, slot: int, status: int = 200) -> Response:
-    """A response that reflects ``slot``, and holds only for its own request."""
+    """A response that reflects ``slot``, and must not be cached."""
     headers = {**PLAIN, "cache-control": "no-store", "x-trex-slot": str(slot)}
     return Response(body, status, headers, JSON)
 

@@ -1,6 +1,6 @@
-"""The ticket of a node that works over HTTP: the state of the parts of its machine.
+"""The ticket of a node that works over HTTP: the state of the parts of the node's machine.
 
-Listeners of 0.3.0 know only its fields ``name``, ``lease``, ``status`` and ``progress``. So a
+Listeners of 0.3.0 know only the fields ``name``, ``lease``, ``status`` and ``progress``. So a
 ticket that crosses an upgrade, in either direction, is valid and has no progress.
 """
 
@@ -34,7 +34,9 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
     progress: Offer = msgspec.field(default_factory=Offer)
     transfers: Transfers = msgspec.field(default_factory=Transfers)
     waits_for: str = ""
-    """What :attr:`transfers` waits for, which it does not repeat while it pauses."""
+    """What :attr:`transfers` waits for, kept here because that part does not repeat the reason
+    during a pause.
+    """
     informed: Informed = msgspec.field(default_factory=Informed)
     """``Runner.informed``. The rest of that part is a pause, which a new request may end."""
     watched: tuple[int, int] = (0, 0)
@@ -42,7 +44,7 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
     words: dict[str, tuple[int, int]] = {}
     """``Lapsing.watched``."""
     asked: int = 0
-    """``Showing.asked``. A program that sends it back has shown that it runs."""
+    """``Showing.asked``. A program that sends this value back has shown that the program runs."""
     is_asking: bool = False
     """True if :attr:`progress` has a question to a peer, in place of copies."""
     questions: int = 0
@@ -52,7 +54,7 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
 
 
 def ticket_of(name: str, report: WorkReport) -> WorkTicket:
-    """The ticket of ``report``, or a new one. Raises :class:`RefusedError`."""
+    """The ticket of ``report``, or a new ticket. Raises :class:`RefusedError`."""
     if not report.ticket:
         return WorkTicket(name, report.lease)
     ticket = ticket_in(report.ticket, WorkTicket)

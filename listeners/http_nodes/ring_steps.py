@@ -1,7 +1,8 @@
 """Writing and reading a store from any language: the service takes the steps of ``core.node``.
 
-A step does not wait for owners, nor for a change of the ring. The program pauses instead. So it can
-report an answer at any time, and writes that are held up fill no places of the service.
+A step does not wait for owners, nor for a change of the ring. The program pauses instead. So the
+program can report an answer at any time, and writes that are held up do not count against the
+service's limit on open requests.
 """
 
 from __future__ import annotations
@@ -38,11 +39,13 @@ from trex_paxos.runtime.http.read_access import ReadAccess
 
 STEP_PATH: Final = "/v1/ring/step"
 STEP_BYTES_MAX: Final = 256 << 10
-"""Maximum size of a step's body. Its ticket has the key, and about 400 bytes for each owner."""
+"""Maximum size of a step's body. The ticket in the body has the key, and about 400 bytes for each
+owner.
+"""
 ANSWERS_MAX: Final = 256
 VOTERS_S: Final = (0.25, 1.0, 5.0)
-"""How long a step waits for the voters: the first time, the second, and from then on. The first is
-short, because the owners may confirm a read meanwhile."""
+"""How long a step waits for the voters: the first time, the second, and from then on. The first
+wait is short, because the owners may confirm a read meanwhile."""
 BEHIND_MS: Final = 5
 """The pause while an owner knows a slot that is still on its way to this listener."""
 
@@ -105,11 +108,13 @@ class RingSteps:
 
     def __init__(self) -> None:
         self._lags: defaultdict[str, Lags] = defaultdict(dict)
-        """By the caller's name, so that no caller can have the writes of another report a node."""
+        """The lags of nodes, by the caller's name, so that no caller can make another caller's
+        writes report a node.
+        """
         self._paces: defaultdict[str, ReadPace] = defaultdict(ReadPace)
 
     def operation(self) -> Operation:
-        """Its description."""
+        """The description of this route for the OpenAPI document."""
         text = self.answer.__doc__
         return Operation("POST", STEP_PATH, text, OfStep, StepAnswer, body=StepReport)
 
@@ -145,12 +150,14 @@ class RingSteps:
 
 
 def _now_ms() -> int:
-    """A ticket may go to another machine, so this is the time of day. It decides only waiting."""
+    """The wall-clock time, because a ticket may go to another host. The time affects only
+    waiting.
+    """
     return time.time_ns() // 1_000_000
 
 
 def _machine_of(about: OfStep, text: str, cluster: bytes) -> Write | Read:
-    """The machine of the ticket ``text``, or a new one. Raises :class:`RefusedError`."""
+    """The machine of the ticket ``text``, or a new machine. Raises :class:`RefusedError`."""
     key, kind = about.key.encode(), Write if about.do == "write" else Read
     if not text:
         ends_ms = _now_ms() + int(1000 * about.wait_s)
@@ -175,7 +182,7 @@ def _machine_of(about: OfStep, text: str, cluster: bytes) -> Write | Read:
 def _take(machine: Write | Read, result: CallResult) -> None:
     """Give ``machine`` the outcome of a call. Raises :class:`RefusedError`."""
     if result.call == machine.voters.id:
-        return  # no call of the program
+        return  # the listener makes this call, not the program
     if result.error:
         machine.failed(result.call, shortened(result.error), _now_ms())
         return

@@ -45,14 +45,18 @@ from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON
 
 REPORT_BYTES_MAX: Final = 8 << 20
-"""Maximum size of a request for work. Its ticket has about 26 bytes for each range to copy."""
+"""Maximum size of a request for work. The ticket in the request has about 26 bytes for each range
+to copy.
+"""
 ANSWER_BYTES_MAX: Final = 128 << 10
-"""The same for the begin and the end of an answer. They wait for no thread."""
+"""Maximum size of a request that begins or ends an answer. These requests are decoded without
+waiting for a thread.
+"""
 
 
 class NodeRoutes:
-    """Answers nodes through ``sender``, and reports those that fail in ``tasks``. Each request may
-    be repeated, so none needs an ``Idempotency-Key``."""
+    """Answers nodes through ``sender``, and reports the nodes that fail in ``tasks``. Each request
+    may be repeated, so none needs an ``Idempotency-Key``."""
 
     def __init__(self, sender: WriteSender, tasks: TaskGroup) -> None:
         self._sender = sender
@@ -60,7 +64,9 @@ class NodeRoutes:
         self._answers = NodeAnswers(tasks)
 
     def served(self) -> list[tuple[Operation, Answer]]:
-        """All operations. The work is first, because the path of a node matches its own."""
+        """All operations. The route for work is first, because the pattern of a node's path would
+        match the path for work too.
+        """
         routes = (
             ("POST", WORK_PATH, self._work, WorkReport, WorkAnswer),
             ("PUT", NODE_PATH, self._hold, NodeFields, HoldAnswer),

@@ -1,7 +1,8 @@
-"""Tickets: the state of a machine, which a program carries from each answer to its next request.
+"""Tickets: the state of a machine, which a program carries from each answer to the next request.
 
-So the service keeps nothing for that program, and any listener can go on with its work. A ticket
-needs no signature: the service does nothing for it that the caller could not ask for directly.
+So the service keeps nothing for that program, and any listener can go on with the program's work. A
+ticket needs no signature: the service does nothing for a ticket that the caller could not ask for
+directly.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ _UNREADABLE: Final = "The ticket cannot be read. Send it as it came"
 
 
 def ticket_text(ticket: msgspec.Struct) -> str:
-    """``ticket`` as the program gets it. Raises :class:`RefusedError`."""
+    """Encode ``ticket`` as text for the program. Raises :class:`RefusedError`."""
     try:
         return base64.b64encode(msgspec.msgpack.encode(ticket)).decode()
-    except OverflowError as error:  # a counter has come with the highest value
+    except OverflowError as error:  # a counter in the ticket came with the highest value
         raise bad_ticket() from error
 
 
@@ -29,7 +30,7 @@ def ticket_in(text: str, kind: type[_T]) -> _T:
     """The ticket that ``text`` stands for. Raises :class:`RefusedError`."""
     try:
         data = base64.b64decode(text, validate=True)
-        # This pass allocates nothing, and finds a list that claims more items than it has.
+        # This pass allocates nothing, and finds a list that claims more items than are there.
         msgspec.msgpack.decode(data, type=msgspec.Raw)
         return msgspec.msgpack.decode(data, type=kind)
     except (ValueError, RecursionError) as error:

@@ -1,7 +1,7 @@
 """The answer to a request for work when the voters do not answer (rule 16).
 
-The node's program takes its status from these answers. So each has the program ask a peer, and the
-next says "down" if that peer has a stamp that this listener could not catch up with.
+The node's program takes its status from these answers. So each answer has the program ask a peer,
+and the next answer says "down" if that peer has a stamp that this listener could not catch up with.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Carrying out the background work of a node during one request for work.
 
 The parts of ``core.node`` decide, and take turns. The program copies and deletes between two
-requests, and what the parts must remember is in its ticket.
+requests, and what the parts must remember is in the program's ticket.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ ASK_S: Final = 1.0
 
 class WorkRequest:
     """One request of ``node``, which has sent ``report`` with ``ticket``, and waits ``wait_s`` for
-    work. Its methods raise :class:`RefusedError`."""
+    work. The methods raise :class:`RefusedError`."""
 
     def __init__(
         self, node: NodeCaller, report: WorkReport, ticket: WorkTicket, wait_s: float
@@ -51,10 +51,11 @@ class WorkRequest:
         self._report = report
         self._ticket = ticket
         self._until_s = anyio.current_time() + wait_s
-        # Its listener is never stuck unnoticed: each request begins by asking the voters.
+        # The node's listener is never stuck unnoticed: each request begins by asking the voters.
         self._fitness = Fitness(ttl_ms=0, watched=ticket.watched)
         self._runner = Runner(informed=ticket.informed)
-        # The program has got the ticket after that question, and has read its label since.
+        # The program got the ticket after the question ``ticket.asked``, and has read its label
+        # since.
         self._showing = Showing(
             ticket.transfers, shows_copies_at_once=True, lease=ticket.lease, checked=ticket.asked
         )
@@ -66,8 +67,8 @@ class WorkRequest:
         self._needs_program = False
 
     async def answer(self, copied: actions.Copied) -> WorkAnswer:
-        """Take the last copies. Then take turns until the program has work or a new status, or the
-        wait is over."""
+        """Take the outcome of the last copies. Then let the parts take turns until the program has
+        work or a new status, or the wait is over."""
         node, ticket = self._node, self._ticket
         try:
             await node.ask_voters()
@@ -97,7 +98,9 @@ class WorkRequest:
                 await self._sleep(since_slot, [each.ms for each in waits if each and each.ms])
 
     async def _without_voters(self, copied: actions.Copied, error: RefusedError) -> WorkAnswer:
-        """Tell the program whether its node is still current. Else raise ``error``."""
+        """Tell the program whether its node is still current, or raise ``error`` if there is no way
+        to find out.
+        """
         node, ticket = self._node, self._ticket
         if error.reason != "behind" or ticket.status not in ("current", "down"):
             raise error
@@ -108,7 +111,7 @@ class WorkRequest:
             await node.aside(take_copies, ticket, me, copied)
             if not await node.aside(ask_peer, ticket, me, view):
                 raise error
-        else:  # the stream has brought the end of its lease
+        else:  # the stream has brought the end of the node's lease
             ticket.status, ticket.progress.offered = "down", ()
         self._waits_for[Asking] = f"The listener does not reach the voters: {error}"
         answer: WorkAnswer = await node.aside(self._answer, view)
@@ -142,14 +145,15 @@ class WorkRequest:
             delete=_as_text(self._delete),
             waits_for=self._why(),
             ticket=ticket_text(ticket),
-            # The node may answer through a listener that is behind. Its stamps must still show the
-            # view by which it deletes, or a reader with an older one would take a key for absent.
+            # The node may answer through a listener that is behind. The node's stamps must still
+            # show the view by which the node deletes, or a reader with an older view would take a
+            # key for absent.
             heard=view.stamp,
         )
 
     async def _show_failure(self, view: NodeRing) -> None:
-        """Show operators why the node fails to copy, or that it no longer does. That is only a
-        help, so the node goes on without it."""
+        """Show operators why the node fails to copy, or that the failure is over. This is only an
+        aid, so the node goes on if the write is refused."""
         key, why = failure_key(self._node.name), faults.shortened(self._ticket.transfers.error)
         shown = view.config.get(key)
         if why.encode() != (b"" if shown is None else shown.raw):
@@ -158,7 +162,9 @@ class WorkRequest:
                 await self._node.send(do.put(key, why, lease=lease) if why else do.delete(key))
 
     async def _view(self) -> NodeRing:
-        """The ring now, in which the node is held over HTTP on the lease of the ticket."""
+        """The current view of the ring, in which the node is held over HTTP on the lease of the
+        ticket.
+        """
         node, name, lease = self._node, self._node.name, self._ticket.lease
         view = node.view()
         if lease not in node.listener.state.leases:
@@ -169,7 +175,8 @@ class WorkRequest:
         is_removed = name not in view.members and fault is None
         was_held = self._ticket.status or (fault is not None and fault.lease == lease)
         if was_held and not is_removed:
-            # It was taken out. So a program has one way to go down, and its renewals show it too.
+            # The node was taken down. Revoke the lease, so that a program has only one way to go
+            # down, and sees the end at the next renewal too.
             with suppress(RefusedError):
                 await node.send(LeaseRevoke(lease))
             why = f"{name} was taken down" if fault is None else faults.in_words(name, fault)
@@ -183,7 +190,7 @@ class WorkRequest:
     # --- actions ----------------------------------------------------------------------------
 
     async def _turn(self, part: Part, me: NodeProcess, view: NodeRing) -> actions.Wait | None:
-        """Carry out the next action of ``part``. Returns it if it is a wait."""
+        """Carry out the next action of ``part``. Returns the action if that is a wait."""
         began_ms = now_ms()
         action: actions.Action = await self._node.aside(part.next, me, view, began_ms)
         is_pausing = began_ms < part.paused_at_ms + part.pause_ms
@@ -198,13 +205,13 @@ class WorkRequest:
                 self._ticket.progress.offered, self._needs_program = action.copies, True
             case actions.Delete():
                 self._delete, self._needs_program = action.ranges, True
-                # The ticket that says so comes back only when the program has deleted.
+                # The ticket that records the deletion comes back only when the program has deleted.
                 await self._node.aside(part.done, me, action, None, now_ms())
             case actions.LoadLabel() if part is self._showing:
-                # An open request shows nothing: its program may have died or be paused since.
+                # An open request proves nothing: the program may have died or been paused since.
                 self._ticket.asked, self._needs_program = self._showing.asked, True
             case actions.LoadLabel() if not self._is_label_fresh:
-                self._needs_program = True  # its next request has the label as it is then
+                self._needs_program = True  # the next request brings a freshly read label
             case actions.LoadLabel():
                 part.done(me, action, self._report.label, now_ms())
             case actions.AskApplied():
