@@ -1,7 +1,8 @@
 """Catch-up for listeners: fetching missed slots.
 
-A listener asks a voter's archive or another listener over TLS. It gets entries, or a snapshot if
-the log no longer has them. Whichever node sends the data, voters have signed it (``trust``).
+A listener asks a voter's archive or another listener over TLS. The listener gets entries, or a
+snapshot if the log no longer has the entries. Whichever node sends the data, voters have signed
+that data (``trust``).
 """
 
 from __future__ import annotations
@@ -54,13 +55,13 @@ MARK_SPREAD_S: Final = 1.0
 """The request for a voter's address mark is delayed at random by up to this many seconds, because
 hundreds of listeners may need it at once."""
 UNCONFIRMED_MAX: Final = 3
-"""Failed requests in a row for a voter's address mark after which that is logged. Until then, a
-voter that has moved gets its new address into the log."""
+"""Number of failed requests in a row for a voter's address mark after which the failure is logged.
+The delay gives a voter that has moved time to get its new address into the log."""
 COPY_FOUND: Final = "copy_found"
 """The counter of the times that a voter has disowned an address mark used in its name."""
 LOG: Final = logging.getLogger("trex.listener")
 _BEYOND: Final = 1 << 62
-"""A slot that no voter has. A request for it returns only the signed tip."""
+"""A slot that no voter has. A request for this slot returns only the signed tip."""
 
 CatchupAnswer: TypeAlias = CatchupEntries | SnapshotOffer | AskOther
 
@@ -76,8 +77,9 @@ class CatchupError(BaseTrexError):
 
 
 class KeysError(CatchupError):
-    """The voter ``helper`` has a valid certificate, but no key that is known here fits its
-    signature. ``tip`` is its newest slot if no key of it is known at all, and otherwise 0."""
+    """The voter ``helper`` has a valid certificate, but no key that is known here fits the voter's
+    signature. ``tip`` is the voter's newest slot if no key of this voter is known at all, and
+    otherwise 0."""
 
     def __init__(self, helper: int, folder: Path, tip: int) -> None:
         super().__init__(
@@ -90,7 +92,7 @@ class KeysError(CatchupError):
 
 
 def values_good(values: tuple[bytes, ...]) -> bool:
-    """Whether all ``values`` can be decoded."""
+    """True if all ``values`` can be decoded."""
     try:
         for value in values:
             decode_value(value)
@@ -100,8 +102,8 @@ def values_good(values: tuple[bytes, ...]) -> bool:
 
 
 class _Download:
-    """A partly downloaded snapshot: its bytes and their digest. The bytes are in an unnamed file
-    in ``directory``. They are in memory if there is no directory, or if its disk refuses them."""
+    """A partly downloaded snapshot: the bytes and their digest. The bytes are in an unnamed file in
+    ``directory``. They are in memory if there is no directory, or if writing the file fails."""
 
     def __init__(self, offer: SnapshotOffer, directory: Path | None) -> None:
         self.offer = offer
@@ -133,7 +135,7 @@ def _why_ignored(
     cluster: ClusterConfig, voter: int, places: Sequence[tuple[str, int]], reason: str
 ) -> str:
     """The log message about an ignored address mark. ``reason`` is why ``voter`` could not be asked
-    for its mark; "" if it answered."""
+    for its mark; "" if the voter answered."""
     there = f"voter {voter} at " + " or ".join(with_port(*place) for place in places)
     copy = f"give it another [stream] group than {cluster.stream.group} in its cluster file."
     if not reason:
@@ -150,7 +152,9 @@ def _why_ignored(
 
 
 def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
-    """Why the certificate of ``holder`` is not acceptable for ``helper``; "" if it is."""
+    """Why the certificate of ``holder`` is not acceptable for ``helper``; "" if it is
+    acceptable.
+    """
     if holder.serial in revoked():
         return f"the certificate of {holder.grant.name!r} was revoked"
     if helper <= VOTER_ID_MAX:
@@ -174,7 +178,7 @@ class CatchupConnection:
         revoked: Revoked,
         voters: Callable[[], Voters] | None = None,
     ) -> None:
-        """``voters`` returns the voters according to the log; the default is those of
+        """``voters`` returns the voters according to the log; the default is the voters of
         ``cluster``."""
         self._voters = voters or (lambda: Voters(cluster))
         self._addresses = addresses
@@ -187,7 +191,7 @@ class CatchupConnection:
         self._helper = 0
 
     async def ask(self, helper: int, request: CatchupMessage) -> CatchupMessage:
-        """Send ``request`` to ``helper`` and return its answer. Raises :class:`CatchupError`."""
+        """Send ``request`` to ``helper`` and return the answer. Raises :class:`CatchupError`."""
         return (await self.hear(helper, request))[1]
 
     async def hear(self, helper: int, request: CatchupMessage) -> tuple[Frame, CatchupMessage]:
@@ -277,9 +281,9 @@ class CatchupClient(CatchupConnection):
         self._download: _Download | None = None
         self._thread = Workers("trex-catchup")
         self._mark_requests: set[asyncio.Task[None]] = set()
-        """Running requests for address marks, each on its own connection."""
+        """Running requests for address marks, each on a separate connection."""
         self._unconfirmed: Counter[int] = Counter()
-        """Voter -> how many requests for its mark have failed in a row."""
+        """Voter -> how many requests for the voter's mark have failed in a row."""
         self._by_files: tuple[CatchupClient, Trust] | None = None
         if trust.ask is None:
             trust.ask = self._ask_mark
@@ -321,8 +325,8 @@ class CatchupClient(CatchupConnection):
         )
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
-        """Ask ``helper`` (a voter, or above VOTER_ID_MAX a listener) for fixed entries from slot
-        ``first``, and verify the voters' signatures on the answer.
+        """Ask ``helper`` (a voter, or above VOTER_ID_MAX a listener) for committed entries from
+        slot ``first``, and verify the voters' signatures on the answer.
 
         Raises :class:`CatchupError` if the helper is unreachable, misses the deadline, or sends an
         answer that does not match the request. Raises ``ContradictionError`` if the answer
@@ -336,7 +340,8 @@ class CatchupClient(CatchupConnection):
         try:
             answer = await self.ask(helper, request)
         except CatchupError as error:
-            # Servers close idle connections. In a crowd, a failure would cost a turn.
+            # Servers close idle connections, so try once more. When many listeners catch up, a
+            # failure would cost this listener a turn.
             if not (is_reused and isinstance(error.__cause__, ConnectionError)):
                 raise
             answer = await self.ask(helper, request)
@@ -352,7 +357,7 @@ class CatchupClient(CatchupConnection):
             case SnapshotOffer():
                 tip = answer.slot
                 good = answer.slot >= first and 0 < answer.size_bytes <= SNAPSHOT_BYTES_MAX
-                good = good and helper <= VOTER_ID_MAX  # a listener has none
+                good = good and helper <= VOTER_ID_MAX  # a listener has no snapshot
                 signed = good and self._trust.offer(answer)
             case AskOther():
                 if self._past:
@@ -374,9 +379,10 @@ class CatchupClient(CatchupConnection):
     async def snapshot(self, offer: SnapshotOffer, voters: Sequence[int]) -> bytes:
         """Download the offered snapshot and return its bytes, verified against the offer's digest.
 
-        When one of ``voters`` fails, the download continues at the next, from the same offset. It
-        gives up when all have failed in a row. An unfinished download is kept, and resumes when the
-        same snapshot is offered again. Raises :class:`CatchupError`.
+        When one of ``voters`` fails, the download continues at the next voter, from the same
+        offset. The download is given up when all voters have failed in a row. An unfinished
+        download is kept, and resumes when the same snapshot is offered again. Raises
+        :class:`CatchupError`.
         """
         held = self._download
         if held is None or held.offer.slot != offer.slot or held.offer.digest != offer.digest:
@@ -432,8 +438,8 @@ class CatchupClient(CatchupConnection):
         request.add_done_callback(self._mark_requests.discard)
 
     async def _learn_mark(self, voter: int) -> None:
-        """Ask ``voter`` for its address mark, at its address in the log or in the cluster file.
-        If a copy of its disk still sends under another mark then, log that."""
+        """Ask ``voter`` for its address mark, at the address in the log or in the cluster file. Log
+        a warning if a copy of the voter's disk then still sends under another mark."""
         await asyncio.sleep(random.uniform(0, MARK_SPREAD_S))  # noqa: S311 - spreads questions
         connection = CatchupConnection(
             self._cluster, self._credentials, self._counters, {}, self._revoked, self._voters

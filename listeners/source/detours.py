@@ -1,13 +1,13 @@
-"""Detours of catch-up: the nodes to ask when the voter that it chose cannot help.
+"""Detours of catch-up: the nodes to ask when the voter that the learner chose cannot help.
 
 - A voter offers a snapshot, because its log no longer has the slots. Another voter's log may still
   have them, and then no change is skipped.
 - None of the voters that the log has named so far answers. They may all have been replaced while
-  the listener was stopped. It then asks the voters of its cluster file, and trusts them as a new
-  listener would: by keys.toml. This trust holds only for their answers over TLS, never for the
-  stream.
+  the listener was stopped. The listener then asks the voters of the cluster file, and trusts them
+  as a new listener would: by keys.toml. This trust holds only for their answers over TLS, never for
+  the stream.
 
-If that fails too, the listener is *lost*, and :class:`Detours` explains it.
+If that fails too, the listener is *lost*, and :class:`Detours` explains why.
 """
 
 from __future__ import annotations
@@ -37,19 +37,21 @@ class Answered(NamedTuple):
 
 
 class Detours:
-    """The catch-up requests of one listener. ``voters`` returns the voters that it knows."""
+    """The catch-up requests of one listener. ``voters`` returns the known voters."""
 
     def __init__(self, archives: Archives, voters: Callable[[], Voters]) -> None:
         self._archives = archives
         self._voters = voters
         self.heard_s = -math.inf
-        """When the listener last heard from a voter, on the monotonic clock. The caller sets it."""
+        """When the listener last heard from a voter, on the monotonic clock. Set by the caller."""
         self.tip = 0
         """The highest tip of a voter that has a valid certificate, but whose key is missing."""
         self._failures: dict[int, tuple[float, CatchupError]] = {}
-        """Voter -> when and why the latest request to it failed."""
+        """Voter -> when and why the latest request to this voter failed."""
         self._taken: Answered | None = None
-        """The detour that brought the latest answer. It is used until its tip is reached."""
+        """The detour that brought the latest answer. The detour is used until its helper's tip is
+        reached.
+        """
         self._turn = 0
 
     async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
@@ -106,8 +108,9 @@ class Detours:
             self.tip = max(self.tip, error.tip)
 
     async def _by_files(self, first: int) -> Answered | None:
-        """If no known voter answers: news from one of the cluster file, each in its turn. An answer
-        without news does not count, because a voter that was removed may still run."""
+        """If no known voter answers, ask a voter of the cluster file, a different voter at each
+        call. An answer without new entries or a snapshot does not count, because a voter that was
+        removed may still run."""
         errors, voters = self._errors(), self._voters()
         if not errors or not isinstance(self._archives, Rereading):
             return None
@@ -128,7 +131,9 @@ class Detours:
         return None
 
     def _errors(self) -> dict[int, CatchupError]:
-        """Why each voter failed since one was last heard from; empty unless all known ones did."""
+        """Why each voter has failed since any voter was last heard from; empty unless all known
+        voters have failed.
+        """
         errors = {
             voter: error for voter, (at_s, error) in self._failures.items() if at_s > self.heard_s
         }
@@ -136,13 +141,13 @@ class Detours:
 
     @property
     def lacks_keys(self) -> bool:
-        """Whether the listener is lost although a voter answers, whose signature it cannot
-        check."""
+        """True if the listener is lost although a voter answers, because that voter's signature
+        cannot be checked."""
         return any(isinstance(error, KeysError) for error in self._errors().values())
 
     @property
     def trouble(self) -> str:
-        """Why the listener is lost, and what to do; "" if it is not."""
+        """Why the listener is lost, and what to do; "" if the listener is not lost."""
         errors = [error for _, error in sorted(self._errors().items())]
         for error in errors:
             if isinstance(error, KeysError):
@@ -161,6 +166,6 @@ def _has_entries(found: Answered) -> bool:
 
 
 def _continues(found: Answered, first: int) -> bool:
-    """Whether ``first`` follows the entries of ``found``, whose sender has more."""
+    """True if ``first`` follows the entries of ``found``, whose sender has more."""
     answer = found.answer
     return isinstance(answer, CatchupEntries) and answer.end.slot + 1 == first <= answer.tip.slot

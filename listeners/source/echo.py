@@ -1,8 +1,9 @@
-"""Whether the leader hears a listener's multicast. A network may forward it in one direction only.
+"""Detecting whether the leader hears a listener's multicast. A network may forward multicast in one
+direction only.
 
-The leader's heartbeats take turns to repeat the newest report of each listener, with its age. A
-listener is not heard if it has reported several times, and whole turns then pass without any of
-these reports.
+The leader's heartbeats take turns to repeat the newest report of each listener, with the report's
+age. If a listener has reported several times, and whole turns then pass without any of these
+reports, the leader does not hear that listener.
 
 Pure: the caller reports what is sent and what arrives, and passes the time.
 """
@@ -17,14 +18,19 @@ from trex_paxos.core.wire.messages import StreamTip
 from trex_paxos.listeners.source.mode import LOST_S
 
 REPORTS_MIN: Final = 3
-"""So many reports in a row must be missing. Single ones are lost on any network."""
+"""Minimum number of reports in a row that must be missing. Any network loses single reports."""
 UNHEARD_S: Final = 5.0
-"""They must be missing for so many seconds, because early reports can follow each other closely."""
+"""Minimum time for which the reports must be missing, in seconds, because early reports can follow
+each other closely.
+"""
 TIPS_MIN: Final = 10
-"""So many heartbeats must then arrive, which gives the leader time to read the last report. A slow
-heartbeat of a quiet stream counts as up to half of them."""
+"""Minimum number of heartbeats that must arrive after an echo became overdue, which gives the
+leader time to read the last report. A slow heartbeat of a quiet stream counts as up to half of this
+number."""
 TURNS_MIN: Final = 2
-"""They must have repeated so many reports for each listener that the leader knows."""
+"""Minimum number of reports that those heartbeats must repeat, per listener that the leader
+knows.
+"""
 _ROUNDING_S: Final = 0.01
 
 
@@ -44,11 +50,13 @@ class ReportEcho:
         self._rows = {False: 0, True: 0}
         """The reports in these heartbeats, by ``is_detail``: details take their own turns."""
         self._is_judged = False
-        """Whether the leader was once found to hear this listener, or not to hear it."""
+        """True once the listener has found out whether the leader hears this listener."""
 
     @property
     def awaits_first(self) -> bool:
-        """Whether a report is out, and it is not yet known if the leader hears this listener."""
+        """True if a report was sent, and whether the leader hears this listener is not yet
+        known.
+        """
         return self._missing > 0 and not self._is_judged
 
     def sent(self, now_s: float) -> None:
@@ -58,8 +66,8 @@ class ReportEcho:
         self._missing += 1
 
     def is_missing(self, tip: StreamTip, now_s: float) -> bool:
-        """Take a heartbeat of the leader. Returns True if it completes the evidence that the leader
-        does not hear this listener. Counting then begins again."""
+        """Take a heartbeat of the leader. Returns True if the heartbeat completes the evidence that
+        the leader does not hear this listener. Counting then begins again."""
         listeners = tip.digest.listeners
         leader = (tip.signer, tip.digest.boot)
         was_listening = leader == self._leader and now_s - self._tip_s < LOST_S
@@ -69,7 +77,7 @@ class ReportEcho:
             and now_s - row.age_ms / 1000 >= self._first_s - _ROUNDING_S
             for row in listeners.rows
         )
-        is_full = listeners.known >= LISTENERS_MAX  # it ignores further listeners
+        is_full = listeners.known >= LISTENERS_MAX  # the leader ignores further listeners
         self._is_judged |= is_echoed or is_full
         if is_echoed or is_full or not was_listening:
             self._begin()

@@ -1,12 +1,13 @@
 """Choosing how a listener receives the stream: by multicast, or by unicast over a connection.
 
-Multicast costs the voters the same for any number of listeners, so it is used as long as it
-delivers the leader's messages. After LOST_S without them, unicast is chosen. Multicast is chosen
-again once it has arrived without a break for STEADY_S, or for longer if it failed soon after the
-last switch. If unicast delivers nothing, multicast is chosen as soon as it arrives.
+Multicast costs the voters the same for any number of listeners, and so is used as long as the
+leader's messages arrive that way. After LOST_S without them, unicast is chosen. Multicast is chosen
+again after arriving without a break for STEADY_S, or for longer if multicast failed soon after the
+last switch. If unicast delivers nothing, multicast is chosen as soon as a multicast arrives.
 
 Unicast is also chosen if the leader does not hear this listener's multicast (see ``echo``). What
-arrives here cannot show that this has ended, so multicast is tried again only after STEADY_S_MAX.
+arrives here cannot show that the leader hears this listener again, so multicast is tried again only
+after STEADY_S_MAX.
 
 Pure: the caller reports what arrives, and passes the time.
 """
@@ -19,12 +20,13 @@ LOST_S: Final = 2.0
 """Seconds without a multicast from the leader after which multicast counts as lost. A leader sends
 at least ten times a second. In a quiet stream, the pause that the leader announces is added."""
 STEADY_S: Final = 10.0
-"""Seconds for which multicast must arrive before it is chosen again."""
+"""Seconds for which multicast must arrive before being chosen again."""
 STEADY_S_MAX: Final = 640.0
-"""The limit of that time, which doubles whenever multicast is lost again too soon."""
+"""The upper limit of the time for which multicast must arrive. That time doubles whenever multicast
+is lost again too soon.
+"""
 SOON: Final = 6
-"""A loss is too soon if it comes within this multiple of the time for which multicast had to
-arrive."""
+"""A loss counts as too soon within this multiple of the time for which multicast had to arrive."""
 
 
 class ModeSelector:
@@ -33,15 +35,15 @@ class ModeSelector:
 
     def __init__(self, mode: Literal["auto", "multicast", "unicast"], now_s: float) -> None:
         self.unicast = mode == "unicast"
-        """Whether unicast is chosen."""
+        """True if unicast is chosen."""
         self.why = ""
-        """Why unicast is chosen, as text for users; "" if ``mode`` requires it, or if it is not
-        chosen."""
+        """Why unicast is chosen, as text for users; "" if ``mode`` requires unicast, or if unicast
+        is not chosen."""
         self.is_unheard = False
-        """Whether unicast is chosen because the leader does not hear this listener's multicast."""
+        """True if unicast is chosen because the leader does not hear this listener's multicast."""
         self._unheard_s = now_s
         self.pause_s = 0.0
-        """The pause between the leader's tips in a quiet stream. The caller sets it."""
+        """The pause between the leader's tips in a quiet stream. The caller sets this value."""
         self._is_free = mode == "auto"
         self._steady_s = STEADY_S
         self._again_s: float | None = None
@@ -59,11 +61,11 @@ class ModeSelector:
         return self._heard_s + self.pause_s + LOST_S
 
     def arrives(self, now_s: float) -> bool:
-        """Whether multicast is arriving now."""
+        """True if multicast is arriving now."""
         return self._has_heard and now_s < self.lost_s
 
     def is_lost(self, now_s: float) -> bool:
-        """Whether ``mode`` allows only multicast, and none is arriving."""
+        """True if ``mode`` allows only multicast, and none is arriving."""
         return not self._is_free and not self.unicast and now_s >= self.lost_s
 
     def heard(self, now_s: float, *, leader: bool) -> None:
@@ -86,7 +88,7 @@ class ModeSelector:
             self._unheard_s = now_s
 
     def look(self, now_s: float, *, joined: bool, fed: bool) -> None:
-        """Update the choice. ``joined`` is whether the multicast group is joined, ``fed`` whether
+        """Update the choice. ``joined`` is True if the multicast group is joined, and ``fed`` if
         the stream is arriving by unicast."""
         if not self._is_free:
             return

@@ -40,7 +40,7 @@ RECEIVE_BUFFER_BYTES: Final = 8 << 20
 """The requested socket receive buffer; the kernel may grant less (``net.core.rmem_max``)."""
 LOG: Final = logging.getLogger("trex.listener")
 _SO_RCVBUFFORCE: Final = 33
-"""Linux: ``SO_RCVBUF`` beyond ``rmem_max`` for a process that may (CAP_NET_ADMIN)."""
+"""Linux: ``SO_RCVBUF`` beyond ``rmem_max`` for a process with CAP_NET_ADMIN."""
 
 STREAM, REPAIR, CARRIED = range(3)
 """The origin of a datagram: the stream's port, the repair port, or a unicast connection."""
@@ -123,9 +123,9 @@ class MulticastGroup:
         self.stream: Port | None = None
         self.repair: Port | None = None
         self.joined = True
-        """False from a failed first join until a later one succeeds."""
+        """False from a failed first join until a later join succeeds."""
         self.reading = False
-        """Whether ``on_readable`` is being called."""
+        """True while the sockets are being read, and so ``on_readable`` is called."""
         self._closed = False
         self._interface = ANY_INTERFACE
         self._received = self._send_errors = 0
@@ -169,8 +169,8 @@ class MulticastGroup:
         return tuple(port for port in ports if port is not None)
 
     def set_quiet(self, is_quiet: bool) -> None:
-        """Close the repair port, so that no report or detail wakes this process, or open it again.
-        Best effort: call it again later."""
+        """With ``is_quiet``, close the repair port, so that no report or detail wakes this process.
+        Otherwise open the port again. Best effort: repeat the call later."""
         is_joining = self._joining is not None and not self._joining.done()  # in another thread
         if is_quiet == (self.repair is None) or is_joining or self._closed:
             return
@@ -197,8 +197,8 @@ class MulticastGroup:
         return None
 
     def own_address(self) -> str:
-        """The address at which others reach this listener: that of the stream's interface or, if
-        there is none, of the route to the voters. Raises ``OSError``."""
+        """The address at which others reach this listener: the address of the stream's interface
+        or, if there is none, of the route to the voters. Raises ``OSError``."""
         if self._ports and self.joined:
             return self._interface
         try:
@@ -214,7 +214,9 @@ class MulticastGroup:
                 self._loop.add_reader(port.socket.fileno(), self._on_readable, port)
 
     def pause(self) -> None:
-        """Stop reading. Datagrams wait in the kernel's buffer, and are lost when it is full."""
+        """Stop reading. Datagrams wait in the kernel's buffer, and are lost when the buffer is
+        full.
+        """
         if self.reading:
             self.reading = False
             for port in self._ports:

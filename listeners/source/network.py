@@ -1,7 +1,7 @@
 """The interfaces between a listener and its network: the stream, the archives, and serving other
 listeners.
 
-``receiver`` has the real implementation. Another one can play a recording to a listener.
+``receiver`` has the real implementation. Another implementation can play a recording to a listener.
 """
 
 from __future__ import annotations
@@ -35,23 +35,25 @@ class SourceError(OSError, BaseTrexError):
 
 
 class NotYetSourceError(SourceError, AddressError):
-    """The group cannot be joined now, but may be later: its interface is missing."""
+    """The group cannot be joined now, but may be joined later: the network interface is missing."""
 
 
 class Stream(Protocol):
-    """Receives and sends stream messages. Use it from one task: ``await wait(...)``, then
-    ``take()`` until that returns None. Messages are decoded and validated. Fixed slots and
-    heartbeats are authenticated as a voter's; repair requests and reports may come from any
-    node."""
+    """Receives and sends stream messages. Use a stream from one task: ``await wait(...)``, then
+    ``take()`` until that returns None. Messages are decoded and validated. Committed slots and
+    heartbeats are authenticated as a voter's; repair requests and reports may come from any node.
+    """
 
     @property
     def instance(self) -> int:
-        """The id by which other nodes know this listener while it runs; above VOTER_ID_MAX."""
+        """The id by which other nodes know this listener during this run; above VOTER_ID_MAX."""
         ...
 
     @property
     def helps(self) -> str:
-        """The ``address:port`` at which this listener serves catch-up; "" if it does not."""
+        """The ``address:port`` at which this listener serves catch-up; "" if the listener serves
+        none.
+        """
         ...
 
     async def wait(self, until_s: float | None) -> None:
@@ -100,12 +102,12 @@ class Archives(Protocol):
     ``ContradictionError``."""
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
-        """Ask ``helper`` (the archive of a voter, or above VOTER_ID_MAX a listener) for fixed
+        """Ask ``helper`` (the archive of a voter, or above VOTER_ID_MAX a listener) for committed
         entries from slot ``first``."""
         ...
 
     async def snapshot(self, offer: SnapshotOffer, voters: Sequence[int]) -> bytes:
-        """Download the whole offered snapshot from any of ``voters`` that has it."""
+        """Download the whole offered snapshot from any of ``voters`` that has the snapshot."""
         ...
 
     async def aclose(self) -> None:
@@ -143,21 +145,23 @@ class Explained(Protocol):
 
 @runtime_checkable
 class Newest(Protocol):
-    """Archives that can provide the newest state instead of the entries that led to it."""
+    """Archives that can provide the newest state instead of the entries that led to that state."""
 
     async def newest(self, voter: int, first: int) -> CatchupAnswer:
-        """Ask ``voter`` for its newest snapshot beyond slot ``first``; for entries from ``first``
-        if it has none."""
+        """Ask ``voter`` for the newest snapshot beyond slot ``first``, or for entries from
+        ``first`` if the voter has no such snapshot."""
         ...
 
 
 @runtime_checkable
 class Rereading(Protocol):
-    """Archives that can be asked as by a new listener, which knows only its files."""
+    """Archives that can also be asked the way a new listener would ask, knowing only the cluster
+    file and keys.toml.
+    """
 
     def by_files(self) -> Archives:
-        """A client that trusts the voters of the cluster file, with the keys of keys.toml. It is
-        closed with this one."""
+        """A client that trusts the voters of the cluster file, with the keys of keys.toml. Closing
+        this client also closes the returned client."""
         ...
 
 
@@ -173,10 +177,10 @@ class Signed(Protocol):
 
 @runtime_checkable
 class Asked(Protocol):
-    """A network that offers separate connections to voters, besides the one for catch-up."""
+    """A network that offers separate connections to voters, besides the connection for catch-up."""
 
     def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
-        """Create such a connection. It connects on its first request."""
+        """Create a separate connection to voters, which connects at the first request."""
         ...
 
 
@@ -185,7 +189,7 @@ class Remembering(Protocol):
     """A network that offers a second catch-up client, for history."""
 
     def past(self, counters: Counter[str], revoked: Revoked) -> Archives:
-        """Create the client for history. Archives give its requests the lowest priority, serve
-        entries however old they are, and offer the oldest snapshot instead of the newest. Called
-        after the methods of :class:`Network`."""
+        """Create the client for history. Archives give this client's requests the lowest priority,
+        serve entries however old they are, and offer the oldest snapshot instead of the newest.
+        Called after the methods of :class:`Network`."""
         ...

@@ -1,4 +1,6 @@
-"""The error for credentials that lack the stream: whose they are, and the two ways out."""
+"""The error message for credentials without the stream key: whose credentials they are, and the two
+remedies.
+"""
 
 from __future__ import annotations
 

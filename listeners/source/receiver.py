@@ -1,4 +1,5 @@
-"""A listener's stream receiver: it decodes datagrams and passes on what voters' signatures prove.
+"""A listener's stream receiver, which decodes datagrams and passes on what voters' signatures
+prove.
 
 Datagrams come from the group (``multicast``) or from an upstream node (``unicast``); ``mode``
 chooses between them. Any input is handled: an invalid datagram is counted by reason and dropped.
@@ -6,9 +7,9 @@ The receiver also sends this listener's repair requests and reports. Catch-up is
 serving other listeners in ``relay``, verification in ``trust``; ordering and state are in
 ``trex_core.stream.learner`` and ``listener``.
 
-A listener that is up to date becomes *quiet*: it stops receiving the other listeners' reports and
+A listener that is up to date becomes *quiet*, and stops receiving the other listeners' reports and
 the voters' details (``trex_core.stream.tip_schedule``). A *monitor*, such as a dashboard, never
-does.
+becomes quiet.
 
 :class:`Sockets` is the real implementation of the interfaces in ``network``.
 """
@@ -91,10 +92,10 @@ from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout
 TURN_DATAGRAMS_MAX: Final = 128
 """Maximum datagrams read from one socket per turn of the loop, so that other tasks get to run."""
 INBOX_DATAGRAMS_MAX: Final = 512
-"""Maximum number of undecoded datagrams held; further ones wait in the kernel's buffer."""
+"""Maximum number of undecoded datagrams held; further datagrams wait in the kernel's buffer."""
 CARRIED_MAX: Final = 4 * INBOX_DATAGRAMS_MAX
-"""The same limit while datagrams come by unicast or are forwarded to followers. Further ones are
-still forwarded, but dropped here and fetched by catch-up."""
+"""Replaces INBOX_DATAGRAMS_MAX while datagrams come by unicast or are forwarded to followers.
+Further datagrams are still forwarded, but dropped here and fetched by catch-up."""
 LED_MS: Final = 1_000
 """A voter that has heard from its leader within this many milliseconds still has a leader."""
 DETAILS_S: Final = 0.5
@@ -104,7 +105,7 @@ REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
 ADDRESSES_MAX: Final = 1024
 """Maximum number of listeners' addresses kept; the least recently reported is dropped first."""
 TIPS_TRIED_MAX: Final = 8
-"""Maximum tips verified per batch of datagrams, newest first, while some of its runs are
+"""Maximum tips verified per batch of datagrams, newest first, while some runs of the batch are
 unproven."""
 REFRESH_S: Final = 1.0
 """Seconds between two checks for renewed credentials."""
@@ -115,15 +116,17 @@ DROP_VARIABLE: Final = "TREX_TEST_DROP_PERCENT"
 SEED_VARIABLE: Final = "TREX_TEST_DROP_SEED"
 
 Keep: TypeAlias = Callable[[bytes], bool]
-"""A test hook, called with each received stream datagram. False drops it, to simulate loss."""
+"""A test hook, called with each received stream datagram. Returning False drops the datagram, to
+simulate loss.
+"""
 
 
 def drop_from_environment(name: str) -> Keep | None:
     """The test hook for processes: ``TREX_TEST_DROP_PERCENT=5`` drops that share of the received
     stream datagrams, seeded by ``TREX_TEST_DROP_SEED`` (default 0) and the listener's name.
 
-    For tests only; without the variable nothing is dropped. Raises :class:`ConfigError` if it is
-    not a number from 0 to 100.
+    For tests only; without the variable nothing is dropped. Raises :class:`ConfigError` if the
+    percentage is not a number from 0 to 100.
     """
     text = os.environ.get(DROP_VARIABLE, "")
     if not text:
@@ -145,7 +148,7 @@ def drop_share(share: float, seed: str) -> Keep:
 
 class Sockets:
     """The real network of ``cluster`` for the listener ``name``. Unfinished downloads are kept in
-    ``directory`` (None: the system's temporary folder). With ``helps``, it serves other
+    ``directory`` (None: the system's temporary folder). With ``helps``, the listener serves other
     listeners."""
 
     def __init__(
@@ -181,7 +184,7 @@ class Sockets:
     def archives(
         self, counters: Counter[str], revoked: Revoked, *, past: bool = False
     ) -> CatchupClient:
-        """Create a catch-up client. It connects on its first request."""
+        """Create a catch-up client, which connects at the first request."""
         assert self._source is not None, "stream() comes first"
         return CatchupClient(
             self._cluster,
@@ -222,7 +225,7 @@ class Sockets:
 
 
 def _sane(message: StreamBody) -> bool:
-    """Whether the numbers and values of a decoded message are valid."""
+    """True if the numbers and values of a decoded message are valid."""
     match message:
         case StreamRun():
             return (
@@ -247,7 +250,7 @@ def _sane(message: StreamBody) -> bool:
 
 
 def _belongs_to(origin: int, message: StreamBody) -> bool:
-    """Whether ``message`` may arrive from ``origin``."""
+    """True if ``message`` may arrive from ``origin``."""
     match message:
         case RepairRequest():
             return True
@@ -272,9 +275,9 @@ _NEVER: Final = _Newest(-1, -1, set())
 
 
 class Source:
-    """A listener's stream: it turns datagrams from multicast or unicast into verified messages.
+    """A listener's stream, which turns datagrams from multicast or unicast into verified messages.
 
-    Use it from one task of an asyncio loop: ``await wait(...)``, then ``take()``. Run
+    Use a source from one task of an asyncio loop: ``await wait(...)``, then ``take()``. Run
     :meth:`follow` in another task. ``counters`` counts ``datagrams`` (received on the stream's
     port), ``carried`` (received by unicast), ``dropped_<reason>``, ``repairs_sent``,
     ``reports_sent``, and for serving other listeners ``repair.*``, ``follower.*`` and ``relay_*``.
@@ -298,13 +301,13 @@ class Source:
         """The catch-up addresses that listeners have reported, by instance."""
         self.relay: Relay | None = None
         self.is_monitor = False
-        """Whether the listener always needs reports and details. The listener sets this."""
+        """True if the listener always needs reports and details. The listener sets this."""
         self.is_settled = False
-        """Whether the listener can do without them now. The listener sets this."""
+        """True if the listener can do without reports and details now. The listener sets this."""
         self.is_quiet = False
-        """Whether reports and details are left out now."""
+        """True if reports and details are left out now."""
         self._has_details = False
-        """Whether the leader sends details, so that other listeners may be quiet."""
+        """True if the leader sends details, so that other listeners may be quiet."""
         self._leader_s = 0.0
         """When the leader's last tip came by multicast."""
         self._cluster_id = cluster.cluster_id_bytes
@@ -326,7 +329,9 @@ class Source:
         self._opener = StreamOpener(self._cluster_id, ring, marks)
         self._believed: deque[Heard] = deque()
         self._newest: dict[tuple[int, int], _Newest] = {}
-        """By voter and incarnation, because a new disk counts its boots from 1 again."""
+        """The newest heartbeats of each disk. The key is (voter, incarnation), because a new disk
+        counts boots from 1 again.
+        """
         self._credentials = credentials
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._waker = Waker()
@@ -375,7 +380,9 @@ class Source:
 
     @property
     def helps(self) -> str:
-        """The ``address:port`` at which this listener serves catch-up; "" if it does not."""
+        """The ``address:port`` at which this listener serves catch-up; "" if the listener serves
+        none.
+        """
         return self.relay.address if self.relay is not None else ""
 
     @property
@@ -384,8 +391,9 @@ class Source:
         return self._following.way
 
     def upstream(self) -> int:
-        """The voter or listener that this listener follows by unicast; 0: none. A listener can
-        then be asked for catch-up."""
+        """The voter or listener that this listener follows by unicast; 0 if there is none. The
+        address of an upstream listener is recorded, so that this upstream can be asked for
+        catch-up."""
         feed, place = self._following.feed, self._following.place
         if feed is None or place.voter:
             return 0 if feed is None else place.voter
@@ -409,8 +417,7 @@ class Source:
         self._choose_quiet()
 
     def _choose_quiet(self) -> None:
-        """Leave out reports and details, unless this listener or one of its followers needs
-        them."""
+        """Leave out reports and details, unless this listener or a follower needs them."""
         feed = self._following.feed
         self.is_quiet = (
             self._has_details
@@ -425,8 +432,10 @@ class Source:
 
     def _drain(self, port: Port) -> None:
         if port.origin == REPAIR and self._has_details and self._group.stream is not None:
-            self._drain(self._group.stream)  # a tip that a later detail overtakes counts as replay
-        followed = self._fanout.followers > 0  # followers get everything, even if this one lags
+            # Read the stream's port first: a tip that a later detail overtakes counts as a replay.
+            self._drain(self._group.stream)
+        # followers get everything, even if this listener lags
+        followed = self._fanout.followers > 0
         most = TURN_DATAGRAMS_MAX
         if not followed:
             most = min(most, INBOX_DATAGRAMS_MAX - len(self._inbox))
@@ -446,7 +455,9 @@ class Source:
             self._group.pause()
 
     def _take_carried(self, datagrams: Sequence[bytes]) -> bool:
-        """Queue datagrams that came by unicast. Returns whether all earlier ones had been taken."""
+        """Queue datagrams that came by unicast. Returns True if all earlier datagrams had been
+        taken.
+        """
         taken = not self._inbox
         self.counters["carried"] += len(datagrams)
         if self._fanout.followers:
@@ -483,7 +494,7 @@ class Source:
         return good
 
     def _report_too_many(self, body: bytes) -> bool:
-        """Whether ``body`` is a report that exceeds the rate limit."""
+        """True if ``body`` is a report that exceeds the rate limit."""
         is_report = message_tag(body[:4]) == LISTENER_REPORT_TAG
         return is_report and not self._reports.take(1, self._loop.time())
 
@@ -521,8 +532,8 @@ class Source:
         await self._waker.wait(until_s, is_ready=bool(self._inbox or self._believed))
 
     def take(self) -> Heard | None:
-        """The next decoded and checked message; None if there is none now. Fixed slots are proven
-        by a voter's signature. Raises ``ContradictionError``."""
+        """The next decoded and checked message; None if there is none now. Committed slots are
+        proven by a voter's signature. Raises ``ContradictionError``."""
         if not self._believed and self._inbox:
             self._take_inbox()
         return self._believed.popleft() if self._believed else None
@@ -568,7 +579,7 @@ class Source:
             elif not isinstance(message, RepairRequest) or self._joiner.is_served_by(message):
                 believed.append((sender, message))
         proof = self.trust.proof
-        drawn: bool | None = None  # a single run gets one draw, like any other
+        drawn: bool | None = None  # a single run gets one random draw, like any other
         if len(runs) == 1 and not anchors:
             drawn = self.trust.may_verify()
             alone = proof.alone(*runs[0]) if drawn else None
@@ -577,7 +588,7 @@ class Source:
                 return
         if runs or anchors:
             proven += proof.proven(runs, anchors)
-        # The newest tip proves the runs before it, back to the first lost one. The newest tip
+        # The newest tip proves the earlier runs, back to the nearest lost run. The newest tip
         # before that loss proves earlier runs, and so on. If there are too many tips to try, pick
         # at random: a forger would claim the highest slots.
         if len(runs) > TIPS_TRIED_MAX:
@@ -626,7 +637,8 @@ class Source:
         if whole.sender == 0 and not (from_listener or again):
             raise FrameError("sender")  # listeners may only retransmit
         if whole.sender and whole.sender not in self.trust.voters.ids:
-            # A voter not known here yet is treated like a listener: its runs need proof by others.
+            # A voter not known here yet is treated like a listener: other voters must prove its
+            # runs.
             if not isinstance(message, StreamRun | StreamPart):
                 raise FrameError("sender")
             return 0, replace(message, repair=True)
@@ -645,7 +657,7 @@ class Source:
         return whole.sender, message
 
     def _note_address(self, report: ListenerReport) -> None:
-        """Record the catch-up address in ``report``, or forget the listener's old one."""
+        """Record the catch-up address in ``report``, or forget the listener's old address."""
         self.addresses.pop(report.instance, None)
         address = helper_address(report.helps)
         if address is not None and not report.leaving:
@@ -657,8 +669,8 @@ class Source:
             del self.addresses[next(iter(self.addresses))]
 
     def _is_new_heartbeat(self, sender: int, message: StreamTip, body: bytes, origin: int) -> bool:
-        """Whether a heartbeat is new; it may arrive by both multicast and unicast. Also records
-        that the way by which it came works."""
+        """True if a heartbeat is new. The same heartbeat may arrive by both multicast and unicast.
+        Also records that the path by which the heartbeat came works."""
         digest = message.digest
         newest = self._newest.get((sender, digest.incarnation), _NEVER)
         again = digest.boot == newest.boot and message.words in newest.words
@@ -671,12 +683,12 @@ class Source:
             self._hear_leader(message)
         if origin != CARRIED:
             self._note_multicast(message)
-        elif not twice or self._following.has_multicast:  # which is usually the faster way
+        elif not twice or self._following.has_multicast:  # multicast is usually the faster way
             self._following.fed()
         return not twice
 
     def _hear_leader(self, tip: StreamTip) -> None:
-        """Take what the leader's tip says of the stream and of the listeners."""
+        """Record what the leader's tip says of the stream and of the listeners."""
         digest = tip.digest
         self._has_details = digest.pause_ms > 0
         self._following.expect_pause(digest.pause_ms / 1000)
@@ -705,10 +717,10 @@ class Source:
             self._following.heard(leader=tip.leading or not led)
 
     def _verify_heartbeat(self, sender: int, message: StreamTip, body: bytes) -> None:
-        """Verify the signature over a whole heartbeat, and reject replays: a duplicate, or one from
-        an earlier second. Replays must neither hide a silent stream nor cost a signature check
-        each. A heartbeat from an earlier boot is passed on, because a disk may have been rolled
-        back, but counts against the limit for forgeries."""
+        """Verify the signature over a whole heartbeat, and reject replays: a duplicate, or a
+        heartbeat from an earlier second. Replays must neither hide a silent stream nor cost a
+        signature check each. A heartbeat from an earlier boot is passed on, because a disk may have
+        been rolled back, but counts against the limit for forgeries."""
         boot, second = message.digest.boot, message.digest.uptime_s
         disk = (sender, message.digest.incarnation)
         newest = self._newest.get(disk, _NEVER)
@@ -761,7 +773,7 @@ class Source:
             feed.send(datagrams)
             self._hold(REPAIR, datagrams)
             return
-        for data in datagrams:  # the group sends it back to us
+        for data in datagrams:  # the group loops each datagram back to us
             self._group.send(data, REPAIR, "reports_passed_on")
 
     # -- helping others --

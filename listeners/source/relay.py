@@ -3,9 +3,9 @@ unicast.
 
 Cached entries are served over TLS to holders of the cluster's certificates. Each answer ends at a
 tip signed by a voter, so clients need not trust this listener. For older entries and snapshots the
-answer is "ask another": voters have them. Every request is answered.
+answer is "ask another": voters have that data. Every request is answered.
 
-Followers get the stream as this listener receives it (``runtime.net.fanout``).
+Followers get the stream as received by this listener (``runtime.net.fanout``).
 
 Limits keep the cost low: CONNECTIONS_MAX connections with one request each at a time,
 HANDSHAKES_PER_S handshakes a second, BYTES_PER_S for all answers together, and FOLLOWERS_MAX
@@ -67,13 +67,15 @@ HANDSHAKES_PER_S: Final = 50
 IDLE_S: Final = 10.0
 """Seconds within which the next request must arrive."""
 DENIED_S: Final = 1.0
-"""The same for a client that is not permitted; its request is answered with a refusal."""
+"""Replaces IDLE_S for a client that is not permitted. Such a client's request is answered with a
+refusal.
+"""
 WRITE_S: Final = 10.0
 """Seconds within which the client must read an answer."""
 BYTES_PER_S: Final = 16 << 20
 """Maximum bytes per second of all answers together."""
 ANSWER_S: Final = 0.002
-"""Minimum seconds between two answers, because building one takes CPU time."""
+"""Minimum seconds between two answers, because building an answer takes CPU time."""
 REPAIR_AGAIN_S: Final = 0.005
 """Seconds after which repairs that hit the rate limit are continued."""
 LOG: Final = logging.getLogger("trex.listener")
@@ -83,7 +85,9 @@ Revoked = Callable[[], frozenset[str]]
 
 
 def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
-    """The listener's answer to ``message``. Raises :class:`FrameError` if that is not a request."""
+    """The listener's answer to ``message``. Raises :class:`FrameError` if ``message`` is not a
+    request.
+    """
     match message:
         case SnapshotRequest():
             return AskOther(0, "listeners serve no snapshots: ask a voter")
@@ -114,7 +118,7 @@ def _helped(holder: Holder, revoked: Revoked) -> bool:
 
 
 class Relay:
-    """A listener's catch-up server. It serves the slots cached in ``trust`` and the stream of
+    """A listener's catch-up server, which serves the slots cached in ``trust`` and the stream of
     ``fanout``, on an ephemeral port at ``interface``, the address of the stream's interface."""
 
     def __init__(
@@ -140,7 +144,8 @@ class Relay:
         if interface == ANY_INTERFACE:
             interface = source_towards(cluster.stream.group)
         self._socket = server_socket(interface, 0, CONNECTIONS_WAITING_MAX)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
+        # connections inherit this option
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.address: Final = with_port(*self._socket.getsockname()[:2])
         """The address that this listener announces in its reports."""
 
@@ -171,8 +176,8 @@ class Relay:
     # --- CatchupService ---------------------------------------------------------------------
 
     async def admit(self, session: CatchupPeer) -> bool:
-        """Register a session, or send it a refusal if the relay is full. A client that is not
-        permitted is refused when it sends a request."""
+        """Register a session, or send a refusal if the relay is full. A client that is not
+        permitted is refused at the first request."""
         if _helped(session.holder, self._revoked):
             self._served.add(session)
             if len(self._served) > CONNECTIONS_MAX:
@@ -187,7 +192,7 @@ class Relay:
         return IDLE_S if _helped(session.holder, self._revoked) else DENIED_S
 
     async def answer(self, session: CatchupPeer, request: CatchupMessage) -> bool:
-        """Answer a request, or serve a follower until it leaves."""
+        """Answer a request, or serve a follower until the follower leaves."""
         writer, holder, revoked = session.writer, session.holder, self._revoked
         if not _helped(holder, revoked):
             self.count("denied")
@@ -211,7 +216,7 @@ class Relay:
         self._served.discard(session)
 
     def count(self, name: str) -> None:
-        """Count an event, under the relay's name for it."""
+        """Count an event, under the counter name that the relay uses."""
         name = name.replace("garbage.", "dropped_").replace("tls_unfinished", "tls_refused")
         self._counters[f"relay_{name}"] += 1
 

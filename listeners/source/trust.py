@@ -1,4 +1,4 @@
-"""A listener's verification of its input: only voters' signatures count.
+"""The verification of a listener's input: only voters' signatures count.
 
 Everything that reaches the listener's state is checked here: the stream and its repairs
 (``trex_core.stream.proof`` finds which runs the signed tips prove), catch-up answers and snapshots.
@@ -45,9 +45,9 @@ FAILURES_PER_S: Final = 200
 """Maximum number of failed signature checks of datagrams, per second and in a burst."""
 FORGED_FREE: Final = 100
 """Up to this many recent forgeries, every datagram is checked. With N recent forgeries beyond that,
-each datagram is checked with probability FORGED_FREE / N. A genuine one thus has the same chance as
-a forgery, whenever it arrives. If the chance depended on the remaining FAILURES_PER_S budget, a
-burst just before a heartbeat would leave none for the heartbeat."""
+each datagram is checked with probability FORGED_FREE / N. A genuine datagram thus has the same
+probability as a forgery, at any time of arrival. If the probability depended on the remaining
+FAILURES_PER_S budget, a burst just before a heartbeat would leave no budget for the heartbeat."""
 LATE_S: Final = 0.55
 """The time constant, in seconds, of the exponential decay of the count of recent forgeries. In a
 flood, FORGED_FREE / LATE_S datagrams are checked per second. That is a little below FAILURES_PER_S,
@@ -79,7 +79,9 @@ class Trust:
         """A callback that asks a voter for its address mark, given the voter and the unknown
         mark."""
         self._ask_again = dict.fromkeys(cluster.voter_ids, (0.0, ASK_AGAIN_S))
-        """Voter -> when it may be asked for its mark again, and how long to wait after that."""
+        """Voter -> when the voter may be asked for its mark again, and how long to wait after
+        that.
+        """
         self._failures = TokenBucket(FAILURES_PER_S, FAILURES_PER_S)
         self._forged = 0.0  # recent forgeries and unchecked datagrams
         self._forged_s = 0.0
@@ -106,18 +108,18 @@ class Trust:
         self.voters = voters
         self._verifier.use(voters.keys(self._credentials.keys.public))
         self._ask_again |= dict.fromkeys(new, (0.0, ASK_AGAIN_S))
-        for voter in new:  # it was added or has moved: learn its mark before it leads
+        for voter in new:  # an added or moved voter: learn its mark before it leads
             self._on_unknown_mark(voter, 0)
 
     def has_key(self, voter: int) -> bool:
-        """Whether a key of ``voter`` is trusted."""
+        """True if a key of ``voter`` is trusted."""
         return self._verifier.knows(voter)
 
     # --- copies of the cluster ----------------------------------------------------------------
 
     def _on_unknown_mark(self, voter: int, mark: int) -> None:
-        """Ask ``voter`` for its mark, unless it was asked recently. ``mark`` is the unknown mark
-        that was seen, or 0 for a new voter."""
+        """Ask ``voter`` for its mark, unless the voter was asked recently. ``mark`` is the unknown
+        mark that was seen, or 0 for a new voter."""
         due_s, wait_s = self._ask_again.get(voter, (math.inf, 0.0))
         now_s = time.monotonic()
         if self.ask is not None and now_s >= due_s:
@@ -125,18 +127,18 @@ class Trust:
             self.ask(voter, mark)
 
     def has_twin(self, voter: int) -> bool:
-        """Whether the disk that votes as ``voter``, or a copy of it, sends under an unknown mark.
-        Any other disk of that id is waiting to replace it, or was replaced."""
+        """True if the disk that votes as ``voter``, or a copy of that disk, sends under an unknown
+        mark. Any other disk of that id is waiting to replace the voting disk, or was replaced."""
         disk = self.marks.stranger(voter)
         return any(seat.id == voter and seat.incarnation == disk for seat in self.voters.seats) or (
             disk is not None and not self.voters.seats
         )
 
     def given(self, voter: int, tip: SignedTip) -> None:
-        """Accept the address mark in ``tip``, which ``voter`` sent over TLS from its address in the
-        log or in the cluster file. That proves that the mark belongs to this cluster. Without a
-        key of that voter its certificate must do: otherwise the voters would ignore the reports in
-        which this listener notes that it lacks the key."""
+        """Accept the address mark in ``tip``, which ``voter`` sent over TLS from the address in the
+        log or in the cluster file. That proves that the mark belongs to this cluster. If no key of
+        that voter is known, the voter's certificate must suffice: otherwise the voters would ignore
+        the reports in which this listener says that the key is missing."""
         mark = mark_in(tip.ballot)
         if (
             mark != self.marks.given_by(voter)
@@ -151,7 +153,7 @@ class Trust:
     # --- datagrams, which may be forged in any number -----------------------------------------
 
     def may_verify(self) -> bool:
-        """Whether a datagram's signature may be checked now. This limits the CPU time spent on
+        """True if a datagram's signature may be checked now. This limits the CPU time spent on
         forgeries."""
         if not self._forged:
             return True
@@ -179,7 +181,7 @@ class Trust:
         self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes
     ) -> bool:
         if not self._verifier.knows(voter):
-            return False  # it may be a new voter: its runs wait, and are not counted as forged
+            return False  # maybe a new voter: the runs wait, and are not counted as forged
         mark = mark_in(ballot)
         if not self.marks.counts(voter, mark):
             return False
@@ -191,7 +193,7 @@ class Trust:
         return good
 
     def words(self, voter: int, signed: bytes, signature: bytes) -> bool:
-        """Whether ``voter`` signed this heartbeat."""
+        """True if ``voter`` signed this heartbeat."""
         good = len(signature) == SIGNATURE_BYTES and self._verifier.words(voter, signed, signature)
         if not good:
             self.spend()
@@ -207,7 +209,7 @@ class Trust:
         return replace(answer, tip=answer.end)
 
     def entries(self, answer: CatchupEntries) -> bool:
-        """Whether voters' signatures prove the answer. Raises ``ContradictionError``."""
+        """True if voters' signatures prove the answer. Raises ``ContradictionError``."""
         end, tip = answer.end, answer.tip
         chain = answer.chain_before
         if len(chain) != CHAIN_BYTES or tip.slot < end.slot:
@@ -217,7 +219,7 @@ class Trust:
                 return False
             chain = chain_run(chain, answer.first, answer.values)[-1]
         elif end.slot >= answer.first:
-            return False  # its own tip shows that it has these slots
+            return False  # the helper's own tip shows that the helper has these slots
         if chain != end.chain or not (self.proof.tip(end) and self.proof.tip(tip)):
             return False
         self.proof.compare(
@@ -226,7 +228,7 @@ class Trust:
         return True
 
     def offer(self, offer: SnapshotOffer) -> bool:
-        """Whether a voter signed the offer. Raises ``ContradictionError``."""
+        """True if a voter signed the offer. Raises ``ContradictionError``."""
         if not self._verifier.offer(offer):
             return False
         tip = SignedTip(offer.slot, offer.chain, NO_BALLOT, offer.signer, offer.signature)
@@ -236,7 +238,7 @@ class Trust:
     # --- what was delivered -------------------------------------------------------------------
 
     def delivered(self, run: FixedRun) -> None:
-        """Record that ``run`` was delivered. It must follow the previously delivered run."""
+        """Record that ``run`` was delivered. ``run`` must follow the previously delivered run."""
         self.proof.delivered(run)
         if self.cache.last != run.first - 1:
             self.cache.reset(run.first - 1, run.chain_before)

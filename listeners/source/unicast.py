@@ -1,7 +1,7 @@
 """Finding and holding a listener's upstream connection in unicast mode (see ``mode``).
 
 ``upstream`` decides whom to ask. A listener never follows a node that gets the stream through this
-listener. While it has no upstream node, it relies on catch-up and retries with growing pauses.
+listener. Without an upstream node, a listener relies on catch-up and retries with growing pauses.
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ from trex_paxos.runtime.net.fanout import AskedOtherError, FollowerFeed, open_fe
 SLOW_S: Final = 0.5
 """Seconds without an answer after which the next node is tried in parallel."""
 UNFED_S: Final = 5.0
-"""Seconds without a voter's heartbeat after which the upstream node is dropped. It may be sending
-other data to keep its followers from receiving the voters."""
+"""Seconds without a voter's heartbeat after which the upstream node is dropped. That node may be
+sending other data to keep its followers from receiving the voters."""
 LOG: Final = logging.getLogger("trex.listener")
 
 
 def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
-    """Close a feed that lost the race to another."""
+    """Close a feed that lost the race to another feed."""
     if not asked.cancelled() and isinstance(answer := asked.result(), FollowerFeed):
         answer.leave()
 
 
 class UnicastSubscriber:
     """The unicast subscription of the listener ``name``, whose id is ``instance``. ``take``
-    receives the datagrams, and returns whether all earlier ones had been processed. ``moved`` is
-    called when ``path`` has changed.
-    ``joined`` returns whether the multicast group is joined."""
+    receives the datagrams, and returns True if all earlier datagrams had been processed. ``moved``
+    is called when ``path`` has changed. ``joined`` returns True if the multicast group is joined.
+    """
 
     def __init__(
         self,
@@ -63,7 +63,9 @@ class UnicastSubscriber:
         self.feed: FollowerFeed | None = None
         """The upstream connection; None if there is none."""
         self.helps = ""
-        """The address at which this listener relays the stream; "" if it does not."""
+        """The address at which this listener relays the stream; "" if the listener does not
+        relay.
+        """
         self.crowd = 0
         """The number of listeners that the leader knows."""
         self._joined = joined
@@ -103,7 +105,7 @@ class UnicastSubscriber:
     @property
     def path(self) -> tuple[int, ...] | None:
         """The nodes between this listener's followers and the voters, starting with this listener.
-        None if it is not receiving the stream."""
+        None if this listener is not receiving the stream."""
         own = self._follow.instance
         if self.feed is not None:
             return (own, *self.feed.path)
@@ -111,7 +113,7 @@ class UnicastSubscriber:
 
     @property
     def has_multicast(self) -> bool:
-        """Whether multicast is arriving, whichever way is chosen."""
+        """True if multicast is arriving, whichever way is chosen."""
         return self._mode.arrives(self._loop.time())
 
     @property
@@ -160,7 +162,7 @@ class UnicastSubscriber:
                 await self._waker.wait(self._choice.again_s(self._loop.time()))
 
     def _is_unicast(self) -> bool:
-        """Update the choice of mode, and return whether it is unicast."""
+        """Update the choice of mode, and return True if unicast is chosen."""
         before = self._mode.unicast
         self._mode.look(self._loop.time(), joined=self._joined(), fed=self.feed is not None)
         if before and not self._mode.unicast:
@@ -176,8 +178,8 @@ class UnicastSubscriber:
             log_event(LOG, level, "listener.stream.changed", {"way": self._logged_way})
 
     async def _receive(self, feed: FollowerFeed) -> bool:
-        """Receive from ``feed`` for as long as unicast is chosen. Returns whether it delivered a
-        voter's heartbeat."""
+        """Receive from ``feed`` for as long as unicast is chosen. Returns True if the feed
+        delivered a voter's heartbeat."""
         self.feed = feed
         self._trouble = ""
         self._announce_way()
@@ -197,8 +199,8 @@ class UnicastSubscriber:
         return self._fed_s > since_s
 
     async def _find_upstream(self, revoked: Revoked) -> FollowerFeed | None:
-        """Find an upstream node; None if all that were tried refuse or fail. While one is slow to
-        answer, the next is tried in parallel."""
+        """Find an upstream node; None if all that were tried refuse or fail. While a node is slow
+        to answer, the next node is tried in parallel."""
         choice, voters = self._choice, self._voters()
         archives = [Upstream(each, *at) for each in voters.ids for at in voters.archives(each)]
         choice.begin(archives, self._loop.time(), turns_ms(self.crowd, len(voters.ids)) / 1000)

@@ -4,7 +4,7 @@ A listener asks the voters' archives. A full node names some of its followers, w
 they are full too. So a search walks down the tree of relays, and needs one answer of an archive.
 
 In a crowd (``core.stream.turns``), a listener that has lost a relay starts again at the relays that
-an archive named last time. It asks archives only when its turn has come.
+an archive named last time. That listener asks archives only when its turn has come.
 
 Pure: the caller connects, reports the answers, and passes the time and the random numbers.
 """
@@ -25,8 +25,8 @@ ASKED_MAX: Final = 16
 PATH_MAX: Final = 8
 """Maximum number of voters and listeners on the stream's path to a listener."""
 PAUSE_S: Final = 0.5
-"""Seconds of the first pause after no upstream node was found; it doubles up to PAUSE_S_MAX. Each
-pause is multiplied by a random factor from 0.5 to 1.5."""
+"""Seconds of the first pause after no upstream node was found. The pause doubles up to PAUSE_S_MAX.
+Each pause is multiplied by a random factor from 0.5 to 1.5."""
 PAUSE_S_MAX: Final = 30.0
 
 
@@ -76,19 +76,19 @@ class UpstreamChoice:
             self._turn_s = None
             voters = sorted({each.voter for each in archives})
             first = voters[(self._instance + self._overruns) % len(voters)] if voters else 0
-            if self._overruns:  # asking them all would multiply their load
+            if self._overruns:  # asking all archives would multiply their load
                 archives = [each for each in archives if each.voter == first]
             places += sorted(archives, key=lambda each: (each.voter < first, each.voter))
-        places.sort(key=lambda each: each == self.place)  # it has just failed
+        places.sort(key=lambda each: each == self.place)  # last, since this node has just failed
         self._places, self._known, self._left = deque(places), set(places), ASKED_MAX
 
     @property
     def has_next(self) -> bool:
-        """Whether this search has a node left to ask."""
+        """True if this search has a node left to ask."""
         return bool(self._places)
 
     def take(self) -> Upstream:
-        """The next node to ask. There must be one."""
+        """The next node to ask. Requires :attr:`has_next`."""
         place = self._places.popleft()
         self._left -= not place.voter
         self._limit()
@@ -108,7 +108,9 @@ class UpstreamChoice:
         self._limit()
 
     def _limit(self) -> None:
-        """However many listeners are named, each archive is still asked."""
+        """Drop the remaining listeners once the search has tried ASKED_MAX of them. However many
+        listeners are named, each archive is still asked.
+        """
         if self._left <= 0:
             self._places = deque(each for each in self._places if each.voter)
 
@@ -117,11 +119,11 @@ class UpstreamChoice:
         self.place = place
 
     def is_bad(self, path: Sequence[int]) -> bool:
-        """Whether the listener must leave a node that gets the stream by ``path``."""
+        """True if the listener must leave a node that gets the stream by ``path``."""
         return self._instance in path or len(path) > PATH_MAX
 
     def rest(self) -> None:
-        """Record that the stream has arrived: the next search is a first one."""
+        """Record that the stream has arrived, so that the next search begins without back-off."""
         self._pause_s, self._turn_s, self._overruns = PAUSE_S, None, 0
 
     def again_s(self, now_s: float) -> float:

@@ -1,11 +1,12 @@
 """The voters as a listener knows them from the log so far: their addresses and signing keys.
 
-The listener's files also list voters, and may be older or newer than its position in the log. Once
-the log has named a voter, only the log decides whether it votes and with which key. For any other
-voter the files apply, because a listener that starts with current files first reads slots from
-times with other voters. If none of these voters answers, see ``detours``.
+The listener's files also list voters, and may be older or newer than the listener's position in the
+log. Once the log has named a voter, only the log decides whether that voter votes and with which
+key. For any other voter the files apply, because a listener that starts with current files first
+reads slots from times with other voters. If none of these voters answers, see ``detours``.
 
-A listener's child also has the voters that its listener has told it. They count as its files do.
+A listener's child process also knows the voters that the parent has handed over. These voters count
+like the voters in the child's files.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from trex_paxos.core.wire.messages import Eras, Genesis, Seat
 
 
 class Voters(msgspec.Struct, frozen=True, dict=True):
-    """A set of voters. ``seats`` are those of the current and the coming era, newest last.
-    ``named`` has the ids of all voters that the log has named so far. ``told`` are the seats
-    that a child got from its listener."""
+    """A set of voters. ``seats`` are the seats of the current and the coming era, newest last.
+    ``named`` has the ids of all voters that the log has named so far. ``told`` are the seats that a
+    child process got from the parent listener."""
 
     cluster: ClusterConfig
     seats: tuple[Seat, ...] = ()
@@ -49,8 +50,9 @@ class Voters(msgspec.Struct, frozen=True, dict=True):
         return tuple(sorted({*from_files, *(seat.id for seat in self.seats)}))
 
     def archives(self, voter: int) -> tuple[tuple[str, int], ...]:
-        """The possible hosts and ports of ``voter``'s archive, most likely first. The cluster
-        file's comes last; it helps if voters moved while they could not record that in the log."""
+        """The possible hosts and ports of ``voter``'s archive, most likely first. The address in
+        the cluster file comes last, and helps if voters moved while they could not record that in
+        the log."""
         from_log = [
             (seat.host, seat.archive_port)
             for seat in reversed(self.told + self.seats)
