@@ -2,7 +2,7 @@
 
 A read-only transaction is not enough: some of DuckDB's functions open a connection of their own,
 change settings, or open the store's file. Some do so as soon as the query is bound. So the check
-works on the parser's tree, as ``json_serialize_sql`` gives it, before anything is bound.
+works on the parser's tree, as ``json_serialize_sql`` gives that tree, before anything is bound.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _SOURCES: Final = frozenset(
     ("BASE_TABLE", "TABLE_FUNCTION", "SUBQUERY", "JOIN", "EXPRESSION_LIST", "PIVOT", "SHOW_REF",
      "EMPTY")
 )  # fmt: skip
-"""The kinds of what may follow FROM."""
+"""The kinds of parser nodes that may follow FROM."""
 
 
 class Unlisted(NamedTuple):
@@ -35,7 +35,9 @@ class Unlisted(NamedTuple):
 
 
 def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlisted | None:
-    """The first part of a parsed query that is not allowed, at any depth; None if all are."""
+    """The first part of a parsed query that is not allowed, at any depth; None if all parts are
+    allowed.
+    """
     nodes = list(_nodes(tree))
     after_from = {id(node["function"]) for node in nodes if node.get("type") == "TABLE_FUNCTION"}
     own = {each["key"].lower() for node in nodes for each in node.get("cte_map", {}).get("map", ())}
@@ -61,7 +63,7 @@ def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlis
             if name not in functions and not name.startswith(COLLATIONS):
                 return Unlisted("function", name)
             schema = (node.get("catalog") or node.get("schema", "")).lower()
-            if name in DISTANCES and schema in SCHEMAS:  # it would bypass the macro
+            if name in DISTANCES and schema in SCHEMAS:  # a qualified name would bypass the macro
                 return Unlisted("function", f"{schema}.{name}")
     return None
 
@@ -72,13 +74,15 @@ def distances_in(tree: object) -> frozenset[str]:
 
 
 def could_be_file(name: str) -> bool:
-    """Whether DuckDB could take ``name`` for a file, as it does if there is no such table."""
+    """True if DuckDB could take ``name`` for a file, which DuckDB tries if there is no such
+    table.
+    """
     return any(mark in name for mark in "./:")
 
 
 def _nodes(tree: object) -> Iterator[dict[str, Any]]:
-    """Every object in ``tree``, each before those in it. No field is left out, so a clause that a
-    later DuckDB adds is searched too."""
+    """Every object in ``tree``, parents before their children. No field is left out, so a clause
+    that a later DuckDB adds is searched too."""
     pending = [tree]
     while pending:
         item = pending.pop()
@@ -96,8 +100,9 @@ def _path(table: dict[str, Any]) -> list[str]:
 
 
 def _is_table(path: list[str], own: set[str]) -> bool:
-    """Whether ``path`` is a listed table, or one of the query's ``own`` (WITH). Those may be out of
-    scope where they are used, so their names must not be able to mean anything unlisted."""
+    """True if ``path`` is a listed table, or one of the query's ``own`` tables (WITH). An own table
+    may be out of scope where the name is used, so the name must not be able to mean anything
+    unlisted."""
     *schemas, name = path or [""]
     if name in TABLES:
         return SCHEMAS.issuperset(schemas)

@@ -23,16 +23,16 @@ _limit: Final = {"base": 0, "more": 0}
 
 def use_frugal_allocators() -> None:
     """Configure both allocators of this process to release address space, which
-    :func:`contain_memory` requires. Call it before anything imports duckdb.
+    :func:`contain_memory` requires. Call this before anything imports duckdb.
 
-    DuckDB's allocator, jemalloc, keeps all that it has mapped: after a few large queries no thread
-    could be started, although hardly any memory was in use. The C library's allocator reserves 64
-    MiB for nearly every thread, which counts as mapped.
+    DuckDB's allocator, jemalloc, keeps all memory that was ever mapped: after a few large queries
+    no thread could be started, although hardly any memory was in use. The C library's allocator
+    reserves 64 MiB for nearly every thread, which counts as mapped.
     """
     assert "duckdb" not in sys.modules, "too late: duckdb read its settings when it was imported"
     settings = (os.environ.get(_ALLOCATOR_SETTINGS), "retain:false")
     os.environ[_ALLOCATOR_SETTINGS] = ",".join(filter(None, settings))
-    with suppress(AttributeError):  # another C library: it reserves nothing
+    with suppress(AttributeError):  # another C library, which reserves nothing
         ctypes.CDLL(None).mallopt(_ARENAS_MAX_PARAMETER, _ARENAS_MAX)
 
 
@@ -58,9 +58,9 @@ def contain_memory(margin_bytes: int = ADDRESS_SPACE_MARGIN_BYTES) -> int:
 
 
 def allow_more(size_bytes: int) -> None:
-    """Put the limit of :func:`contain_memory` ``size_bytes`` above its margin, for a large state or
-    transaction. This replaces the amount of an earlier call. A process without that limit gets
-    none."""
+    """Set the limit of :func:`contain_memory` to ``size_bytes`` above the original limit, for a
+    large state or transaction. This replaces the amount of an earlier call. A process without that
+    limit stays unlimited."""
     if size_bytes != _limit["more"]:
         _limit["more"] = size_bytes
         if _limit["base"]:

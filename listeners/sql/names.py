@@ -1,9 +1,10 @@
 """The names that a user's query may use. Everything else is refused.
 
-A function belongs here if it only computes a value or reads the catalog. It must not write, open a
-file, change a setting, take a pointer or internal state as data, or run text as SQL. A macro or a
-view belongs here if all that it uses does. ``tests/listeners/sql/test_allowed.py`` lists the rest
-with reasons, and fails if DuckDB has a name that is in neither place.
+A function belongs here if the function only computes a value or reads the catalog. The function
+must not write, open a file, change a setting, take a pointer or internal state as data, or run text
+as SQL. A macro or a view belongs here if everything in its definition belongs here.
+``tests/listeners/sql/test_allowed.py`` lists the rest with reasons, and fails if DuckDB has a name
+that is in neither place.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ TABLES: Final = _names("""
     pg_description pg_enum pg_index pg_indexes pg_namespace pg_prepared_statements pg_proc
     pg_sequence pg_sequences pg_settings pg_tables pg_tablespace pg_type pg_views
 """)
-"""Tables and views: those of the store, and those that describe the catalog."""
+"""The tables and views of the store, and the views that describe the catalog."""
 
 TABLE_FUNCTIONS: Final = _names("""
     config_at diff known_slot members_at ring_members_at
@@ -49,18 +50,18 @@ TABLE_FUNCTIONS: Final = _names("""
     pragma_collations pragma_database_size pragma_platform pragma_show pragma_storage_info
     pragma_table_info pragma_version
 """)
-"""Functions after FROM: the store's macros, those that make rows of their arguments, and those that
-describe the catalog."""
+"""Functions after FROM: the store's macros, functions that make rows of their arguments, and
+functions that describe the catalog."""
 
 SLEEPS: Final = _names("pg_sleep sleep_ms")
-"""The FUNCTIONS that are refused with DuckDB 1, which cannot interrupt them. A query could keep its
-place, and keep the store from closing, for as long as it liked."""
+"""The FUNCTIONS that are refused with DuckDB 1, which cannot interrupt them. A sleeping query could
+occupy one of the places for queries, and keep the store from closing, for an unlimited time."""
 
 DISTANCES: Final = _names("""
     damerau_levenshtein editdist3 jaro_similarity jaro_winkler_similarity levenshtein
 """)
-"""The FUNCTIONS that compare each byte of a text with each of another, mostly without looking for
-an interrupt. A query gets them as macros that limit the lengths."""
+"""The FUNCTIONS that compare each byte of a text with each byte of another text, mostly without
+looking for an interrupt. A query gets them as macros that limit the lengths."""
 
 COLLATIONS: Final = ("collate_", "icu_collate_")
 """Prefixes of the functions that make a sort key, one for each language."""

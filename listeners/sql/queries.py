@@ -6,14 +6,14 @@ All SQL from users runs through this module. Each of these threats has a defence
 a function with an effect,  the parsed query may only use the clauses, functions and tables that
 a file named as a table     are listed: see ``allowed``
 a disguised write           the same list, and ``BEGIN TRANSACTION READ ONLY``
-text that is slow to parse  its length and its open brackets are limited before the engine sees it
+text that is slow to parse  length and open brackets are limited before the engine sees the text
 any other statement         only a single statement of type SELECT is passed to the engine
 files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
 changed settings            ``lock_configuration=true``; set by the store
 state between requests      each query has its own connection, which is closed afterwards
-a query that never ends     it is interrupted at its deadline; edit distances get only short texts
-one that ignores that       it is stuck: it gives up its place and gets the lowest priority. Its
-                            retries are refused, and so are further queries of its caller
+a query that never ends     interrupted at the deadline; edit distances get only short texts
+an ignored interrupt        the query is stuck: it gives up its place and gets the lowest priority.
+                            Retries are refused, and so are further queries of the same caller
 a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
                             joins and aggregates, but not a single huge string or list
                             (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
@@ -22,7 +22,7 @@ a deeply nested value       the socket refuses more than NESTING_MAX levels
 another local user          directory 0700, socket 0600, and the peer's uid is checked
 ==========================  ======================================================================
 
-``duckdb`` is imported only when a query runs, so clients of ``unix_socket`` do not load it.
+``duckdb`` is imported only when a query runs, so clients of ``unix_socket`` do not load DuckDB.
 """
 
 from __future__ import annotations
@@ -58,12 +58,12 @@ from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
 
 SQL_BYTES_MAX: Final = 1 << 16
-"""Maximum length of a query, in bytes of UTF-8. DuckDB holds the GIL while it parses, which blocks
+"""Maximum length of a query, in bytes of UTF-8. DuckDB holds the GIL while parsing, which blocks
 the event loop and cannot be interrupted. For some texts the time is quadratic in their length."""
 BRACKETS_MAX: Final = 64
 """Maximum number of brackets, ``( [ {``, that are open at once in a query. DuckDB's parser needs
-cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand. Its
-binder needs a gigabyte and seconds for nested lists, and cannot be interrupted."""
+cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand.
+DuckDB's binder needs a gigabyte and seconds for nested lists, and cannot be interrupted."""
 DISTANCE_MAX: Final = 1_000_000
 """Largest product of the lengths, in bytes, of two texts whose distance a query computes."""
 ROWS_MAX: Final = 200_000
@@ -75,14 +75,16 @@ DEADLINE_MS: Final = 10_000
 DEADLINE_MS_MAX: Final = 600_000
 """Longest deadline a query may ask for, in milliseconds."""
 QUERIES_MAX: Final = 4
-"""Maximum number of queries that run at once. Further ones wait, until their deadline."""
+"""Maximum number of queries that run at once. Further queries wait, until their deadline."""
 STUCK_S: Final = 1.0
-"""A query that still runs this many seconds after its interrupt is stuck: DuckDB does not look for
-an interrupt within one call of a function, which may take hours."""
+"""A query that still runs this many seconds after being interrupted is stuck: DuckDB does not look
+for an interrupt within one call of a function, which may take hours."""
 STUCK_MAX: Final = 8
 """Maximum number of stuck queries that do not count against QUERIES_MAX."""
 STUCK_CALLER_QUERIES_MAX: Final = 2
-"""A named caller with a stuck query may start another only while it has fewer than this."""
+"""A named caller with a stuck query may start another query only while fewer than this many of the
+caller's queries run.
+"""
 RELIEVE_S: Final = 2.0
 """How long a store that lacks memory waits for interrupted queries, in seconds."""
 CLOSE_S: Final = 2.0
@@ -127,7 +129,7 @@ class SqlDeadlineError(SqlError):
 
 
 class SqlTooLargeError(SqlError):
-    """The query text or its result is over the limit. Add a LIMIT, or aggregate."""
+    """The query text or the result is over the limit. Add a LIMIT, or aggregate."""
 
 
 class SqlMemoryError(SqlError):
@@ -144,9 +146,9 @@ class SqlUnavailableError(SqlError):
 
 
 class HistoryError(SqlError):
-    """The query reads ``commits`` or ``history``, which are still being filled. With ``begin`` it
-    only reads their first slot, which is not known yet. The listener waits and retries, so users
-    never see this error."""
+    """The query reads ``commits`` or ``history``, which are still being filled. With ``begin`` the
+    query only reads the first slot of these tables, which is not known yet. The listener waits and
+    retries, so users never see this error."""
 
     def __init__(self, *, begin: bool) -> None:
         super().__init__("commits and history are still being filled")
@@ -182,11 +184,12 @@ def run_select(
     rows_max: int = ROWS_MAX,
     bytes_max: int = RESULT_BYTES_MAX,
 ) -> QueryResult:
-    """Run one SELECT on ``connection``, a cursor of the store that is used only for it. Blocks.
+    """Run one SELECT on ``connection``, a cursor of the store that is used only for this query.
+    Blocks.
 
     The transaction is read-only, sees the state at exactly one stored slot, and is rolled back.
-    ``interrupt()`` on the connection from another thread ends it with :class:`SqlDeadlineError`.
-    Raises :class:`SqlError`.
+    ``interrupt()`` on the connection from another thread ends the query with
+    :class:`SqlDeadlineError`. Raises :class:`SqlError`.
     """
     import duckdb
 
@@ -207,7 +210,7 @@ def run_select(
         connection.execute(sql)
         described = connection.description or []
         for column, kind, *_ in described:
-            if "WITH TIME ZONE" in str(kind):  # DuckDB needs another package to convert it
+            if "WITH TIME ZONE" in str(kind):  # DuckDB would need another package for this
                 raise SqlRefusedError(
                     f"column {column!r} has a time zone, which cannot be sent. Cast it to "
                     "TIMESTAMP: that is the time in UTC."
@@ -230,8 +233,8 @@ def run_select(
 
 
 def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
-    """Raise :class:`SqlError` unless ``sql`` is one SELECT that uses only what is allowed. Nothing
-    of it is evaluated. (``extract_statements`` would evaluate the arguments of a PRAGMA.)"""
+    """Raise :class:`SqlError` unless ``sql`` is one SELECT that uses only what is allowed. No part
+    of the query is evaluated. (``extract_statements`` would evaluate the arguments of a PRAGMA.)"""
     import duckdb
 
     ((text,),) = connection.execute("SELECT system.main.json_serialize_sql($1)", (sql,)).fetchall()
@@ -246,7 +249,7 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     statements = parsed.get("statements")
     if statements is None or len(statements) != 1:
         why = f"exactly one SELECT is run here, this is: {_first_words(sql)}"
-        if "pivot" in sql.lower():  # DuckDB makes several statements of it, to find the values
+        if "pivot" in sql.lower():  # DuckDB splits a PIVOT into several statements
             why += ". A PIVOT must list its values: ON zone IN ('a', 'b')"
         raise SqlRefusedError(why)
     functions = FUNCTIONS - SLEEPS if duckdb.__version__.startswith("1.") else FUNCTIONS
@@ -277,7 +280,9 @@ def _first_words(sql: str) -> str:
 
 
 def _refusal(connection: duckdb.DuckDBPyConnection, unlisted: Unlisted) -> SqlError:
-    """The error for what is not allowed. A name that means nothing is probably a typing error."""
+    """The error for a part of a query that is not allowed. A name that DuckDB does not know is
+    probably a typing error.
+    """
     kind, name = unlisted
     if kind == "clause":
         return SqlRefusedError(f"a query may only read, so {name} is not allowed in it")
@@ -304,14 +309,14 @@ def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
 
     try:
         names = set(map(str.casefold, connection.get_table_names(sql)))  # through views and macros
-    except duckdb.BinderException:  # it guesses the columns, and fails at some valid joins
+    except duckdb.BinderException:  # get_table_names guesses columns, and fails at some valid joins
         connection.rollback()  # DuckDB 2 has aborted the transaction
         connection.execute("BEGIN TRANSACTION READ ONLY")
         connection.execute(f"EXPLAIN {sql}")  # a real error need not wait
         raise HistoryError(begin=False) from None
     if not _FILLED_LATER.isdisjoint(names):
         raise HistoryError(begin=False)
-    if "cursor" in names:  # the view ``listener`` is made of it
+    if "cursor" in names:  # the view ``listener`` reads this table
         begun = connection.execute("SELECT begun FROM internal.filling").fetchone()
         plan = connection.execute(f"EXPLAIN (FORMAT json) {sql}").fetchall()
         if begun == (False,) and "history_from_slot" in str(plan):
@@ -319,8 +324,8 @@ def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
 
 
 def _brackets(sql: str) -> int:
-    """An upper bound on the brackets that are open at once. Above BRACKETS_MAX it uses DuckDB's
-    tokenizer, so that brackets in strings and comments do not count."""
+    """An upper bound on the brackets that are open at once. Above BRACKETS_MAX, DuckDB's tokenizer
+    is used, so that brackets in strings and comments do not count."""
     count = sum(map(sql.count, "([{"))
     if count <= BRACKETS_MAX:
         return count
@@ -339,7 +344,7 @@ def _brackets(sql: str) -> int:
 
 
 def _size_bytes(value: object) -> int:
-    """About the encoded size of a value; exact enough to bound a result."""
+    """The approximate encoded size of a value; exact enough to bound a result."""
     match value:
         case str() | bytes():
             return 5 + len(value)
@@ -354,7 +359,8 @@ def _size_bytes(value: object) -> int:
 def _translated(error: Exception) -> SqlError:
     import duckdb
 
-    # DuckDB's texts show the query with the place marked: keep them, less what is about settings.
+    # DuckDB's messages show the query with the error's position. Keep that, but cut the advice
+    # about settings.
     text = str(error).split("\n\nPossible solutions")[0].strip() or type(error).__name__
     match error:
         case duckdb.InterruptException():
@@ -376,12 +382,12 @@ def _translated(error: Exception) -> SqlError:
 
 
 class Queries:
-    """The runner of users' queries. Each query gets its own thread and connection, so it never
+    """The runner of users' queries. Each query gets its own thread and connection, and so never
     blocks the writer. The threads are started in advance; ``thread_pool`` explains why.
 
     ``connect`` returns a new cursor of the store. ``tip`` returns the newest slot known to be
-    fixed, for computing the lag. At most ``queries_max`` queries run at once, and STUCK_MAX
-    stuck ones beside them.
+    committed, for computing the lag. At most ``queries_max`` queries run at once, and STUCK_MAX
+    stuck queries in addition.
     """
 
     def __init__(
@@ -402,7 +408,7 @@ class Queries:
 
     @property
     def running(self) -> int:
-        """Number of running queries, including abandoned ones that have not stopped yet."""
+        """Number of running queries, including abandoned queries that have not stopped yet."""
         return len(self._running)
 
     async def run(
@@ -416,7 +422,7 @@ class Queries:
     ) -> QueryResult:
         """Run one SELECT. Raises :class:`SqlError`. Cancelling the call interrupts the query.
 
-        It returns at the deadline even if DuckDB is in a call that cannot be interrupted.
+        The call returns at the deadline even if DuckDB is in a call that cannot be interrupted.
         ``caller`` names who asks; local callers have "".
         """
         self._check_admitted(sql, caller)
@@ -461,7 +467,7 @@ class Queries:
             query.wait_finished(max(0.0, deadline - time.monotonic()))
 
     async def close(self) -> None:
-        """Interrupt the running queries, refuse new ones, and wait up to CLOSE_S until all have
+        """Interrupt the running queries, refuse new queries, and wait up to CLOSE_S until all have
         stopped. Call this before the store is closed."""
         self._closed = True
         with anyio.move_on_after(CLOSE_S, shield=True):
@@ -489,7 +495,9 @@ class Queries:
             )
 
     def _started(self, sql: str, caller: str, rows_max: int, bytes_max: int) -> _Running:
-        """Start a query. The caller has acquired the semaphore, which is released when it ends."""
+        """Start a query. The caller has acquired the semaphore, which is released when the query
+        ends.
+        """
         try:
             self._check_admitted(sql, caller)
             if self._running:  # otherwise this query can reuse what the allocators have mapped
@@ -543,19 +551,19 @@ class _Running:
         self._for_the_store = False
         self._finished = threading.Event()
         self._thread: threading.Thread | None = None
-        """The thread that runs the query, until it is retired or the query has finished."""
+        """The thread that runs the query, until the thread is retired or the query has finished."""
         self._thread_lock = threading.Lock()
 
     def interrupt(self, *, for_the_store: bool = False) -> None:
-        """Interrupt the query. DuckDB ignores an interrupt between two statements, so it is
-        repeated until the query's thread has finished."""
+        """Interrupt the query. DuckDB ignores an interrupt between two statements, so the interrupt
+        is repeated until the query's thread has finished."""
         self._for_the_store = self._for_the_store or for_the_store
         if not self._interrupted.is_set():
             self._interrupted.set()
             self._queries.interrupters.submit(self._insist)
 
     def wait_finished(self, timeout_s: float) -> bool:
-        """Whether the query's thread finishes in time. Do not call this on the event loop."""
+        """True if the query's thread finishes in time. Do not call this on the event loop."""
         return self._finished.wait(timeout_s)
 
     def _insist(self) -> None:
@@ -563,7 +571,7 @@ class _Running:
         while not self._finished.is_set():
             connection = self._connection
             if connection is not None:
-                with suppress(Exception):  # it may be closed by now
+                with suppress(Exception):  # the connection may be closed by now
                     connection.interrupt()
             if time.monotonic() >= stuck_at_s:
                 self._retire()
@@ -588,7 +596,7 @@ class _Running:
                     if self._interrupted.is_set():
                         raise SqlDeadlineError("the query was interrupted before it began")
                     self.result = self._select(connection)
-                    if self._for_the_store:  # a failed transaction may have shown through
+                    if self._for_the_store:  # the query may have seen a failed transaction
                         raise SqlDeadlineError("the query was interrupted at its end")
                 finally:
                     self._finished.set()
@@ -602,7 +610,7 @@ class _Running:
             self.error = SqlUnavailableError(f"{type(error).__name__}: {error}")
         finally:
             self._finished.set()
-            with self._thread_lock:  # so that it is never found stuck after its end
+            with self._thread_lock:  # so that a query is never found stuck after ending
                 self._thread = None
             tell(self._loop, functools.partial(self._queries.ended, self))
 
@@ -613,7 +621,7 @@ _left_running: Final[set[_Running]] = set()
 
 def exit_if_stuck(code: int) -> None:
     """End the process at once with ``code`` if a query of a closed store still runs. In a normal
-    exit, DuckDB would wait for it."""
+    exit, DuckDB would wait for that query."""
     if not all(query.wait_finished(0) for query in _left_running):
         logging.shutdown()
         os._exit(code)

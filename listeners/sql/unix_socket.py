@@ -84,7 +84,8 @@ ERRORS: Final[dict[str, type[SqlError]]] = {
 
 class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A request to run ``sql`` within ``deadline_ms``, once slot ``at_least_slot`` is stored (None:
-    at once). ``caller`` names the client of the HTTP service that asks, unless it is local."""
+    at once). ``caller`` names the client of the HTTP service that asks, unless that client is
+    local."""
 
     sql: str
     deadline_ms: int = DEADLINE_MS
@@ -96,7 +97,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
 class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The result of a query. Values are strings, numbers, booleans, None, lists and maps. Dates,
     decimals and integers over 64 bits are sent as strings. ``read`` is the level that was actually
-    used: an older listener ignores the requested one."""
+    used: an older listener ignores the requested level."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -107,7 +108,7 @@ class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class FailureReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A failed query: ``error`` is a class name in ERRORS, and ``message`` its text."""
+    """A failed query: ``error`` is a class name in ERRORS, and ``message`` is the error's text."""
 
     error: str
     message: str
@@ -115,15 +116,15 @@ class FailureReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 Response: TypeAlias = RowsReply | FailureReply
 RunQuery: TypeAlias = Callable[[Request], Awaitable[QueryResult]]
-"""The callback with which :func:`serve_sql` runs a query. It raises :class:`SqlError`."""
+"""The callback with which :func:`serve_sql` runs a query. The callback raises :class:`SqlError`."""
 _encoder: Final = msgspec.msgpack.Encoder(decimal_format="string")
 _request: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 _response: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
 def _plain(value: object, levels: int = NESTING_MAX) -> object:
-    """``value`` in the types of MessagePack. Raises :class:`SqlTooLargeError` if it is nested
-    deeper than ``levels``."""
+    """``value`` in the types of MessagePack. Raises :class:`SqlTooLargeError` if ``value`` is
+    nested deeper than ``levels``."""
     match value:
         case None | bool() | float() | str() | bytes():
             return value
@@ -155,11 +156,11 @@ async def serve_sql(
     counters: Counter[str] | None = None,
     task_status: anyio.abc.TaskStatus[Path] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve queries on the unix socket ``path`` until cancelled, then remove its file.
+    """Serve queries on the unix socket ``path`` until cancelled, then remove the socket's file.
 
-    If the file disappears, or cannot be created on a full disk, it is created again as soon as
-    possible. A missing directory is created with mode 0700. Raises :class:`SqlUnavailableError` if
-    the directory belongs to another user or is open to others, or if the path is too long for a
+    If the file disappears, or cannot be created on a full disk, the file is created again as soon
+    as possible. A missing directory is created with mode 0700. Raises :class:`SqlUnavailableError`
+    if the directory belongs to another user or is open to others, or if the path is too long for a
     socket. ``counters`` counts "sql_requests", "sql_failures", "sql_malformed", "sql_slow",
     "sql_foreign" and "sql_over_limit".
     """
@@ -170,8 +171,9 @@ async def serve_sql(
         raise
     except OSError:
         pass  # no disk space for the directory: retried below
-    # asyncio's streams: those of anyio 4.16 on a unix socket log an error when a receive is
-    # cancelled in the turn in which data arrives, and here every answered query cancels one.
+    # Use asyncio's streams. The streams of anyio 4.16 on a unix socket log an error when a receive
+    # is cancelled in the turn in which data arrives, and here every answered query cancels a
+    # receive.
     encoders = Workers("trex-answer", ENCODERS)
     async with anyio.create_task_group() as tasks:
         connections: set[_Connection] = set()
@@ -247,7 +249,7 @@ class _Connection:
                 while await self._serve_one():
                     pass
         except OSError:
-            pass  # it hung up
+            pass  # the client hung up
         except MemoryError:
             self._counts["sql_failures"] += 1
             with suppress(OSError, MemoryError):
@@ -257,7 +259,7 @@ class _Connection:
             self._writer.close()
 
     async def _serve_one(self) -> bool:
-        """Answer one request. Returns whether the connection stays open."""
+        """Answer one request. Returns True if the connection stays open."""
         try:
             request = await self._next_request()
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
@@ -319,7 +321,7 @@ class _Connection:
         return await self._send(_framed(failure))
 
     async def _send(self, message: bytes) -> bool:
-        """Send a reply. Returns whether the client read it in time."""
+        """Send a reply. Returns True if the client read the reply in time."""
         try:
             with anyio.fail_after(REQUEST_S):
                 self._writer.write(message)
@@ -332,10 +334,10 @@ class _Connection:
 
 
 def _listening(path: Path) -> tuple[socket.socket, int]:
-    """Our socket at ``path``, and the inode of its file."""
+    """Our socket at ``path``, and the inode of the socket's file."""
     _check_place(path)
     if path.is_socket():
-        path.unlink()  # also if the listener before this one has not ended yet
+        path.unlink()  # also if the previous listener has not ended yet
     return private_socket(path, CONNECTIONS_WAITING_MAX)
 
 
@@ -360,7 +362,7 @@ def _is_there(path: Path) -> bool:
 
 
 def _peer_uid(writer: asyncio.StreamWriter) -> int:
-    """The user id of the peer, as the kernel reports it."""
+    """The user id of the peer, according to the kernel."""
     return peer_uid(writer.get_extra_info("socket"))
 
 
@@ -379,7 +381,8 @@ def query_socket(
 ) -> QueryResult:
     """Run a query at the listener whose socket is ``path``. Blocks. Raises :class:`SqlError`.
 
-    The listener enforces the deadline. If it is stopped or hangs, this call gives up 2 s later.
+    The listener enforces the deadline. If the listener is stopped or hangs, this call gives up 2 s
+    later.
     """
     request = Request(sql, deadline_ms, at_least_slot, read)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
@@ -414,13 +417,13 @@ async def query_socket_async(
     at_least_slot: int | None = None,
     read: ReadLevel = "local",
 ) -> QueryResult:
-    """As :func:`query_socket`, for async programs; cancelling it interrupts the query."""
+    """As :func:`query_socket`, for async programs. Cancelling the call interrupts the query."""
     request = Request(sql, deadline_ms, at_least_slot, read)
     return _result_of(await answer_from(path, request), read)
 
 
 async def answer_from(path: Path, request: Request) -> bytes:
-    """Send ``request`` to the listener at ``path``, and return its encoded :data:`Response`.
+    """Send ``request`` to the listener at ``path``, and return the encoded :data:`Response`.
     Cancelling the call interrupts the query. Raises :class:`SqlError`."""
     writer: asyncio.StreamWriter | None = None
     try:
