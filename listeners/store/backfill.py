@@ -1,15 +1,15 @@
 """Backfill: adding the slots that a listener skipped to ``commits`` and ``history``.
 
-A listener that is new or far behind starts from the newest snapshot, so that it is ready within
+A listener that is new or far behind starts from the newest snapshot, so as to be ready within
 seconds. The skipped slots are added in the background: they are fetched in order from the voters'
 archives, applied to a separate replica, and passed to the writer, which stores newer slots first.
-The backfill's thread pauses so that it uses only a share of one core, and a larger share while a
-query waits for the missing slots. The archives also serve it with the lowest priority.
+The backfill's thread pauses in order to use only a share of one core, and a larger share while a
+query waits for the missing slots. The archives also serve the backfill with the lowest priority.
 
-The state that it has reached is saved periodically in HISTORY_FILE. A restart continues from there,
-or from the beginning of the log if the file is lost. If the log no longer reaches back far enough,
-history goes on at the voters' oldest snapshot: the slots before it cannot be replayed without the
-state that they changed.
+The state that the backfill has reached is saved periodically in HISTORY_FILE. A restart continues
+from there, or from the beginning of the log if the file is lost. If the log no longer reaches back
+far enough, history goes on at the voters' oldest snapshot: the slots before that snapshot cannot be
+replayed without the state that they changed.
 """
 
 from __future__ import annotations
@@ -44,9 +44,11 @@ from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.logs import log_event
 
 HISTORY_FILE: Final = "history.state"
-"""The snapshot of the backfill's state. It lies beside the store while history is being filled."""
+"""The snapshot of the backfill's state. The file lies beside the store while history is being
+filled.
+"""
 REST_RATIO: Final = 2.0
-"""Length of a pause, as a multiple of the work before it. The backfill uses a third of a core."""
+"""Length of a pause, as a multiple of the preceding work. The backfill uses a third of a core."""
 REST_RATIO_WAITED: Final = 0.1
 """Replaces REST_RATIO while a query waits for history."""
 SLICE_SLOTS: Final = 32
@@ -61,7 +63,9 @@ FILL_BYTES: Final = 4 << 20
 SAVE_S: Final = 10.0
 """Minimum time between two saves of the state, in seconds."""
 SAVE_RATIO: Final = 30.0
-"""The same minimum, as a multiple of the time that the last save took."""
+"""Minimum time between two saves of the state, as a multiple of the time that the last save
+took.
+"""
 PAUSE_S: Final = 0.1
 PAUSE_S_MAX: Final = 5.0
 """First and longest pause when no archive could help, in seconds. The pause doubles each time."""
@@ -72,7 +76,7 @@ _log = logging.getLogger("trex.listener")
 
 
 class _Pace:
-    """A throttle that limits a thread to its share of the processor."""
+    """A throttle that limits a thread to a share of the processor."""
 
     def __init__(self, writer: StoreWriter) -> None:
         self._writer: Final = writer
@@ -94,8 +98,8 @@ class _Pace:
 
 
 class Backfill:
-    """The task that fetches missing history from ``archives`` and passes it to ``writer``.
-    ``voters`` returns the voters that can be asked. ``directory`` is the store's directory."""
+    """The task that fetches missing history from ``archives`` for ``writer``. ``voters`` returns
+    the voters that can be asked. ``directory`` is the store's directory."""
 
     def __init__(
         self,
@@ -163,14 +167,14 @@ class Backfill:
                 break
             await self._writer.fill(begin, since, slots, bridge)
             last_filled, bridge = past, None
-            # While a query waits, the next slots are fetched and applied as these are stored,
-            # unless these may be the last that are missing.
+            # While a query waits, the next slots are fetched and applied while this batch is
+            # stored, unless this batch may hold the last missing slots.
             if not self._writer.hurried or past.slot >= self._writer.jumped_to:
                 if not await self._writer.fitted():
                     break
                 since = past
             if time.monotonic() >= self._save_s and self._writer.filled is not None:
-                await self._thread.run(self._save, since)  # which is stored
+                await self._thread.run(self._save, since)  # slots up to `since` are stored
             since, slots, size_bytes = past, [], 0
         else:
             return
@@ -183,11 +187,12 @@ class Backfill:
         return STRIDE_WAITED if self._writer.hurried else 1
 
     async def _nearer(self, past: Stored) -> Stored:
-        """``past``, or the state in a later snapshot if no slot up to that one is wanted."""
+        """``past``, or the state in a later snapshot if no slot up to that snapshot is wanted."""
         if self._writer.wanted_from > past.slot + 1 and isinstance(self._archives, Newest):
             voters = self._voters()
             voter = voters[self._turn % len(voters)]
-            with suppress(CatchupError, SnapshotError):  # else it takes longer
+            # on failure, the backfill only takes longer
+            with suppress(CatchupError, SnapshotError):
                 offer = await self._archives.newest(voter, past.slot + 1)
                 if isinstance(offer, SnapshotOffer) and offer.slot < self._writer.wanted_from:
                     return await self._downloaded(offer)
@@ -198,8 +203,9 @@ class Backfill:
         return await self._thread.run(_stored_in, data, self._writer.machine)
 
     async def _ask(self, first: int) -> CatchupEntries | Stored:
-        """Entries from slot ``first`` on; none if all that is stored is older. If no voter's log
-        reaches back so far, the state in the oldest snapshot."""
+        """Entries from slot ``first`` on. The answer has no entries only if ``first`` is beyond the
+        stored slot. If no voter's log reaches back to ``first``, the result is the state in the
+        oldest snapshot."""
         pause_s = PAUSE_S
         oldest: SnapshotOffer | None = None
         asked = 0
@@ -275,12 +281,12 @@ class Backfill:
             self._pace.rest()
 
     def _forget(self) -> None:
-        with suppress(OSError):  # then the next start finds it unusable
+        with suppress(OSError):  # then the next start finds the file unusable
             self._file.unlink(missing_ok=True)
 
 
 def _bridge(before: Stored, after: Stored) -> Bridge | None:
-    """The changes across the gap between two states; None if history has nothing before it."""
+    """The changes across the gap between two states; None if history has nothing before the gap."""
     if not before.slot:
         return None
     return Bridge(before.slot, difference(before.metadata, after.metadata))

@@ -1,8 +1,8 @@
 """How much memory DuckDB gets for a store.
 
-DuckDB holds a transaction in memory until its checkpoint, and reads 2,048 values of a column at
-once, however large they are. So no small limit fits all that the voters accept. Unless the user
-sets a limit, it follows the state and what has been written since the last checkpoint.
+DuckDB holds a transaction in memory until the next checkpoint, and reads 2,048 values of a column
+at once, however large they are. So no small limit fits all that the voters accept. Unless the user
+sets a limit, the limit follows the state and what has been written since the last checkpoint.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from trex_paxos.core.metadata.state import MetadataState, tokens_of
 MEMORY_BYTES: Final = 256 << 20
 """DuckDB's memory limit for a small store and the users' queries together, in bytes."""
 STEP_BYTES: Final = 128 << 20
-"""The limit moves in steps of this size, so most stores never change it."""
+"""The limit moves in steps of this size, so most stores never change their limit."""
 STATE_FACTOR: Final = 3
-"""Memory for each byte of the state, so that a query can read all of it."""
+"""Memory for each byte of the state, so that a query can read the whole state."""
 UNSAVED_FACTOR: Final = 5
 """Memory for each byte that is written and not yet in a checkpoint."""
 PYTHON_FACTOR: Final = 8
-"""Address space for each byte of the state outside DuckDB: the state, the backfill's copy of it,
-and the snapshots from which they are decoded."""
+"""Address space for each byte of the state outside DuckDB: the state, the backfill's copy, and the
+snapshots from which they are decoded."""
 RANGE_BYTES: Final = 128
-"""About the size of one range of the ring."""
+"""The approximate size of one range of the ring."""
 
 
 def state_bytes(metadata: MetadataState) -> int:
-    """About the size of the state with its rings, without building them."""
+    """The approximate size of the state with the rings, computed without building the rings."""
     return metadata.row_bytes + RANGE_BYTES * tokens_of(metadata)
 
 
@@ -37,8 +37,8 @@ def memory_for(state_bytes: int, unsaved_bytes: int) -> int:
 
 
 def address_space_for(state_bytes: int, memory_bytes: int) -> int:
-    """The address space that a process needs beyond that for a small store, if DuckDB's limit is
-    ``memory_bytes``. DuckDB maps more than it counts."""
+    """The address space that a process needs beyond the needs of a small store, if DuckDB's limit
+    is ``memory_bytes``. DuckDB maps more memory than counts against that limit."""
     return _in_steps(PYTHON_FACTOR * state_bytes) + 2 * max(0, memory_bytes - MEMORY_BYTES)
 
 

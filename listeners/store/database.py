@@ -15,7 +15,7 @@ The store guarantees:
    recorded gap (``history``). ``voters`` may lack the voters of the gap.
 5. A disk that is full, read-only or unavailable stops nothing: the listener continues in memory,
    queries read what was stored, and ``writer`` resumes when the disk accepts data.
-6. A running listener's store is only a copy. If it is damaged, ``file`` sets it aside.
+6. A running listener's store is only a copy. ``file`` sets a damaged store aside.
 7. Rows of history are deleted only by their limit, or to leave a voter its space (``space``).
 """
 
@@ -115,7 +115,7 @@ from trex_paxos.runtime.logs import log_event
 
 MEMORY_ATTEMPTS: Final = 4
 """Number of attempts at a transaction that runs out of memory. User queries are interrupted between
-them."""
+attempts."""
 RECENT_SLOTS_MAX: Final = 4096
 """Number of the newest slots that are kept in memory while ``commits`` and ``history`` are being
 filled. They are added as soon as the slots before them are there."""
@@ -128,15 +128,15 @@ GARBAGE_RATIO: Final = 4
 """The state is written afresh once its deleted rows are this many times its size. A deleted row
 stays in the file until all rows of its row group are deleted."""
 GARBAGE_BYTES_MIN: Final = 16 << 20
-"""Fewer bytes of deleted rows are never worth that."""
+"""Fewer bytes of deleted rows than this are never worth rewriting the state."""
 
 _log = logging.getLogger("trex.listener")
 
 
 class StoreBatch(msgspec.Struct, frozen=True):
     """Contiguous ``slots`` to store, with ``sessions`` and ``metadata`` after the last of them.
-    ``applied`` is the listener's newest slot in memory, and ``tip`` the newest that it knows to be
-    fixed. A batch without slots only updates these two numbers. ``machine`` is as in
+    ``applied`` is the listener's newest slot in memory, and ``tip`` the newest slot that is known
+    to be committed. A batch without slots only updates these two numbers. ``machine`` is as in
     :class:`Stored`."""
 
     slots: tuple[AppliedSlot, ...]
@@ -148,7 +148,7 @@ class StoreBatch(msgspec.Struct, frozen=True):
 
 
 class Store:
-    """An open store. It turns applied slots and snapshots into transactions on a
+    """An open store, which turns applied slots and snapshots into transactions on a
     :class:`StoreFile`.
 
     The methods block. One thread at a time may call them, except :meth:`connect`. Errors are
@@ -170,7 +170,7 @@ class Store:
         self.path: Final = file.path
         self.relieve: Callable[[], None] = lambda: None
         """Called when a transaction failed for lack of memory or disk space, before the file is
-        reopened. It should interrupt user queries, and return when they have ended."""
+        reopened. The callback should interrupt user queries, and return when they have ended."""
         self._file: Final = file
         self._in_files: Final = {seat.id: seat for seat in voters}
         self._slot = 0
@@ -182,27 +182,28 @@ class Store:
         """As in ``internal.retention``; None if the file lacks that table."""
         self._space: Final = Space(file, journal)
         self._garbage_bytes = 0
-        """About the size of the rows deleted from the state since it was written whole."""
+        """The approximate size of the rows deleted from the state since the state was last written
+        whole.
+        """
         self.keeps_history: Final = history_slots != 0
-        """Whether any rows of ``commits`` and ``history`` are wanted."""
+        """True if any rows of ``commits`` and ``history`` are wanted."""
         self.fills: Final = fills and self.keeps_history
-        """Whether a backfill calls :meth:`fill`."""
+        """True if a backfill calls :meth:`fill`."""
         self.held = Held()
         """Which slots ``commits`` and ``history`` hold."""
         self._filled: int | None = None
         self.begun = False
-        """While slots are missing: whether :attr:`history_from_slot` is final."""
+        """While slots are missing: True if :attr:`history_from_slot` is final."""
         self._recent: deque[AppliedSlot] = deque()
         """The newest stored slots that are not in ``commits`` and ``history``, without a gap."""
         self._recent_bytes = 0
         self._stored: Stored | None = None
         """The stored state; kept only if there is a backfill."""
         self.past: Stored | None = None
-        """The state before the last jump, from which the backfill starts; None if it is not
-        known."""
+        """The state before the last jump, from which the backfill starts; None if unknown."""
         self.jumped_to = 0
-        """The slot of the last jump, or the slot of the file when it was opened. A :meth:`fill`
-        that ends before this slot does not complete the history."""
+        """The slot of the last jump, or the slot of the file at opening. A :meth:`fill` that ends
+        before this slot does not complete the history."""
         self._rings = NO_RINGS_STORED
         self._plans = PlanRows()
         self._genesis: Genesis | None = None
@@ -236,14 +237,14 @@ class Store:
         ``voters`` are the voters in the listener's own files; they supply what the log does not
         give. ``memory_bytes`` limits DuckDB's memory (None: see ``budget``). ``threads`` is the
         number of cores that one statement may use. ``history_slots`` is the minimum number of slots
-        that ``commits`` and ``history`` keep, and ``history_bytes`` about the most that they take
-        of the file (None: no limit). ``fills`` means that a backfill calls :meth:`fill` for the
-        slots that a jump skips. With ``replaces_damaged``, a damaged file is set aside and is no
-        error. That is wrong if no cluster is left to fill a new one.
+        that ``commits`` and ``history`` keep, and ``history_bytes`` the approximate limit on the
+        size of these tables in the file (None: no limit). ``fills`` means that a backfill calls
+        :meth:`fill` for the slots that a jump skips. With ``replaces_damaged``, a damaged file is
+        set aside and is no error. That is wrong if no cluster is left to fill a new file.
 
         ``is_default`` says that the user has set no limit on history. The store then keeps
-        HISTORY_BYTES, unless it may have been meant to keep more. ``journal`` has the settings of
-        a voter that may share the disk.
+        HISTORY_BYTES, unless the store may have been meant to keep more. ``journal`` has the
+        settings of a voter that may share the disk.
 
         Raises :class:`StoreError` if the file belongs to another cluster or listener, has a newer
         format, is in use, is damaged, or is not a store. If the disk is full, read-only or
@@ -284,7 +285,7 @@ class Store:
 
     @property
     def refusal(self) -> StoreDiskError | None:
-        """Why the file could not be opened for writing the last time; None if it could."""
+        """Why the file could not be opened for writing the last time; None if opening succeeded."""
         return self._file.refusal
 
     @property
@@ -308,7 +309,7 @@ class Store:
 
     @property
     def is_untidy(self) -> bool:
-        """Whether :meth:`tidy` has work to do, even if no slot is written."""
+        """True if :meth:`tidy` has work to do, even if no slot is written."""
         return self._space.is_shrinking and not self._file.needs_opening()
 
     @property
@@ -318,8 +319,8 @@ class Store:
 
     @property
     def filled(self) -> int | None:
-        """The last slot of ``commits`` and ``history`` while later ones are missing; None: they are
-        complete."""
+        """The last slot of ``commits`` and ``history`` while later slots are missing; None if the
+        tables are complete."""
         return self._filled
 
     @property
@@ -328,8 +329,8 @@ class Store:
         return self._voter_ids
 
     def load(self) -> Stored | None:
-        """The state that the file held when it was opened; None if it was new. Only the first call
-        returns it, so that the store does not keep it in memory."""
+        """The state that the file held at opening; None if the file was new. Only the first call
+        returns the state, so that the store need not keep the state in memory."""
         loaded, self._loaded = self._loaded, None
         return loaded
 
@@ -415,7 +416,8 @@ class Store:
         self, statements: Statements, batch: StoreBatch
     ) -> tuple[Genesis | None, Eras | None]:
         """Add the statements for the first voters and their changes in ``batch``. Returns the
-        genesis and the eras after it, which the caller keeps only once they are committed."""
+        genesis and the eras after the batch, which the caller keeps only once the transaction is
+        committed."""
         genesis, eras = self._genesis, self._eras
         for entry in batch.slots:
             value = entry.value
@@ -441,8 +443,8 @@ class Store:
         *,
         tip: int = 0,
     ) -> None:
-        """Replace the stored state with that of a snapshot at ``slot``, in one transaction. Without
-        ``eras``, the voters are those of ``genesis``.
+        """Replace the stored state with the state of a snapshot at ``slot``, in one transaction.
+        Without ``eras``, the voters are those of ``genesis``.
 
         Without a backfill, ``commits`` and ``history`` go on at ``slot + 1``, after a gap.
         Raises ``ValueError`` if ``slot`` is below the stored slot.
@@ -484,10 +486,10 @@ class Store:
     def fill(
         self, begin: int, past: Stored, slots: Sequence[AppliedSlot], bridge: Bridge | None = None
     ) -> bool:
-        """Add those of ``slots`` that are missing to ``commits`` and ``history``. ``slots`` follow
+        """Add to ``commits`` and ``history`` those ``slots`` that the tables lack. ``slots`` follow
         the state ``past``. ``begin`` is the oldest slot that is available: if the tables end before
-        it, they go on there after a gap, which ``bridge`` may cross. Returns False if ``slots`` do
-        not continue the tables.
+        that slot, they continue at ``begin`` after a gap, which ``bridge`` may cross. Returns False
+        if ``slots`` do not continue the tables.
 
         Requires that ``past.slot`` is stored. Errors are those of :meth:`write`.
         """
@@ -545,7 +547,7 @@ class Store:
             if not isinstance(error, StoreDiskError):  # the writer reports the disk
                 log_event(_log, logging.WARNING, "listener.store.untidy", {"why": str(error)})
             if file.needs_opening():
-                self._commit((), self._slot, self._filled)  # this opens it for the queries
+                self._commit((), self._slot, self._filled)  # this reopens the file for the queries
 
     def _shrink(self) -> None:
         """Do one step of giving unused space back to the file system."""
@@ -574,7 +576,7 @@ class Store:
     # --- opening
 
     def _open(self) -> None:
-        """Open the file and upgrade its tables to FORMAT. If the disk refuses the upgrade, the file
+        """Open the file and upgrade the tables to FORMAT. If the disk refuses the upgrade, the file
         can still be read, and :attr:`refusal` gives the reason."""
         self._file.open(self._read)
         if self._file.format >= FORMAT or self.refusal is not None:
@@ -592,7 +594,7 @@ class Store:
 
     def _define(self) -> None:
         """Update the views and macros to this version's, and the voters to those of the listener's
-        files. If the disk refuses that, the old ones stay in use."""
+        files. If the disk refuses that, the old definitions stay in use."""
         if self.refusal is not None:
             return
         try:
@@ -646,7 +648,8 @@ class Store:
 
     def _read_limit(self) -> None:
         """Choose the limit on the size of history. A store of an older version loses no row that
-        it would have kept: it gets no default limit, and drops nothing for a full disk."""
+        the older version would have kept: such a store gets no default limit, and drops nothing for
+        a full disk."""
         self._has_default = None
         if self._file.has_table("retention"):
             ((self._has_default,),) = self._file.rows("SELECT has_default FROM internal.retention")
@@ -673,7 +676,7 @@ class Store:
         self, begin: int, last: int, bridge: Bridge | None, level: int | None = None
     ) -> Iterator[Statement]:
         """Statements that continue ``commits`` and ``history``, which end at slot ``last``, at slot
-        ``begin``. ``level`` is that of the file by then, if it changes."""
+        ``begin``. ``level`` is the file's feature level by then, if the level changes."""
         if self._oldest(begin - 1) > last or self.wanted_from > last:
             yield from forget(self.held, begin, level or self._file.level)
         elif begin > last + 1:
@@ -684,7 +687,7 @@ class Store:
         return 1 if self._history_slots is None else max(1, slot - self._history_slots + 1)
 
     def _is_surplus(self, oldest: int) -> bool:
-        """Whether the rows of slots below ``oldest`` are worth removing."""
+        """True if the rows of slots below ``oldest`` are worth removing."""
         surplus = oldest - self.held.oldest_slot
         if self._history_slots is None:
             return False
@@ -745,21 +748,21 @@ class Store:
                         yield Statement(ORDER_VOTERS, ())
 
     def _record_era(self, era: Era) -> Iterator[Statement]:
-        """Statements that record the voters of ``era`` from its first slot on, without a last
+        """Statements that record the voters of ``era`` from the era's first slot on, without a last
         slot."""
         yield Statement("DELETE FROM main.voters WHERE first_slot = $1", (era.first,))
         held = ((seat, self._in_files.get(seat.id, seat)) for seat in era.seats)
         yield from inserts(VOTERS, (voter_json(era.first, *seats) for seats in held))
 
     def _name_machine(self, name: str) -> Iterator[Statement]:
-        """Statements that record the name of the cluster's state machine, if that is news."""
+        """Statements that record the name of the cluster's state machine, if the name is new."""
         if name != self.machine and is_more_than_metadata(name):
             yield Statement(NEW_MACHINE, ())
             yield Statement(SET_MACHINE, (name,))
 
     def _raise_level(self, metadata: MetadataState) -> Iterator[Statement]:
         """Statements that raise the file to the feature level of ``metadata``, with the tables that
-        this level adds. None if the file has that level."""
+        this level adds. Yields nothing if the file already has that level."""
         if metadata.level > self._file.level:
             for step in level_steps(metadata.level, self._file.level):
                 prepared = (table.prepare for table in step.tables)
@@ -771,7 +774,7 @@ class Store:
         self, batch: StoreBatch
     ) -> tuple[frozenset[int] | set[int], list[Statement]]:
         """The names of the open sessions after a batch, and the statements that store the changed
-        ones."""
+        sessions."""
         opened = batch.sessions.open
         names = self._session_names
         touched: set[int] = set()
@@ -860,8 +863,8 @@ class Store:
 
 
 def _move_cursor(cursor: tuple[object, ...], metadata: MetadataState, stored: int) -> Statement:
-    """The statement that stores ``cursor`` and the revisions of ``metadata``. The file has those of
-    slot ``stored``, so the deleted keys, which may be megabytes, are written once."""
+    """The statement that stores ``cursor`` and the revisions of ``metadata``. The file has the
+    revisions of slot ``stored``, so the deleted keys, which may be megabytes, are written once."""
     if metadata.level < ETCD_LEVEL:
         return Statement(MOVE_CURSOR, cursor)
     deleted = msgspec.msgpack.encode(metadata.deleted) if metadata.revision > stored else None

@@ -1,4 +1,4 @@
-"""The DuckDB file of a store: creating and opening it, its formats, and its errors.
+"""The DuckDB file of a store: creating and opening the file, format numbers, and errors.
 
 This is the only module that imports ``duckdb``, apart from ``sql.queries``, which only reads.
 """
@@ -50,24 +50,27 @@ FIRST_FORMAT: Final = 1
 voters change. A file that the first release created lacks the table ``voters``, which is then
 added."""
 FORMAT: Final = 2
-"""Version of the tables. The number in the file also encodes the feature level of the state: it is
-FORMAT at level 1, and one more for each level above. So a program refuses the file of a level that
-it does not know."""
+"""Version of the tables. The number in the file also encodes the feature level of the state: the
+number is FORMAT at level 1, and one more for each level above. So a program refuses the file of an
+unknown level."""
 FORMAT_MAX: Final = FORMAT + LEVEL - 1
-"""The highest format number that this program opens, not counting FILLING_FORMAT. That is added
-while ``commits`` and ``history`` wait for a backfill, because only a program with a backfill may
-use such a file."""
+"""The highest format number that this program opens, not counting FILLING_FORMAT. FILLING_FORMAT is
+added while ``commits`` and ``history`` wait for a backfill, because only a program with a backfill
+may use such a file."""
 STORAGE_VERSION: Final = "v1.5.0"
 """DuckDB's file format: the newest that every version allowed by ``pyproject.toml`` can read."""
 ROW_GROUP_ROWS: Final = 122_880
-"""The most rows in one row group. DuckDB keeps about 18 kB of memory for each row group, so they
-must be large. Large values make no huge groups, because each checkpoint begins a new one."""
+"""The most rows in one row group. DuckDB keeps about 18 kB of memory for each row group, so row
+groups must be large. Large values make no huge groups, because each checkpoint begins a new group.
+"""
 LET_GO_S: Final = 2.0
 """How long reopening the file waits for users' connections to be closed, in seconds."""
 OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
 """The errors that mean a lack of memory. They may be temporary, so they are no ``StoreError``."""
 DAMAGED_SUFFIX: Final = ".damaged"
-"""Added to the name of a store that is set aside, with a number from the second one on."""
+"""Added to the name of a store that is set aside. From the second such store on, a number
+follows.
+"""
 
 _log = logging.getLogger("trex.listener")
 
@@ -93,12 +96,14 @@ class StoreDiskError(StoreError):
 
 
 class StoreDamagedError(StoreError):
-    """The disk works, but the file or its write-ahead log holds something that DuckDB or this
+    """The disk works, but the file or the write-ahead log holds something that DuckDB or this
     program cannot have written."""
 
 
 class StoreMovedError(StoreError):
-    """The file is at another slot than before: it was replaced, or could not be read until now."""
+    """The file is at another slot than before: the file was replaced, or could not be read until
+    now.
+    """
 
 
 class StoreFile:
@@ -107,9 +112,9 @@ class StoreFile:
 
     After a failed transaction, DuckDB's memory cannot be trusted: rows of a failed commit have been
     seen to stay, and rollbacks never to end. The file can be trusted. So the caller must
-    :meth:`open` it again before the next transaction; see :meth:`needs_opening`.
+    :meth:`open` the file again before the next transaction; see :meth:`needs_opening`.
 
-    With ``replaces_damaged``, a damaged file is set aside and the store continues without it.
+    With ``replaces_damaged``, a damaged file is set aside and the store continues with a new file.
     """
 
     def __init__(
@@ -124,26 +129,28 @@ class StoreFile:
     ) -> None:
         self.path: Final = path
         self.refusal: StoreDiskError | None = None
-        """Why the file could not be opened for writing the last time; None if it could."""
+        """Why the file could not be opened for writing the last time; None if opening succeeded."""
         self.format = FORMAT
-        """The format of the tables, without FILLING_FORMAT. The caller updates it after a
+        """The format of the tables, without FILLING_FORMAT. The caller updates this value after a
         transaction that changes the format."""
         self.lacks_memory = False
-        """Set by the caller while it retries a transaction that ran out of memory. New queries are
+        """Set by the caller while retrying a transaction that ran out of memory. New queries are
         refused meanwhile, because they would take the memory again."""
         self.memory_bytes: Final = memory_bytes
-        """The user's limit on DuckDB's memory; None: it follows what the store needs."""
+        """The user's limit on DuckDB's memory; None if the limit follows what the store needs."""
         self.state_bytes = 0
-        """About the size of the state. The caller updates it before a transaction."""
+        """The approximate size of the state. The caller updates this value before a transaction."""
         self.written_bytes = 0
-        """About the size of all statements so far."""
+        """The approximate size of all statements so far."""
         self._cluster_id: Final = cluster_id
         self._name: Final = name
         self._threads: Final = threads
         self._wal: Final = _wal_of(path)
         self._replaces_damaged: Final = replaces_damaged
         self._damage = ""
-        """The damage that a transaction has met. Opening reads too little of the file to see it."""
+        """The damage that a transaction has met. Opening reads too little of the file to see such
+        damage.
+        """
         self._limit_bytes = 0
         """DuckDB's memory limit at present."""
         self._root: Connection | None = None
@@ -152,7 +159,7 @@ class StoreFile:
         self._gate = threading.Condition()
         """Guards the next two fields, and opening."""
         self._failed = True
-        """Whether the file is not open, or a transaction has failed since it was opened."""
+        """True if the file is not open, or a transaction has failed since the last opening."""
         self._lent = 0
         """Number of connections that callers of :meth:`connect` hold."""
 
@@ -163,12 +170,12 @@ class StoreFile:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the file and its write-ahead log. Any thread may read this."""
+        """The size of the file and the write-ahead log. Any thread may read this."""
         return _size_of(self.path) + _size_of(self._wal)
 
     @property
     def is_lent(self) -> bool:
-        """Whether a user's query holds a connection."""
+        """True if a user's query holds a connection."""
         return self._lent > 0
 
     @property
@@ -181,8 +188,8 @@ class StoreFile:
 
     @contextmanager
     def claiming(self) -> Iterator[None]:
-        """A block around the first :meth:`open`. It reserves the path within this process until
-        :meth:`close`. If the block fails, the file is closed and the path released."""
+        """A block around the first :meth:`open`. The block reserves the path within this process
+        until :meth:`close`. If the block fails, the file is closed and the path released."""
         if self.path in _in_use:
             raise StoreError(
                 f"{self.path} is in use by this process already. Close that listener first."
@@ -204,9 +211,10 @@ class StoreFile:
             raise
 
     def open(self, read: Callable[[], None]) -> None:
-        """Open or create the file, and check that it is this listener's. Then call ``read``, in
-        which the caller takes the state from the file, before any query can connect. If the disk
-        refuses writes, the file is opened read-only and :attr:`refusal` gives the reason.
+        """Open or create the file, and check that the file belongs to this listener. Then call
+        ``read``, in which the caller takes the state from the file, before any query can connect.
+        If the disk refuses writes, the file is opened read-only and :attr:`refusal` gives the
+        reason.
 
         Raises ``MemoryError`` if a query still holds a connection after LET_GO_S.
         """
@@ -248,7 +256,7 @@ class StoreFile:
                         _make(self.path, self._cluster_id, self._name)
                     self._inode = _inode_of(self.path)
                     self._root = self._attach()
-            except StoreDiskError as error:  # it may be readable all the same
+            except StoreDiskError as error:  # the file may still be readable
                 if self._lock.is_taken_by_another or not self.path.exists():
                     raise
                 self.refusal = error
@@ -260,8 +268,9 @@ class StoreFile:
             self._lower_limit()
 
     def _opens_without_log(self, read: Callable[[], None], why: str) -> bool:
-        """Try the file as of its last checkpoint. That keeps the older history, and shows whose
-        store it is. If it cannot be used, the write-ahead log is put back."""
+        """Try the file as of the last checkpoint, without the write-ahead log. That keeps the older
+        history, and shows whose store the file is. If the file cannot be used, the log is put back.
+        """
         if not self._wal.exists():
             return False
         self._shut()
@@ -291,7 +300,7 @@ class StoreFile:
         self._damage = ""
 
     def needs_opening(self) -> bool:
-        """Whether :meth:`open` must be called before the next transaction."""
+        """True if :meth:`open` must be called before the next transaction."""
         return self._failed or self.refusal is not None or self._is_replaced()
 
     def rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
@@ -317,7 +326,8 @@ class StoreFile:
 
     def transact(self, statements: Iterable[Statement]) -> None:
         """Run ``statements`` in one transaction. Raises DuckDB's errors, and
-        :class:`StoreDiskError` if it meets damage that the next :meth:`open` will remove."""
+        :class:`StoreDiskError` if the transaction meets damage that the next :meth:`open` will
+        remove."""
         try:
             unsaved_bytes = _size_of(self._wal)
             self._raise_limit(unsaved_bytes)
@@ -384,7 +394,9 @@ class StoreFile:
                 trial.unlink(missing_ok=True)
 
     def _attach(self, *options: str) -> Connection:
-        """Attach the file, with enough memory to replay its log and to load any state in it."""
+        """Attach the file, with enough memory to replay the write-ahead log and to load any
+        state.
+        """
         state_bytes = max(self.state_bytes, STATE_BYTES_MAX)
         self._limit_bytes = self._limit_for(state_bytes, _size_of(self._wal))
         allow_more(address_space_for(state_bytes, self._limit_bytes))
@@ -399,7 +411,7 @@ class StoreFile:
         self._set_limit(max(self._limit_bytes, self._limit_for(self.state_bytes, unsaved_bytes)))
 
     def _lower_limit(self) -> None:
-        with suppress(duckdb.Error):  # a query still uses the memory: after the next transaction
+        with suppress(duckdb.Error):  # if a query uses the memory, retry after the next transaction
             self._set_limit(self._limit_for(self.state_bytes, _size_of(self._wal)))
 
     def _set_limit(self, limit_bytes: int) -> None:
@@ -460,7 +472,7 @@ class StoreFile:
         return cursor
 
     def _is_replaced(self) -> bool:
-        """Whether the file that is open is no longer the one at this path."""
+        """True if the open file is no longer the file at this path."""
         try:
             return _inode_of(self.path) != self._inode
         except FileNotFoundError:
@@ -469,8 +481,8 @@ class StoreFile:
 
 class _FileLock:
     """An ``flock`` on a file beside the store, which keeps other listeners out. DuckDB's own lock
-    does not suffice: it is lost while the store is reopened, and whenever any code in this process
-    closes a descriptor of the store's file."""
+    does not suffice, because that lock is lost while the store is reopened, and whenever any code
+    in this process closes a descriptor of the store's file."""
 
     def __init__(self, store: Path) -> None:
         self._store: Final = store
@@ -479,8 +491,8 @@ class _FileLock:
         self.is_taken_by_another = False
 
     def take(self) -> None:
-        """Take the lock, unless it is held and its file is still there. Raises
-        :class:`StoreDiskError` if another process holds it, and ``OSError``."""
+        """Take the lock, unless this process holds the lock already and the lock file is still
+        there. Raises :class:`StoreDiskError` if another process holds the lock, and ``OSError``."""
         self.is_taken_by_another = False
         with suppress(FileNotFoundError):
             held = self._descriptor
@@ -519,7 +531,7 @@ def level_of_format(number: int) -> int:
 
 
 def voters_changed(eras: Eras | None) -> bool:
-    """Whether the voters differ from the first ones, or are about to."""
+    """True if the voters differ from the cluster's first voters, or are about to."""
     return eras is not None and (eras.now.number > 0 or eras.coming is not None)
 
 
@@ -538,8 +550,8 @@ def _wal_of(path: Path) -> Path:
 
 
 def _free_name_aside(path: Path) -> Path:
-    """A name for a damaged store that replaces no earlier one, nor its write-ahead log. Those may
-    hold the only copy of old history."""
+    """A name for a damaged store that overwrites no earlier damaged store or write-ahead log. Those
+    files may hold the only copy of old history."""
     first = path.with_name(path.name + DAMAGED_SUFFIX)
     later = (first.with_name(f"{first.name}-{number}") for number in itertools.count(2))
     names = itertools.chain([first], later)
@@ -565,8 +577,8 @@ _in_use: Final[set[Path]] = set()
 def _attached(
     path: Path, memory_bytes: int, threads: int, options: str = f"ROW_GROUP_SIZE {ROW_GROUP_ROWS}"
 ) -> duckdb.DuckDBPyConnection:
-    """An in-memory database with the file attached. It is locked against attaching anything
-    else."""
+    """An in-memory database with the file attached. The database is locked against attaching
+    anything else."""
     root = duckdb.connect(
         ":memory:",
         config={
@@ -590,8 +602,8 @@ def _attached(
         root.execute(f"ATTACH '{quoted}' AS store ({options})")
         # The times in the tables are UTC. DuckDB compares them with now() as times of this zone.
         root.execute("SET GLOBAL TimeZone = 'UTC'")
-        # FSST takes four fifths of the time to store binary values, and slows queries down.
-        # Without it, short texts take a fifth more of the disk. Zstandard packs the long ones.
+        # FSST takes four fifths of the time to store binary values, and slows queries down. Without
+        # FSST, short texts take a fifth more of the disk. Zstandard packs the long texts.
         root.execute("SET disabled_compression_methods = 'dict_fsst,fsst'")  # ignored in `config`
         root.execute("SET zstd_min_string_length = 1024")
         root.execute("SET enable_external_access = false")
@@ -607,7 +619,8 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
     """Create a store under a temporary name and rename it, so that a crash leaves no partial
     file."""
     beside = path.with_name(path.name + ".new")
-    # A leftover WAL belongs to a store that was moved away. It must not be replayed into this one.
+    # A leftover WAL belongs to a store that was moved away. That WAL must not be replayed into the
+    # new store.
     for leftover in (beside, _wal_of(beside), _wal_of(path)):
         leftover.unlink(missing_ok=True)
     with duckdb.connect(
@@ -654,7 +667,9 @@ _REFUSALS: Final = tuple(
 text."""
 _BY_HAND: Final = (os.strerror(errno.EACCES), os.strerror(errno.EPERM))
 _BAD_BLOCK: Final = ("Corrupt database file", "Could not read enough bytes")
-"""DuckDB's messages for a block with a wrong checksum, and for one beyond the end of the file."""
+"""DuckDB's messages for a block with a wrong checksum, and for a block beyond the end of the
+file.
+"""
 _DAMAGE: Final = (
     *_BAD_BLOCK,
     "not a valid DuckDB database file",
@@ -667,8 +682,8 @@ _DAMAGE: Final = (
     "Failed to deserialize",
     "Serialization Error",
 )
-"""DuckDB's messages that prove damage: it has read bytes that it cannot have written. After any
-other error the file may be sound, so it stays where it is."""
+"""DuckDB's messages that prove damage: DuckDB has read bytes that it cannot have written. After any
+other error the file may be sound, and so is left in place."""
 _LACKS_MEMORY: Final = (
     "could not allocate",
     "failed to allocate",

@@ -1,10 +1,10 @@
 """Which slots ``commits`` and ``history`` hold: the statements that remove rows or record a gap.
 
 The two tables are complete from ``history_from_slot`` on. A listener that was away for longer than
-the voters keep their log cannot get the slots that it missed. It keeps the rows that it had, and
-records them as an *earlier stretch*, which ends at a *gap*.
+the voters keep their log cannot get the slots that were missed. The listener keeps the older rows,
+and records them as an *earlier stretch*, which ends at a *gap*.
 
-Time travel walks back from the present, so it needs the difference between the states at both ends
+Time travel walks back from the present, and so needs the difference between the states at both ends
 of a gap. That difference is stored as the gap's *bridge*, if both states were known.
 """
 
@@ -38,7 +38,9 @@ _FORGET_BRIDGES: Final = (
 
 
 class Bridge(NamedTuple):
-    """The ``changes`` from the state at ``slot`` to the state at the end of the gap after it."""
+    """The ``changes`` from the state at ``slot`` to the state at the end of the gap that follows
+    ``slot``.
+    """
 
     slot: int
     changes: tuple[Change, ...]
@@ -54,7 +56,7 @@ class Held(NamedTuple):
 
     @property
     def has_gaps(self) -> bool:
-        """Whether there is an earlier stretch."""
+        """True if there is an earlier stretch."""
         return self.missing_slots > 0
 
 

@@ -1,7 +1,7 @@
 """Whom each plan of a ring waits for, and the rows of ``ring_plans`` that say so.
 
-That depends on the ring as it would be after the plan, which SQL cannot compute. So this is a
-table, and no view.
+The answer depends on the ring as it would be after the plan, which SQL cannot compute. So
+``ring_plans`` is a table, not a view.
 """
 
 from __future__ import annotations
@@ -23,13 +23,15 @@ from trex_paxos.listeners.store.schema import PLANS, TIME_MS_MAX, Statement, ins
 
 
 class PlanRows:
-    """The rows of ``ring_plans`` for a changing state. It keeps what is slow to compute."""
+    """The rows of ``ring_plans`` for a changing state. Results that are slow to compute are
+    cached.
+    """
 
     def __init__(self) -> None:
         self._plans, self._views = KeptPlans(), KeptViews()
 
     def statements(self, state: MetadataState, rings: Mapping[str, Ring]) -> list[Statement]:
-        """Statements that replace all rows by those of ``state``, which has these ``rings``."""
+        """Statements that replace all rows by the rows of ``state``, which has these ``rings``."""
         if state.level < NODES_LEVEL:
             return []
         return [Statement(PLANS.clear, ()), *inserts(PLANS, self._lines(state, rings))]
@@ -47,7 +49,7 @@ class PlanRows:
 
 
 def concerns_plans(change: Change) -> bool:
-    """Whether ``change`` may alter whom a plan waits for. A member's attributes do not."""
+    """True if ``change`` may alter whom a plan waits for. A member's attributes do not."""
     old, new = change.old, change.new
     if change.kind == "config":
         return change.key.startswith(("ring/", "ring-"))

@@ -1,4 +1,4 @@
-"""The rings as the store holds them, and the statements that bring their tables up to date."""
+"""The rings in the store, and the statements that bring their tables up to date."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class RingEdits(NamedTuple):
         return edited + sum(self.before.rings[name].tokens + 1 for name in self._deleted())
 
     def statements(self) -> Iterator[Statement]:
-        """Statements that take the tables along this step."""
+        """Statements that change the tables from ``before`` to ``after``."""
         if self.before.listed != self.after.listed:
             yield Statement(RINGS.clear, ())
             yield from inserts(RINGS, self.after.listed)

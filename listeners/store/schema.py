@@ -5,30 +5,30 @@ This module builds SQL and rows; ``database`` runs them.
 Tables::
 
     members   id, address, zone, weight, state, attributes JSON, tokens (NULL: derived from id),
-              joined_slot, updated_slot, lease (NULL: none), node (JSON of ``NodeState``; NULL: it
-              is no node of a store; the column is there from feature level 7 on)
+              joined_slot, updated_slot, lease (NULL: none), node (JSON of ``NodeState``; NULL: not
+              a node of a store; the column is there from feature level 7 on)
     ring      the default ring: start_token, end_token (inclusive; they cover 0 .. 2**64 - 1),
               replicas, owner first
     rings     name (the default ring's is 'default'), prefix, replication_factor, spread,
               tokens_per_weight. This table and the next three are there from feature level 5 on
     ring_ranges   ring, and the columns of ``ring``: the ranges of all rings
     ring_members  ring, and the columns of ``members``
-    ring_shares   ring, member, ranges (that it owns), share (of the tokens, 0 .. 1), copies (the
-              share of which it is any replica)
+    ring_shares   ring, member, ranges (as first owner), share (of the tokens, 0 .. 1), copies (the
+              share of which the member is any replica)
     ring_nodes    ring, id, zone, status, since, since_slot, has_data: the nodes of stores. This
               and the next three are there from feature level 7 on
     ring_health   ring, min_current, and the shares with fewer current copies than wanted
               (degraded), than a write needs (unwritable), and with none (unreadable)
     ring_zone_loss  ring, zone, and the same shares if that zone failed now
     ring_plans    ring, member, change, step, since, waits_for, why, stuck
-    config    key, value (NULL: it is not text in UTF-8), slot, value_base64 (of such a value; the
+    config    key, value (NULL: not text in UTF-8), slot, value_base64 (of such a value; the
               column is there from feature level 3 on), created, version (etcd's; from level 4 on)
-    leases    lease, ttl_ms, granted_slot, alias (its id for etcd's clients; NULL: that is
+    leases    lease, ttl_ms, granted_slot, alias (the id for etcd's clients; NULL: that is
               ``lease``; from level 4 on)
     leased    key, lease: the keys of ``config`` attached to a lease (from feature level 2 on)
     locks     holders and waiters of each lock, in order: name, claim (the slot of the request),
-              value (the holder's), lease, shared, permits, token (the slot that granted it; NULL:
-              it waits), waiting
+              value (the holder's), lease, shared, permits, token (the slot of the grant; NULL:
+              the claim waits), waiting
     elections as ``locks``; the holder is the leader
     partitions    group_name, partition, owner, address, token, since, count: see ``partitions``
     commits   slot, ballot ("era.round.voter" first proposed under), voter, time (the proposer's
@@ -39,15 +39,15 @@ Tables::
     listener  one row: name, applied, stored, tip, lag (slots behind the tip), history_from_slot;
               applied and tip are as of the last transaction
     history_gaps  first_slot, last_slot: slots before history_from_slot that ``commits`` and
-              ``history`` lack, although they have earlier ones (see ``history``)
+              ``history`` lack, although they have earlier slots (see ``history``)
     voters    one row for each voter after each change of the voters: id, host, peer_port,
-              client_port, archive_port, key (its public key; NULL: it is in keys.toml),
+              client_port, archive_port, key (the public key; NULL: see keys.toml),
               first_slot, last_slot (NULL: no end is known). Changes are announced in advance, so
               both may be above ``stored``. Before the first change, address and key come from
               the listener's files
     ballots   leadership as the log shows it, ordered by first_slot: ballot, voter, first_slot,
-              last_slot, slots (how many were first proposed under it; what a later leader took
-              over keeps its ballot), first_time, last_time (the proposer's clock)
+              last_slot, slots (how many were first proposed under the ballot; what a later leader
+              took over keeps its ballot), first_time, last_time (the proposer's clock)
     internal.*  the rest of the state; internal, may change
 
 Time travel, by walking back from the present through ``history``::
@@ -56,21 +56,22 @@ Time travel, by walking back from the present through ``history``::
     config_at(slot)   as members_at, of ``config``
     ring_members_at(slot)  as members_at, of ``ring_members``
     diff(a, b)        kind, key, old, new (JSON): the rows that differ between the states at slot a
-                      (``old``) and at slot b (``new``); a may be the later one. A row that was
+                      (``old``) and at slot b (``new``); a may be the later slot. A row that was
                       only written again, or changed and changed back, does not differ: config's
                       ``slot``, ``created`` and ``version`` and a member's ``updated_slot`` are not
                       compared.
 
 All times are UTC, and so are ``now()`` and ``current_date``, whatever the machine's time zone.
 
-A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``, or a
-slot before a gap that has a bridge. Any other is an error.
+A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``, or a slot
+before a gap that has a bridge. Any other slot is an error.
 
 Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
-So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits it
-with ``unnest`` without the GIL. For 32,000 ranges this takes 45 ms; bound lists take 200 ms, the
-appender 155 ms, and single rows minutes. There are no indexes: a delete by keys is one scan and a
-hash join, the state guarantees uniqueness, and a primary key costs every batch more than it saves.
+So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits the
+text with ``unnest`` without the GIL. For 32,000 ranges this takes 45 ms; bound lists take 200 ms,
+the appender 155 ms, and single rows minutes. There are no indexes: a delete by keys is one scan and
+a hash join, the state guarantees uniqueness, and a primary key costs every batch more than it
+saves.
 """
 
 from __future__ import annotations
@@ -114,8 +115,8 @@ TIME_MS_MAX: Final = 253_402_300_799_999
 
 
 class AppliedSlot(msgspec.Struct, frozen=True, gc=False):
-    """One applied slot: its decoded value, the size of the encoded value, the hash chain at the
-    slot, the rows that it changed, and who wrote it."""
+    """One applied slot: the decoded value, the size of the encoded value, the hash chain at the
+    slot, the rows that the slot changed, and who wrote the slot."""
 
     slot: int
     value: Value
@@ -129,7 +130,7 @@ class AppliedSlot(msgspec.Struct, frozen=True, gc=False):
     def of(
         cls, replica: MachineReplica[Any], data: bytes, changes: tuple[Change, ...]
     ) -> AppliedSlot:
-        """The slot that ``replica`` has just applied. ``data`` is its encoded value."""
+        """The slot that ``replica`` has just applied. ``data`` is the slot's encoded value."""
         names = replica.who_wrote(data)
         return cls(replica.applied, replica.value, len(data), replica.chain, changes, *names)
 
@@ -162,7 +163,9 @@ class _Table:
             f" UNION ALL SELECT {taken} FROM (SELECT from_json(old, '{shape}') AS r"
             " FROM changed WHERE old IS NOT NULL)"
         )
-        """The rows as they were before ``changed`` (key, old), oldest of each key."""
+        """A query for the rows as they were before the changes in ``changed``, which has the oldest
+        (key, old) of each key.
+        """
         self.name: Final = name
         self.columns: Final = columns
         self.create: Final = f"CREATE TABLE {name} ({described})"
@@ -217,7 +220,7 @@ RINGS: Final = _Table(
     _column("tokens_per_weight", "BIGINT"),
 )
 NAMED_RANGES: Final = _Table("internal.named_ranges", _column("ring", "VARCHAR"), *RING.columns)
-"""The ranges of the named rings. Its ``delete`` removes whole rings."""
+"""The ranges of the named rings. This table's ``delete`` removes whole rings."""
 PLANS: Final = _Table(
     "main.ring_plans",
     _column("ring", "VARCHAR"),
@@ -343,7 +346,7 @@ GAP_TABLES: Final = (
     BRIDGES.create.replace("TABLE", "TABLE IF NOT EXISTS", 1),
 )
 """Statements that create the tables of ``history``'s gaps. A stretch ``is_reachable`` for time
-travel if all gaps after it have a bridge."""
+travel if all gaps after the stretch have a bridge."""
 ADD_VOTERS: Final = ("ALTER TABLE internal.cursor ADD COLUMN eras BLOB", VOTERS.create)
 """Statements that add what a store of the first release lacks. A new store runs them too."""
 VOTERS_CHANGED: Final = "UPDATE internal.identity SET format = format + 1 WHERE format % 65536 = 1"
@@ -354,13 +357,15 @@ MOVE_CURSOR: Final = (
 MOVE_CURSOR_4: Final = (
     f"{MOVE_CURSOR}, revision = $6, compacted = $7, deleted = coalesce($8::BLOB, deleted)"
 )
-"""MOVE_CURSOR from feature level 4 on. ``deleted`` is MessagePack; NULL leaves it as it is."""
+"""MOVE_CURSOR from feature level 4 on. ``deleted`` is MessagePack; NULL leaves the column
+unchanged.
+"""
 SET_GENESIS: Final = "UPDATE internal.cursor SET genesis = $1"
 END_VOTERS: Final = "UPDATE main.voters SET last_slot = $1 WHERE last_slot IS NULL"
 ORDER_VOTERS: Final = """UPDATE main.voters SET last_slot = (
     SELECT min(later.first_slot) - 1 FROM main.voters AS later
     WHERE later.first_slot > voters.first_slot)"""
-"""Run after earlier voters were added: each set of voters ends where the next one begins."""
+"""Run after earlier voters were added: each set of voters ends where the next set begins."""
 LEAVE_VOTERS: Final = """UPDATE main.voters SET last_slot = greatest(first_slot, $1)
     WHERE last_slot IS NULL AND first_slot < $2"""
 """Run before a jump: the voters are known only up to the stored slot."""
@@ -379,8 +384,9 @@ and has the last slot that ``commits`` and ``history`` hold. Until ``begun`` is 
 SET_FILLED: Final = "UPDATE internal.filling SET slot = $1, begun = true"
 END_FILLING: Final = "DROP TABLE IF EXISTS internal.filling"
 NEW_MACHINE: Final = "CREATE OR REPLACE TABLE internal.machine (name VARCHAR NOT NULL)"
-"""``internal.machine`` names the cluster's state machine. It exists only if that holds more than
-the metadata. The results in ``internal.sessions`` are then not those of the voters."""
+"""``internal.machine`` names the cluster's state machine. The table exists only if that machine
+holds more than the metadata. The results in ``internal.sessions`` are then not the voters' results.
+"""
 SET_MACHINE: Final = "INSERT INTO internal.machine VALUES ($1)"
 HAS_MACHINE: Final = (
     "SELECT 1 FROM duckdb_tables() WHERE schema_name = 'internal' AND table_name = 'machine'"
@@ -396,7 +402,7 @@ _CHANGES: Final = """(SELECT slot, kind, key, old, new FROM main.history
 def _at(name: str, table: _Table, kind: str) -> str:
     """The macro ``name``, which returns ``table`` as it was at a slot. Rows that have not changed
     since come from the table, and the others from ``old`` of their first change after the slot. The
-    first branch has no rows; it makes a bad slot an error even if everything else is empty."""
+    first branch has no rows, but makes a bad slot an error even if everything else is empty."""
     return f"""CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE
     WITH moment AS (SELECT slot FROM internal.known_slot(at_slot)),
     changed AS (
@@ -411,7 +417,7 @@ MACROS: Final = (
     """CREATE OR REPLACE VIEW main.history_gaps AS
     SELECT last_slot + 1 AS first_slot, gap_end AS last_slot FROM internal.earlier_history
     ORDER BY gap_end""",
-    # The argument is bound where no column is in scope, so that a name in it is an error.
+    # The argument is bound where no column is in scope, so that a name in the argument is an error.
     """CREATE OR REPLACE MACRO internal.known_slot(asked) AS TABLE
     SELECT CASE
         WHEN asked_slot IS NULL THEN error('the slot is NULL; give the number of a slot')
@@ -472,7 +478,9 @@ def _claims(view: str, kind: str, source: str) -> str:
 
 
 def _with_ring(members: str, config: str) -> str:
-    """A query for the rows of ``members``, each with its ring by the keys of ``config``."""
+    """A query for the rows of ``members``, each with the member's ring according to the keys of
+    ``config``.
+    """
     return f"""SELECT coalesce(named.ring, 'default') AS ring, member.* FROM {members} AS member
     LEFT JOIN (
         SELECT split_part(key, '/', 2) AS ring, value AS prefix FROM {config}
@@ -505,8 +513,8 @@ _RING_VIEWS: Final = (
 
 
 def _short_shares(copies: str) -> str:
-    """The columns of ``health.ShortShares``, for rows of ``internal.ring_copies`` that have so
-    many current ``copies``."""
+    """The columns of ``health.ShortShares``, for rows of ``internal.ring_copies`` that have as many
+    current copies as the expression ``copies`` says."""
     needs = {"degraded": "replication_factor", "unwritable": "min_current", "unreadable": "1"}
     return ", ".join(
         f"coalesce(sum(tokens) FILTER ({copies} < {need}), 0) / 2::DOUBLE ** 64 AS {name}"
@@ -615,8 +623,8 @@ LEVEL_STEPS: Final = {
         (_at("members_at", MEMBERS_7, "member"), *_RING_MEMBERS, *_NODE_VIEWS),
     ),
 }
-"""The steps by level. A file gets a step only at its level, so that older versions can use it until
-then."""
+"""The steps by level. A file gets a step only on reaching that level, so that older versions can
+use the file until then."""
 
 
 # --- rows as JSON lines -----------------------------------------------------------------------
@@ -811,7 +819,7 @@ class Statement(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """About the size of its text and its parameters."""
+        """The approximate size of the statement's text and parameters."""
         texts = (each for each in (self.sql, *self.parameters) if isinstance(each, str))
         return sum(len(text) if text.isascii() else len(text.encode()) for text in texts)
 
@@ -886,14 +894,16 @@ class _Edits:
         self._existed: list[str | int] = []
 
     def note(self, key: str | int, existed: bool, line: bytes | None) -> None:
-        """Set ``key`` to ``line`` (None: delete it). ``existed``: it was there before this
-        write."""
+        """Set ``key`` to ``line`` (None: delete the key). ``existed`` is True if the key was there
+        before this write."""
         if key not in self._lines and existed:
             self._existed.append(key)
         self._lines[key] = line
 
     def statements(self, table: _Table) -> Iterator[Statement]:
-        """Remove what was there before the batch, write what is there after it."""
+        """Statements that delete the rows that existed before the batch, and insert the rows that
+        exist after the batch.
+        """
         yield from deletes(table, self._existed)  # type: ignore[arg-type]
         yield from inserts(table, (line for line in self._lines.values() if line is not None))
 
@@ -970,18 +980,18 @@ def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
 
 
 def is_leased(row: Row | None) -> bool:
-    """Whether ``row`` is a key that is attached to a lease."""
+    """True if ``row`` is a key that is attached to a lease."""
     return isinstance(row, ConfigEntry) and row.lease > 0
 
 
 def session_json(item: tuple[int, Any]) -> bytes:
-    """A session, by its name, as a line of ``internal.sessions``."""
+    """A pair of a session's name and the session, as a line of ``internal.sessions``."""
     return _json.encode(_SessionRow(item[0], encode_session(item[1])))
 
 
 def voter_json(first_slot: int, seat: Seat, ours: Seat) -> bytes:
     """A line of ``voters`` for a voter from ``first_slot`` on. ``seat`` comes from the log. Fields
-    that it lacks are taken from ``ours``, which comes from the listener's files."""
+    that ``seat`` lacks are taken from ``ours``, which comes from the listener's files."""
     at = seat if seat.host else ours
     return _json.encode(
         _VoterRow(

@@ -5,9 +5,9 @@ voter, which may be in another container. So every store leaves a *reserve* free
 needs, but at most half of the disk. A store that may drop history does so to keep the reserve.
 Any other store stops growing.
 
-DuckDB reuses the blocks of deleted rows, but it shortens the file only by free blocks at the end.
-To give space back, the rows at the end are written again, which puts them into the lowest free
-blocks. That needs no room for a second copy of the file.
+DuckDB reuses the blocks of deleted rows, but shortens the file only by free blocks at the end. To
+give space back, the rows at the end are written again, which puts them into the lowest free blocks.
+That needs no room for a second copy of the file.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from trex_paxos.listeners.store.schema import NAMED_RANGES, STATE_TABLES, Statem
 from trex_paxos.runtime.logs import log_event
 
 MEASURE_BYTES_MIN: Final = 1 << 20
-"""If history is limited to a size, it is measured whenever a thirty-second of that size has been
-written, and at least this many bytes."""
+"""If history is limited to a size, history is measured whenever a thirty-second of that size has
+been written, and at least this many bytes."""
 HEADROOM_BYTES: Final = 64 << 20
-"""What the file needs beyond history and state: the write-ahead log, a checkpoint of it, and the
-deleted rows of the oldest row group."""
+"""What the file needs beyond history and state: the write-ahead log, a checkpoint of that log, and
+the deleted rows of the oldest row group."""
 UNUSED_BYTES_MIN: Final = 4 << 20
 """Fewer unused bytes in the file are never given back."""
 MOVE_BYTES: Final = 16 << 20
-"""About how many bytes of the file are moved in one transaction. Newer slots wait for it."""
+"""About how many bytes of the file are moved in one transaction. Newer slots wait for that
+transaction.
+"""
 PASSES_MAX: Final = 3
 """How often the end of the file is moved in a row. A pass may leave some blocks behind."""
 
@@ -70,9 +72,11 @@ class Space:
 
     def __init__(self, file: StoreFile, journal: JournalConfig | None) -> None:
         self.history_bytes: int | None = None
-        """The limit on the size of history; None: there is none. The store sets it."""
+        """The limit on the size of history; None if there is no limit. The store sets this
+        value.
+        """
         self.may_drop = False
-        """Whether history may be dropped to keep the reserve. The store sets it."""
+        """True if history may be dropped to keep the reserve. The store sets this value."""
         self._file: Final = file
         self._journal: Final = journal
         self._measure_at_bytes = 0
@@ -100,8 +104,9 @@ class Space:
         return Disk(usage.free, min(voter_bytes, usage.total // 2))
 
     def check_reserve(self, *, is_bounded: bool) -> None:
-        """Raise :class:`StoreDiskError` if the store must not grow. ``is_bounded`` says that it
-        keeps no history. A store that cannot grow much only stops when a voter soon would."""
+        """Raise :class:`StoreDiskError` if the store must not grow. ``is_bounded`` says that the
+        store keeps no history. A store that cannot grow much stops only when a voter would soon
+        stop for lack of space."""
         disk = self.disk()
         if disk is None or self._journal is None:
             return
@@ -120,8 +125,8 @@ class Space:
     # --- the limit of history
 
     def oldest_that_fits(self) -> int:
-        """The first slot whose rows fit the limit and the disk; 1 if all do, or if it is not time
-        to measure."""
+        """The first slot whose rows fit the limit and the disk; 1 if all rows fit, or if it is not
+        time to measure."""
         file, limit_bytes, disk = self._file, self.history_bytes, self.disk()
         if limit_bytes is None:
             return 1
@@ -142,7 +147,9 @@ class Space:
         return oldest
 
     def _has_become_short(self, disk: Disk) -> bool:
-        """Whether the disk lacks its reserve, and has lost more space since the last such time."""
+        """True if the disk has less free space than the reserve, and has lost more space since this
+        method last returned True.
+        """
         if disk.free_bytes >= disk.reserve_bytes:
             self._free_when_measured = math.inf
             return False
@@ -172,17 +179,17 @@ class Space:
 
     @property
     def is_shrinking(self) -> bool:
-        """Whether :meth:`next_move` has work to do."""
+        """True if :meth:`next_move` has work to do."""
         return bool(self._passes_left or self._moves)
 
     def stop_shrinking(self) -> None:
-        """Leave the file as large as it is now."""
+        """Stop making the file smaller."""
         self._passes_left = 0
         self._moves.clear()
 
     def next_move(self) -> list[Statement]:
         """The statements of the next transaction that moves rows away from the end of the file;
-        none if nothing is to be moved. Call it after a checkpoint."""
+        none if nothing is to be moved. Call this after a checkpoint."""
         if not self._moves and self._passes_left:
             self._passes_left -= 1
             self._moves.extend(self._planned_moves())
@@ -216,8 +223,8 @@ class Space:
 def _slot_moves(
     table: str, groups: Iterable[tuple[int, int, list[int]]], blocks_max: int
 ) -> Iterator[_Move]:
-    """Moves for row ``groups``, each with its first and last slot and its blocks. A slot is always
-    moved whole, so that its changes keep their order."""
+    """Moves for row ``groups``, each given as first slot, last slot and blocks. A slot is always
+    moved whole, so that the slot's changes keep their order."""
     first = last = 0
     blocks: set[int] = set()
     for group_first, group_last, group_blocks in groups:
@@ -233,7 +240,7 @@ def _slot_moves(
 
 
 def state_on_disk_bytes(file: StoreFile) -> int:
-    """The bytes that the state takes in ``file``, with its deleted rows."""
+    """The bytes that the state takes in ``file``, including deleted rows."""
     tables = (*STATE_TABLES, NAMED_RANGES) if file.level >= RINGS_LEVEL else STATE_TABLES
     segments = _segments(table.name for table in tables)
     ((size_bytes,),) = file.rows(
@@ -244,7 +251,9 @@ def state_on_disk_bytes(file: StoreFile) -> int:
 
 
 def _segments(tables: Iterable[str]) -> str:
-    """A query for the segments of ``tables``, each with the blocks of the file that it uses."""
+    """A query for the segments of ``tables``, each with the blocks of the file that the segment
+    uses.
+    """
     return " UNION ALL ".join(
         f"SELECT '{table}' AS name, row_group_id, column_name, stats::VARCHAR AS stats,"  # noqa: S608
         " list_append(additional_block_ids, block_id) AS blocks"
@@ -269,9 +278,10 @@ def _groups_beyond(table: str) -> str:
 
 def _oldest_that_fits(level: int) -> str:
     """A query for the slot from which on ``commits`` and ``history`` take about $1 bytes of the
-    file; no row if all of them take less. A row group may be larger than that. So its slots count
-    as spread evenly over its blocks, although these are free only once all its rows are deleted.
-    This reads no rows, and does not count what is only in the write-ahead log."""
+    file; no row if all of them take less. A row group may be larger than that. So a group's slots
+    count as spread evenly over the group's blocks, although these blocks are free only once all
+    rows of the group are deleted. This reads no rows, and does not count what is only in the
+    write-ahead log."""
     return f"""WITH row_groups AS (
         SELECT {_slot_bound("min")} AS first_slot, {_slot_bound("max")} AS last_slot,
             list_sort(list_distinct(list_filter(flatten(list(blocks)), lambda id: id >= 0))) AS used

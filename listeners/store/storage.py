@@ -1,6 +1,6 @@
-"""The storage of a listener: its store, and the writer, queries and backfill that use it.
+"""The storage of a listener: the store, and the writer, queries and backfill that use the store.
 
-Importing this module imports DuckDB. A listener without a directory never imports it.
+Importing this module imports DuckDB. A listener without a directory never imports this module.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from trex_paxos.listeners.store.writer import StoreWriter
 
 
 class Storage:
-    """An open store with its writer and its queries. It collects the slots that the listener
-    applies in one turn, and passes them to the writer as one batch.
+    """An open store with the writer and the queries. Collects the slots that the listener applies
+    in one turn, and passes them to the writer as one batch.
 
-    ``tip`` returns the newest slot that is known to be fixed.
+    ``tip`` returns the newest slot that is known to be committed.
     """
 
     def __init__(self, store: Store, tip: Callable[[], int]) -> None:
@@ -40,7 +40,7 @@ class Storage:
 
     @property
     def may_skip(self) -> bool:
-        """Whether slots can be skipped without losing history that the user wants."""
+        """True if slots can be skipped without losing history that the user wants."""
         return self.backfill is not None or not self.store.keeps_history
 
     def vitals(self) -> StoreVitals:
@@ -57,12 +57,14 @@ class Storage:
     def add(
         self, replica: MachineReplica[MetadataMachine], data: bytes, changes: tuple[Change, ...]
     ) -> None:
-        """Collect the slot that ``replica`` has just applied. ``data`` is its encoded value."""
+        """Collect the slot that ``replica`` has just applied. ``data`` is the slot's encoded
+        value.
+        """
         self._slots.append(AppliedSlot.of(replica, data, changes))
 
     def flush(self, replica: MachineReplica[MetadataMachine], tip: int) -> None:
-        """Pass the collected slots to the writer. Without any, pass on ``tip`` if it is newer than
-        the listener's."""
+        """Pass the collected slots to the writer. Without slots, pass on ``tip`` if that is newer
+        than the listener's tip."""
         if self._slots or tip > self._tip():
             slots, self._slots = tuple(self._slots), []
             state, name = replica.machine.state, followed_by(replica.machine)

@@ -1,4 +1,4 @@
-"""The store's writer: it stores applied slots in batches, while the listener continues."""
+"""The store's writer, which stores applied slots in batches, while the listener continues."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BATCH_SLOTS_MAX: Final = 2048
 BATCH_BYTES_MAX: Final = 8 << 20
 """A batch is closed when its values reach this many bytes (one larger value may stand alone)."""
 PENDING_SLOTS_MAX: Final = 16 * BATCH_SLOTS_MAX
-"""Backlog of unstored slots at which :meth:`StoreWriter.wait_for_capacity` waits. It is also the
+"""Backlog of unstored slots at which :meth:`StoreWriter.wait_for_capacity` waits. This is also the
 number of slots that can pass while the disk is full and still be in ``history`` afterwards."""
 PENDING_BYTES_MAX: Final = 4 * BATCH_BYTES_MAX
 """As PENDING_SLOTS_MAX, in bytes of values."""
@@ -36,10 +36,10 @@ SPARE_BYTES: Final = 1 << 20
 """Free space that a disk must have after a refused write, in addition to the size of the
 transaction, before the transaction is retried."""
 STALLED_S: Final = 30.0
-"""Seconds without any progress of the store after which its backlog is dropped."""
+"""Seconds without any progress of the store after which the backlog is dropped."""
 COMMIT_S: Final = 5.0
-"""Seconds for which an applied slot may wait for its transaction. A transaction takes some tens of
-milliseconds however small it is. No reader waits for this time: see :meth:`StoreWriter.flush`."""
+"""Seconds for which an applied slot may wait for a transaction. Even the smallest transaction takes
+some tens of milliseconds. No reader waits for this time: see :meth:`StoreWriter.flush`."""
 COMMIT_SLOTS: Final = 1024
 """A backlog of this many slots is stored at once: a large transaction is cheap per slot."""
 COMMIT_BYTES: Final = 1 << 20
@@ -47,7 +47,7 @@ COMMIT_BYTES: Final = 1 << 20
 NOTE_S: Final = 1.0
 """A tip that came without slots is written after this many seconds."""
 REST_RATIO: Final = 5.0
-"""Pause after a refused transaction, as a multiple of its duration."""
+"""Pause after a refused transaction, as a multiple of that transaction's duration."""
 
 
 _log = logging.getLogger("trex.listener")
@@ -62,13 +62,15 @@ class _Older(NamedTuple):
 
 
 class StoreWriter:
-    """The task that stores a listener's applied slots. It runs one transaction at a time in one
-    thread: every COMMIT_S, or sooner if the backlog is large or a caller waits. Each takes all
-    slots that arrived since the previous one, so batches grow with the backlog.
+    """The task that stores a listener's applied slots. The task runs one transaction at a time in
+    one thread: every COMMIT_S, or sooner if the backlog is large or a caller waits. Each
+    transaction takes all slots that arrived since the previous one, so batches grow with the
+    backlog.
 
-    :meth:`add` never waits. The listener awaits :meth:`wait_for_capacity` before it applies more.
-    While the disk refuses writes, the backlog grows to its limit, and then the listener replaces it
-    with its whole state. If :meth:`run` ends with an error, every wait raises that error.
+    :meth:`add` never waits. The listener awaits :meth:`wait_for_capacity` before applying more.
+    While the disk refuses writes, the backlog grows to the limit, and then the listener replaces
+    the backlog with the whole state. If :meth:`run` ends with an error, every wait raises that
+    error.
     """
 
     def __init__(self, store: Store) -> None:
@@ -78,9 +80,9 @@ class StoreWriter:
         self._pending_slots = 0
         self._pending_bytes = 0
         self._whole: Stored | None = None
-        """A state that replaces the store's, to be stored before the pending batches."""
+        """A state that replaces the stored state, to be stored before the pending batches."""
         self._lacks_whole = False
-        """Whether the pending batches do not continue the store, so that a whole state is
+        """True if the pending batches do not continue the store, so that a whole state is
         needed."""
         self._older: _Older | None = None
         """Slots of the backfill, to be stored after the newer slots that are waiting."""
@@ -151,7 +153,7 @@ class StoreWriter:
 
     async def run(self) -> None:
         """Store until cancelled; a transaction under way is finished first. Raises
-        :class:`StoreError` when one fails for another reason than the disk."""
+        :class:`StoreError` when a transaction fails for another reason than the disk."""
         try:
             while True:
                 await self._wait_for_work()
@@ -211,13 +213,13 @@ class StoreWriter:
 
     def left(self) -> Stored | None:
         """The stored state before the jump that left a gap in history. Only the first call after a
-        jump returns it."""
+        jump returns that state."""
         past, self._store.past = self._store.past, None
         return past
 
     def is_filled(self, *, begin: bool = False) -> bool:
-        """Whether ``commits`` and ``history`` are complete or, with ``begin``, whether at least
-        their first slot is known."""
+        """True if ``commits`` and ``history`` are complete or, with ``begin``, if at least their
+        first slot is known."""
         return self._store.filled is None or (begin and self._store.begun)
 
     async def wait_filled(self, *, begin: bool = False) -> None:
@@ -238,24 +240,25 @@ class StoreWriter:
     async def fill(
         self, begin: int, past: Stored, slots: Sequence[AppliedSlot], bridge: Bridge | None = None
     ) -> None:
-        """Queue :meth:`Store.fill` as a separate transaction, after the slots that are waiting. It
-        stays queued while the disk refuses writes. Call :meth:`fitted` before the next fill."""
+        """Queue :meth:`Store.fill` as a separate transaction, after the slots that are waiting. The
+        fill stays queued while the disk refuses writes. Call :meth:`fitted` before the next fill.
+        """
         await self.wait_stored(past.slot)
         assert self._older is None, "one fill at a time"
         self._older = _Older(partial(self._store.fill, begin, past, slots, bridge), slots)
         self._wake.wake()
 
     async def fitted(self) -> bool:
-        """Wait for the queued :meth:`fill`, if there is one. Returns False, once, if its slots did
-        not continue the store."""
+        """Wait for the queued :meth:`fill`, if there is one. Returns False, once, if the fill's
+        slots did not continue the store."""
         while self._older is not None:
             await self._change()
         fits, self._fits = self._fits, True
         return fits
 
     def reset(self, whole: Stored, tip: int = 0) -> None:
-        """Replace the stored state with ``whole``; batches added later follow it. Pending batches
-        are dropped, because ``whole`` includes them."""
+        """Replace the stored state with ``whole``; batches added later follow that state. Pending
+        batches are dropped, because ``whole`` includes them."""
         self._pending.clear()
         self._pending_slots = self._pending_bytes = 0
         self._note = None
@@ -265,7 +268,7 @@ class StoreWriter:
 
     @property
     def _is_urgent(self) -> bool:
-        """Whether the pending slots must not wait for COMMIT_S."""
+        """True if the pending slots must not wait for COMMIT_S."""
         return (
             self._waiters > 0
             or self._older is not None
@@ -308,7 +311,7 @@ class StoreWriter:
                 self._notify()
                 return
             transaction = partial(self._store.write, batch)
-            size_bytes = 3 * _value_bytes(batch)  # a row, and in history the old and the new one
+            size_bytes = 3 * _value_bytes(batch)  # a row, and in history the old and the new row
         await self._thread.run(self._in_thread, transaction, SPARE_BYTES + size_bytes)
         self.transactions += 1
         if self._whole is whole:
