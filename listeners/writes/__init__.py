@@ -1,1 +1,5 @@
-"""Writes that a listener's children make for others: over HTTP, and what etcd's endpoint shares."""
+"""The writes that a listener's child processes make for their callers.
+
+The package has the writes over HTTP, and the client and the checks of rights that the etcd endpoint
+uses too. Start reading at ``routes.py``.
+"""

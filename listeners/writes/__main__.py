@@ -4,7 +4,7 @@ import gc
 import sys
 
 if __name__ == "__main__":
-    gc.disable()  # nothing that is imported is garbage
+    gc.disable()  # imports create no garbage
     from trex_paxos.listeners.http.service import main
     from trex_paxos.listeners.writes.routes import open_writes
 

@@ -1,5 +1,5 @@
-"""The route by which clients of HTTP call a service. The add-on ``service`` answers it, and is
-loaded at the first request."""
+"""The route by which clients of HTTP call a service. The add-on ``service`` answers the requests,
+and is loaded at the first request."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class CallRoute:
         return calls
 
     def operation(self) -> Operation:
-        """What all methods of a service have in common."""
+        """The OpenAPI description that all methods of a service have in common."""
         body: dict[str, object] = {"content": {JSON: {"schema": {"type": "object"}}}}
         text = self.answer.__doc__
         return Operation("POST", SERVICE_PATH, text, MethodCall, Any, JSON, body, OnceHeaders)

@@ -1,8 +1,8 @@
-"""Doing a request once, however often it is sent with its ``Idempotency-Key``.
+"""Doing a request once, however often the request is sent with the same ``Idempotency-Key``.
 
-The command runs in a task of its own, so it outlives the connection that brought it. After an
-unknown outcome the driver goes on with the same session and sequence number, and a repeated request
-waits for that. Only a request that surely was not done is forgotten.
+The command runs in a separate task, and so outlives the request's connection. After an unknown
+outcome the driver goes on with the same session and sequence number, and a repeated request waits
+for the result. Only a request that surely was not done is forgotten.
 """
 
 from __future__ import annotations
@@ -28,12 +28,14 @@ from trex_paxos.runtime.logs import log_event
 LOG: Final = logging.getLogger("trex.http")
 
 Attempt: TypeAlias = Callable[[], Awaitable[Receipt]]
-"""Raises :class:`UnknownOutcomeError`, or another :class:`RefusedError` if nothing was done."""
+"""One attempt to carry out a request. Raises :class:`UnknownOutcomeError`, or another
+:class:`RefusedError` if nothing was done.
+"""
 
 
 class UnknownOutcomeError(RefusedError):
-    """A write may have been done, or may be done later. ``later`` waits for its result; None: this
-    process cannot learn it."""
+    """A write may have been done, or may be done later. ``later`` waits for the write's result;
+    None if this process cannot learn the result."""
 
     def __init__(self, why: str, advice: str, later: Attempt | None = None) -> None:
         super().__init__(504, "outcome_unknown", f"The write may have been done: {why}. {advice}")
@@ -56,7 +58,9 @@ def _digest(*parts: object) -> bytes:
 
 
 class OnceOnly:
-    """The requests with a key. They are kept in the file ``path``, which the first one creates."""
+    """The requests with an ``Idempotency-Key``. They are kept in the file ``path``, which the first
+    such request creates.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -74,13 +78,15 @@ class OnceOnly:
             self._receipts.close()
 
     def knows(self, request: KeyedRequest) -> bool:
-        """Whether its key is in use, so that :meth:`do` would make no attempt now."""
+        """True if the key of ``request`` is in use, so that :meth:`do` would make no attempt
+        now.
+        """
         with self._file() as receipts:
             return receipts.find(request.name) is not None
 
     async def do(self, request: KeyedRequest, attempt: Attempt, wait_s: float) -> Receipt:
-        """The response to ``request``, by ``attempt`` if it is new. A repeated one waits for the
-        first for ``wait_s`` seconds. Raises :class:`RefusedError`."""
+        """The response to ``request``. A new request is carried out by ``attempt``. A repeated
+        request waits up to ``wait_s`` seconds for the original. Raises :class:`RefusedError`."""
         with self._file() as receipts:
             found = receipts.find(request.name)
             if found is None and request.name not in self._running and not receipts.note(request):
@@ -116,7 +122,7 @@ class OnceOnly:
         return task
 
     async def _settle(self, request: KeyedRequest, attempt: Attempt) -> Receipt:
-        """Make an attempt, and record what came of it."""
+        """Make an attempt, and record the outcome."""
         try:
             try:
                 receipt = await attempt()

@@ -1,4 +1,5 @@
-"""What each write over HTTP asks of the cluster: its command, and the answer for its result.
+"""What each write over HTTP asks of the cluster: the command, and the answer for the command's
+result.
 
 The docstrings of the public functions go into the OpenAPI document.
 """
@@ -51,7 +52,7 @@ _STATUS: Final = {
     Reason.NOT_FOUND: 404,
     Reason.LEASE_NOT_FOUND: 404,
 }
-"""The status for a reason of the state machine, where it is not 409."""
+"""The HTTP status for each reason of the state machine whose status is not 409."""
 _BRANCH: Final = re.compile(r"^(then|else)\[0\]: ")
 _OTHERS: Final = (
     "The lease holds something outside the prefixes of your certificate or the listener's, so it "
@@ -68,8 +69,9 @@ class Receipt(NamedTuple):
 
 
 class Order(NamedTuple):
-    """A ``command``. ``shown`` makes the answer of its result (default: the slot). A transaction
-    that does not hold fails for the reason ``unmet``, if that is given."""
+    """A ``command`` to send, and how to answer. ``shown`` makes the answer from the command's
+    result (default: the slot). If ``unmet`` is given, a transaction whose comparisons do not hold
+    fails with that reason."""
 
     command: Command | bytes
     shown: Callable[[Done], object] | None = None

@@ -1,6 +1,6 @@
 """The parameters, headers, bodies and answers of writes over HTTP, as types.
 
-The OpenAPI document is generated from them.
+The OpenAPI document is generated from these types.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class IfHeaders(OnceHeaders, frozen=True):
 
     @property
     def slot_max(self) -> int:
-        """The newest slot that ``If-Match`` allows; 0 if it names none."""
+        """The newest slot that ``If-Match`` allows; 0 if the header names no slot."""
         if self.match == "*":
             return SLOT_MAX
         tags = (_SLOT.fullmatch(tag.strip()) for tag in self.match.split(","))
@@ -273,8 +273,8 @@ class CallFailure(Failure, frozen=True, omit_defaults=True):
 
 
 def headers_of(request: Request, kind: type[_T]) -> _T:
-    """The headers of ``request``. A condition that ``kind`` lacks is refused, because ignoring it
-    would write what the caller wanted to prevent. Raises :class:`RefusedError`."""
+    """The headers of ``request``. A condition that ``kind`` lacks is refused, because ignoring the
+    condition would write what the caller wanted to prevent. Raises :class:`RefusedError`."""
     given = {
         name: ",".join(values)
         for name in IfHeaders.__struct_encode_fields__

@@ -1,8 +1,8 @@
 """The file of the requests that had an ``Idempotency-Key``, and of their responses.
 
-A request is noted before its command is sent, and its response is added later. So a service that
-was killed in between knows that the command may have been applied, and does not send it again.
-Changes reach the operating system at once, but are not synced one by one.
+A request is noted before the command is sent, and the response is added later. So a service that
+was killed in between knows that the command may have been applied, and does not send the command
+again. Changes reach the operating system at once, but are not synced one by one.
 """
 
 from __future__ import annotations
@@ -16,17 +16,21 @@ from typing import Final, NamedTuple
 from trex_paxos.listeners.writes.orders import Receipt
 
 FILE: Final = "idempotency.sqlite"
-"""Its name in the listener's directory."""
+"""The file's name in the listener's directory."""
 KEPT_S: Final = 24 * 3600.0
 """How long a request is kept while there is space, in seconds."""
 KEPT_S_MIN: Final = 600.0
-"""No request is dropped earlier than this. New ones are refused instead."""
+"""Minimum time for which a request is kept, in seconds. If there is no space, new requests are
+refused, and no request is dropped earlier.
+"""
 BYTES_MAX: Final = 256 << 20
-"""Maximum size of all requests. A caller may use as much as remains free, so it leaves half."""
+"""Maximum size of all requests. A caller may use as much as remains free, and so leaves half of the
+space to others.
+"""
 ENTRY_BYTES: Final = 256
-"""What is counted for a request, in addition to its response."""
+"""The bytes counted for a request, in addition to the size of the response."""
 DROPS_MAX: Final = 256
-"""Maximum number of old requests that are dropped for one new one."""
+"""Maximum number of old requests that are dropped for one new request."""
 _SCHEMA: Final = """
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = NORMAL;
@@ -38,8 +42,8 @@ _SCHEMA: Final = """
 
 
 class KeyedRequest(NamedTuple):
-    """A request, as three digests: of its ``caller``, of that and its key (``name``), and of what
-    it asks for (``content``)."""
+    """A request, as three digests: of the ``caller``, of the caller and the ``Idempotency-Key``
+    (``name``), and of what the request asks for (``content``)."""
 
     name: bytes
     caller: bytes
@@ -47,7 +51,7 @@ class KeyedRequest(NamedTuple):
 
 
 class Receipts:
-    """The requests in the file ``path``. Its methods raise ``sqlite3.Error``, and the constructor
+    """The requests in the file ``path``. The methods raise ``sqlite3.Error``, and the constructor
     ``OSError`` too."""
 
     def __init__(self, path: Path) -> None:
@@ -66,7 +70,7 @@ class Receipts:
         self._db.close()
 
     def find(self, name: bytes) -> tuple[bytes, Receipt | None] | None:
-        """The content of a request, and its response if that is known; None for a new one."""
+        """The content of a request, and the response if that is known; None for a new request."""
         sql = "SELECT content, status, body, slot FROM requests WHERE name = ?"
         row = self._db.execute(sql, (name,)).fetchone()
         if row is None:
@@ -75,7 +79,7 @@ class Receipts:
         return content, Receipt(*row[1:]) if status else None
 
     def note(self, request: KeyedRequest) -> bool:
-        """Add a new request. Returns False, and adds nothing, if its caller has no space left."""
+        """Add a new request. Returns False, and adds nothing, if the caller has no space left."""
         now_s, caller = time.time(), request.caller
         for _ in range(DROPS_MAX):
             row = self._db.execute("SELECT name, at_s FROM requests ORDER BY rowid LIMIT 1")
@@ -100,7 +104,7 @@ class Receipts:
             self._bytes[request.caller] += len(receipt.body)
 
     def forget(self, name: bytes) -> None:
-        """Remove a request, so that its key is new again."""
+        """Remove a request, so that the request's key counts as unused again."""
         row = self._db.execute("SELECT caller, size FROM requests WHERE name = ?", (name,))
         for caller, size in row.fetchall():
             self._db.execute("DELETE FROM requests WHERE name = ?", (name,))

@@ -49,8 +49,8 @@ def check_caller(scope: Scope) -> None:
 
 
 def command_for(caller: Grant | None, command: bytes) -> bytes:
-    """``command`` as a voter would propose it for ``caller``: what it reads is cut to the caller's
-    limit. Raises :class:`RefusedError`."""
+    """``command`` as a voter would propose it for ``caller``, with the reads restricted to the
+    caller's limit on reading. Raises :class:`RefusedError`."""
     if caller is None:
         return command
     request = Submit(0, Kind.COMMAND, 0, 0, 0, command)

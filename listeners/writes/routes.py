@@ -55,7 +55,9 @@ from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.txnfile import TxnRow, txn_schema
 
 TXN_BYTES_MAX: Final = 3 << 20
-"""Maximum size of a transaction's text, as at the etcd endpoint. Its command may have 1 MiB."""
+"""Maximum size of a transaction's text, as at the etcd endpoint. The encoded command may have 1
+MiB.
+"""
 LONG_BYTES: Final = 64 << 10
 """A longer body is parsed by a thread, so that the renewals of others are not held up."""
 _KEY: Final = "/v1/config/{key}"
@@ -64,8 +66,8 @@ _LEASE: Final = "/v1/leases/{lease}"
 
 
 class WriteRoute(NamedTuple):
-    """One kind of write: the types of its parts as in :class:`Operation`, and the function that
-    makes its ``order`` of them."""
+    """One kind of write: the types of the request's parts, as in :class:`Operation`, and the
+    function that makes the ``order`` from these parts."""
 
     method: str
     path: str
@@ -77,7 +79,7 @@ class WriteRoute(NamedTuple):
     bytes_max: int = CONFIG_VALUE_BYTES_MAX
 
     def operation(self) -> Operation:
-        """Its description."""
+        """The description of this route for the OpenAPI document."""
         text, parts = self.order.__doc__, (self.question, self.answer, JSON, self.body)
         return Operation(self.method, self.path, text, *parts, self.headers)
 
@@ -107,7 +109,9 @@ ROUTES: Final = (
 
 
 class WriteService:
-    """Answers writes through ``sender``, and those with a key through ``once``."""
+    """Answers writes through ``sender``, and writes with an ``Idempotency-Key`` through
+    ``once``.
+    """
 
     def __init__(self, sender: WriteSender, once: OnceOnly, cluster_id: str) -> None:
         self._sender = sender
@@ -116,7 +120,9 @@ class WriteService:
         self._cluster_id = cluster_id
 
     def served(self) -> list[tuple[Operation, Answer]]:
-        """All operations. The renewal is first, because the path of a lease matches its own."""
+        """All operations. The renewal is first, because the pattern of a lease's path would match
+        the renewal's path too.
+        """
         renewal = Operation("POST", f"{_LEASE}/renew", self._renew.__doc__, LeaseWrite, LeaseRow)
         writes = ((route.operation(), partial(self._write, route)) for route in ROUTES)
         return [(renewal, self._renew), *writes]
@@ -157,13 +163,14 @@ class WriteService:
         await sender.watch.include(receipt.slot)
         told = slot_headers(receipt.slot)
         if receipt.status != 200:
-            del told["etag"]  # it would match what the caller has not seen
+            del told["etag"]  # the ETag would match a value that the caller has not seen
         return Response(receipt.body, receipt.status, {**PLAIN, **told}, JSON)
 
 
 class _OwnReader:
-    """A client with the listener's own credentials, for the queries of a service. It starts in
-    ``tasks`` at its first use, so that other listeners cost the voters no connection."""
+    """A client with the listener's own credentials, for the queries of a service. The client starts
+    in ``tasks`` at the first use, so that a listener without such queries costs the voters no
+    connection."""
 
     def __init__(self, listener: Listener, setup: HttpSetup, tasks: TaskGroup) -> None:
         self.driver: Driver | None = None
@@ -175,11 +182,11 @@ class _OwnReader:
         self._starting = anyio.Lock()
 
     async def opened(self) -> Driver:
-        """Its driver. Raises :class:`RefusedError`."""
+        """The client's driver, started if necessary. Raises :class:`RefusedError`."""
         async with self._starting:
             if tasks := self._tasks:
                 self._tasks = None
-                with anyio.CancelScope(shield=True):  # it outlives this request
+                with anyio.CancelScope(shield=True):  # the driver outlives this request
                     await tasks.start(self.folder.run)
         if self.driver is None:
             raise RefusedError(503, "unavailable", "The listener cannot read its credentials")

@@ -43,7 +43,7 @@ from trex_paxos.voters.driver.errors import (
 )
 
 APPLIED_S: Final = 1.0
-"""How long the answer to a write waits for the listener to have it, in seconds."""
+"""How long the answer to a write waits for the listener to apply the write, in seconds."""
 _NO_CREDENTIALS: Final = (
     "This listener has no credentials to write with. Run `trex cert issue --role writer etcd`, and "
     "start the listener with that folder as --write-credentials"
@@ -58,8 +58,8 @@ class WrittenWatch(Watch):
     """The newest slot of such a write."""
 
     async def include(self, slot: int) -> None:
-        """Have all later reads include ``slot``. Call it before the write is answered. It waits a
-        moment for that slot, so that reads need no voter afterwards."""
+        """Have all later reads include ``slot``. Call this before the write is answered. The call
+        waits a moment for that slot, so that reads need no voter afterwards."""
         with suppress(DeadlineError, ListenerStoppedError):
             await self.listener.wait_applied(slot, APPLIED_S)
         self.written = max(self.written, slot)
@@ -71,8 +71,8 @@ class WrittenWatch(Watch):
 
 
 class WriteSender:
-    """The writes of the service of ``listener``. Its methods take the grant of the ``caller``
-    (None: it has no certificate), and raise :class:`RefusedError`."""
+    """The writes of the service of ``listener``. The methods take the grant of the ``caller`` (None
+    for a caller without a certificate), and raise :class:`RefusedError`."""
 
     def __init__(self, listener: Listener) -> None:
         self.driver: Driver | None = None
@@ -83,8 +83,8 @@ class WriteSender:
     async def send(
         self, order: Order, caller: Grant | None, wait_s: float, *, has_key: bool
     ) -> Receipt:
-        """Have the command of ``order`` applied. Only :class:`UnknownOutcomeError` means that it
-        may have been."""
+        """Have the command of ``order`` applied. Of the errors, only :class:`UnknownOutcomeError`
+        means that the command may have been applied."""
         until_s = anyio.current_time() + wait_s
         command, own = order.command, grant_held_by(await self._ready(wait_s))
         limits = (grant.prefixes for grant in (caller, own) if grant and grant.prefixes)
@@ -114,13 +114,16 @@ class WriteSender:
         return await settled(call, goes_on=has_key)
 
     def check(self, command: Command, caller: Grant | None) -> None:
-        """Refuse a ``caller`` that may not send ``command``, and any while nobody can write."""
+        """Refuse a ``caller`` that may not send ``command``, and refuse every caller while the
+        service has no credentials to write with.
+        """
         command_for(caller, _encoded(command))
         self._driver()
 
     async def behind(self, slot: int, members: Iterable[Member], wait_s: float) -> tuple[str, ...]:
-        """Those of ``members`` that others wait for, and that are not known to have applied
-        ``slot`` within ``wait_s``. Each call asks another voter, since one may miss reports."""
+        """The names of the ``members`` that others wait for, and that are not known to have applied
+        ``slot`` within ``wait_s``. Each call asks another voter, since a single voter may miss
+        reports."""
         asked, driver = awaited(members), self._driver()
         if not asked.names:
             return ()
@@ -135,7 +138,7 @@ class WriteSender:
             raise _refusal(error) from None
 
     async def renew(self, lease_id: int, wait_s: float) -> Lease:
-        """Have the leader renew a lease, and return it."""
+        """Have the leader renew a lease, and return the lease."""
         until_s = anyio.current_time() + wait_s
         await self._ready(wait_s)
         lease = await self._lease(lease_id, until_s)
@@ -164,7 +167,9 @@ class WriteSender:
         return self._driver()
 
     async def _lease(self, lease_id: int, until_s: float) -> Lease:
-        """A lease that may have ended since. It is missing only if it surely is gone."""
+        """The lease ``lease_id`` in the listener's state. The lease may have ended since. Raises
+        the error for a missing lease only if the lease is surely gone.
+        """
         listener = self.watch.listener
         if lease_id not in listener.state.leases:
             try:

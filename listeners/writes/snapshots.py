@@ -1,4 +1,6 @@
-"""A voter's snapshot for a backup: having it written, and downloading it piece by piece."""
+"""A voter's snapshot for a backup: having the snapshot written, and downloading it piece by
+piece.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +24,13 @@ CONNECT_AGAIN_S: Final = 0.25
 
 
 class SnapshotGoneError(Exception):
-    """The voter has deleted the snapshot during the download, because it has newer ones."""
+    """The voter has deleted the snapshot during the download, because newer snapshots exist."""
 
 
 async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, Status, int]:
     """Have ``voter`` (0: the leader) write a snapshot with every write that was acknowledged before
-    this call. Returns that voter, its status and the snapshot's slot. Raises ``TrexError``."""
+    this call. Returns that voter, the voter's status and the snapshot's slot. Raises ``TrexError``.
+    """
     least = await driver.settled_slot(deadline_s)
     leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
     voter = voter or leader.voter
@@ -46,11 +49,12 @@ async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, S
 async def pieces(
     driver: Driver, credentials: Credentials, which: tuple[int, Status, int], deadline_s: float
 ) -> AsyncGenerator[bytes]:
-    """The bytes of a snapshot that was :func:`written`, unverified. For each piece it waits
+    """The bytes of a snapshot that was :func:`written`, unverified. For each piece, waits up to
     ``deadline_s`` for the voter's archive, which starts a little after the voter, and hangs up on
     slow readers. Raises :class:`SnapshotGoneError` and ``Unavailable``."""
     voter, status, slot = which
-    places = Voters(driver.cluster, () if status.seat is None else (status.seat,))  # or in no era
+    # A voter that is in no era has no seat.
+    places = Voters(driver.cluster, () if status.seat is None else (status.seat,))
     archive = CatchupConnection(
         places.cluster, credentials, Counter(), {}, frozenset, lambda: places
     )

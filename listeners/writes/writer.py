@@ -1,5 +1,5 @@
-"""The client with which a listener's child writes. It follows the files of its credentials, and
-the voters that the child's follower reads in the log."""
+"""The client with which a listener's child writes. The client follows changes to the credential
+files, and to the voters that the child's follower reads in the log."""
 
 from __future__ import annotations
 
@@ -27,19 +27,24 @@ from trex_paxos.voters.driver.driver import Driver, also_try, open_driver, vouch
 LOOK_S: Final = 1.0
 """Interval between checks for new credentials, in seconds."""
 CUT_OFF_LOOKS: Final = 10
-"""A driver is cut off after so many checks in a row at which only the follower heard a leader."""
+"""A driver counts as cut off after this many checks in a row at which only the follower heard a
+leader.
+"""
 
 
 class DriverUser(Protocol):
-    """What writes through ``driver``, in calls that take at most ``request_s`` seconds."""
+    """An object that writes through ``driver``, in calls that take at most ``request_s``
+    seconds.
+    """
 
     driver: Driver | None
     request_s: float
 
 
 class FolderWriter:
-    """Keeps a driver with the newest usable credentials of ``folder`` in ``user``. The names of its
-    log events begin with ``topic``. ``clients`` names those for whom it writes."""
+    """Keeps a driver with the newest usable credentials of ``folder`` in ``user``. The names of the
+    log events begin with ``topic``. ``clients`` says, in log messages, for whom the driver writes.
+    """
 
     def __init__(
         self,
@@ -62,14 +67,18 @@ class FolderWriter:
         self._folder = folder
         self._files: Credentials | None = None
         self._trouble: str | None = None
-        """Why the folder could not be used at the last check; "": it has no certificate."""
+        """Why the folder could not be used at the last check; "" if the folder has no
+        certificate.
+        """
         self._replaced = anyio.Event()
         self._over = asyncio.Event()
 
     async def run(
         self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
     ) -> None:
-        """Follow the folder until :meth:`stop`. It has started after the first look."""
+        """Follow the folder until :meth:`stop`. The task counts as started after the first
+        check.
+        """
         async with anyio.create_task_group() as drivers:
             await self._look(drivers)
             task_status.started()
@@ -80,7 +89,9 @@ class FolderWriter:
             self._replaced.set()
 
     def state(self) -> EtcdState:
-        """Whether it can write. It is cut off from a leader that only its follower hears."""
+        """The state that says whether the child can write. CUT_OFF means that the child's follower
+        hears a leader that the driver does not reach.
+        """
         holder = self.holder
         if holder is None:
             return EtcdState.BAD_CREDENTIALS if self._trouble else EtcdState.ONLY_READS
@@ -91,7 +102,7 @@ class FolderWriter:
         return EtcdState.CUT_OFF if self._missed >= CUT_OFF_LOOKS else EtcdState.SERVES
 
     def _look_for_leader(self) -> None:
-        driver = self._user.driver  # reading its state makes it stay with the leader
+        driver = self._user.driver  # reading the state makes the driver stay with the leader
         misses = driver is not None and driver.state is not ConnectionState.CONNECTED
         is_led = time.monotonic() - self._replica.led_s < 2 * LOOK_S
         self._missed = self._missed + 1 if misses and is_led else 0
@@ -132,7 +143,9 @@ class FolderWriter:
         log_event(self._logger, level, f"{self._topic}.credentials.{event}", fields)
 
     async def _drive(self, *, task_status: anyio.abc.TaskStatus[None]) -> None:
-        """Run a new driver until the next has replaced it, and its own calls have ended."""
+        """Run a new driver until the next driver has taken over, and the open calls have had time
+        to end.
+        """
         user = self._user
         async with open_driver(self._cluster, self._folder) as user.driver:
             also_try(user.driver, lambda: self._replica.seats)
