@@ -1,4 +1,6 @@
-"""Noticing that a listener's replica differs from the voters (``core.monitoring.comparison``)."""
+"""Detecting that a listener's replica differs from the voters' replicas (see
+``core.monitoring.comparison``).
+"""
 
 from __future__ import annotations
 
@@ -23,14 +25,15 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event
 
 REST_RATIO: Final = 50
-"""Pause after hashing the state, as a multiple of the processor time that it took."""
+"""Pause after hashing the state, as a multiple of the processor time that hashing took."""
 
 _log = logging.getLogger("trex.listener")
 
 
 class Differences:
-    """The comparison of ``replica`` with the voters. Results are always compared. With ``states``
-    the whole state is too, whenever the voters have hashed theirs at the replica's slot."""
+    """Compares ``replica`` with the voters. The results of commands are always compared. With
+    ``states``, the whole state is compared too, whenever the voters have hashed their state at the
+    replica's slot."""
 
     def __init__(
         self, name: str, replica: MachineReplica[MetadataMachine], *, states: bool
@@ -41,13 +44,13 @@ class Differences:
         self._captured = asyncio.Queue()
         self._is_resting = False
         self.since = 0
-        """The slot at which the replica was first seen to differ; 0 if it does not differ."""
+        """The slot at which the replica was first seen to differ; 0 if there is no difference."""
         self.is_uncompared = False
-        """Whether its state should be compared, and cannot be."""
+        """True if the replica's state should be compared with the voters' state, but cannot be."""
         self.use(replica)
 
     def use(self, replica: MachineReplica[MetadataMachine]) -> None:
-        """Compare ``replica`` from now on, and forget the one before."""
+        """Compare ``replica`` from now on, and forget the previous replica."""
         self._replica = replica
         self._comparison = ListenerComparison(replica.hashes)
         self._compared: tuple[Fingerprints | None, int] = None, 0
@@ -55,10 +58,10 @@ class Differences:
         self._conclude()
 
     def hear(self, agreed: Fingerprints | None) -> None:
-        """Take the hashes of a heartbeat. It may read the machine's state."""
+        """Compare the replica with the hashes of a heartbeat. May read the machine's state."""
         replica = self._replica
         if not self._states and self._compared == (agreed, replica.applied):
-            return  # an idle cluster repeats them in each heartbeat
+            return  # an idle cluster repeats the same hashes in each heartbeat
         self._compared = agreed, replica.applied
         self._comparison.hear(agreed)
         self._conclude()
@@ -99,8 +102,8 @@ class Differences:
 
 
 def _hash_of(capture: Capture) -> tuple[tuple[int, StateBasis], float]:
-    """The hash of a state with its basis, and the time of that work. Whether a state can be written
-    may depend on this host's memory."""
+    """The hash of the captured state with the hash's basis, and the processor time that hashing
+    took. Whether a state can be encoded may depend on this host's memory."""
     began_s, state = time.thread_time(), StateHash(capture.sessions, capture.machine)
     try:
         hashed = state.read().value, state.basis

@@ -1,8 +1,8 @@
-"""The state machine of a listener that follows only the metadata, whatever else its cluster runs.
+"""The state machine of a listener that follows only the metadata, whatever else the cluster runs.
 
-A service's calls never change the metadata, so such a listener passes over them. It then lacks the
-service's state, and the results of calls in its sessions are empty. Neither changes which later
-commands are applied. But no snapshot may be made of such a state.
+A service's calls never change the metadata, so such a listener skips the calls. The listener then
+lacks the service's state, and the results of calls in the replica's sessions are empty. Neither
+changes which later commands are applied. But no snapshot may be made of such a state.
 """
 
 from __future__ import annotations
@@ -19,11 +19,13 @@ from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.snapshot import SnapshotError
 
 SOME_SERVICE: Final = SERVICE_PREFIX
-"""The name of a cluster's machine if its log has a call, but no voter has named the service."""
+"""The name of a cluster's machine if the log has a call, but no voter has named the service."""
 
 
 class MetadataOnly(MetadataMachine):
-    """The metadata of a cluster whose machine has the name ``followed``; "" if it is not known."""
+    """A machine that holds only a cluster's metadata. ``followed`` is the name of the cluster's own
+    machine; "" if that name is not known.
+    """
 
     def __init__(self, state: MetadataState = EMPTY, followed: str = "") -> None:
         super().__init__(state)
@@ -38,7 +40,7 @@ class MetadataOnly(MetadataMachine):
             self.followed = self.followed or name
 
     def apply(self, slot: int, command: bytes) -> bytes:
-        """Apply a command of the metadata, and pass over those of the cluster's own machine."""
+        """Apply a command of the metadata, and skip the commands of the cluster's own machine."""
         if is_service(command):
             self.hear(SOME_SERVICE)
         else:
@@ -52,12 +54,12 @@ class MetadataOnly(MetadataMachine):
 
 
 def followed_by(machine: MetadataMachine) -> str:
-    """The name of the machine of the cluster that ``machine`` follows; "" if it is not known."""
+    """The name of the machine of the cluster that ``machine`` follows; "" if unknown."""
     return machine.followed if isinstance(machine, MetadataOnly) else machine.name
 
 
 def in_words(name: str) -> str:
-    """The machine ``name``, for a message."""
+    """A description of the machine ``name``, for an error message."""
     if name == OWN_MACHINE:
         return "a Machine of its user's"
     if name.startswith(SERVICE_PREFIX):
@@ -66,13 +68,13 @@ def in_words(name: str) -> str:
 
 
 def is_more_than_metadata(name: str) -> bool:
-    """Whether the machine ``name`` is known to hold state that is not metadata."""
+    """True if the machine ``name`` is known to hold state that is not metadata."""
     return name not in ("", METADATA)
 
 
 def metadata_in(data: bytes, name: str = "") -> tuple[MetadataState, str]:
-    """The metadata in a machine's snapshot, and the name of the machine if it is a service.
-    ``name`` is the cluster's machine, if that is known. Raises :class:`SnapshotError`, or
+    """The metadata in a machine's snapshot, and the name of the machine if that machine is a
+    service. ``name`` is the cluster's machine, if that is known. Raises :class:`SnapshotError`, or
     ``TooOld``."""
     try:
         head, metadata, _ = split_state(data)

@@ -18,7 +18,7 @@ HISTORY_BYTES: Final = 2 << 30
 """How much history a new store keeps by default, in bytes."""
 HISTORY_BYTES_MIN: Final = 1 << 20
 MEMORY_BYTES_MIN: Final = 64 << 20
-"""The least that ``history`` and ``memory`` can be, as sizes."""
+"""The smallest sizes that ``history`` and ``memory`` accept, in bytes."""
 _SIZE_BYTES_MAX: Final = 1 << 50
 _UNITS: Final = {
     **{f"{prefix}b": 1000**power for power, prefix in enumerate("kmgt", 1)},
@@ -31,8 +31,8 @@ class Observer(Protocol):
     """Callbacks for what a listener receives and applies, for example for a dashboard or a
     recorder.
 
-    The listener calls them in the middle of its own work. So they must be quick (tens of
-    microseconds) and must not block. An exception in one of them stops the listener like any other
+    The listener calls these methods in the middle of its own work. So they must be quick (tens of
+    microseconds) and must not block. An exception in a callback stops the listener like any other
     failure, and is raised at the end of the block of :func:`open_listener`. If the listener must
     survive such errors, subscribe with :meth:`Listener.changes` instead.
     """
@@ -62,18 +62,17 @@ class ListenerOptions(msgspec.Struct, frozen=True):
 
     - ``changes_kept_max`` and ``changes_bytes_max`` limit the changes that are kept for subscribers
       that are behind.
-    - ``learner`` replaces the learner's configuration. Its name and voters are filled in.
+    - ``learner`` replaces the learner's configuration. The listener fills in name and voters.
     - With ``helps``, the listener serves repairs and catch-up to other listeners from its memory,
       on its own TCP port on the stream's interface.
-    - Without ``reports``, it sends no reports, so voters and other listeners do not know it. This
-      is for a process that runs beside a listener that does report.
+    - Without ``reports``, the listener sends no reports, so voters and other listeners do not know
+      it. This is for a process that runs beside a listener that does report.
     - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", an approximate
-      number of the newest slots, or a size on the disk such as "2GiB". With "auto" it is 2 GiB.
+      number of the newest slots, or a size on the disk such as "2GiB". "auto" means 2 GiB.
       But a store that may have been meant to keep more, as one of 0.4.0, keeps all and warns.
     - ``memory`` limits DuckDB's memory for the store and its queries: a size such as "1GiB", or a
-      number of bytes. With "auto" it is 256 MiB, and more while the state or a transaction is
-      large.
-    - Without ``stores``, it keeps no store in its directory, and leaves one that is there as it is.
+      number of bytes. "auto" means 256 MiB, and more while the state or a transaction is large.
+    - Without ``stores``, the listener keeps no store, and leaves an existing store untouched.
     """
 
     changes_kept_max: int = CHANGES_KEPT_MAX
@@ -91,7 +90,8 @@ DEFAULT_OPTIONS: Final = ListenerOptions()
 
 class StoreLimits(NamedTuple):
     """``history`` and ``memory`` as ``Store.open`` takes them. None: the user has set no limit.
-    ``is_default`` says that the user has not even asked for all history."""
+    ``is_default`` is True if the user has left ``history`` at "auto", and so has not explicitly
+    asked for all history."""
 
     history_slots: int | None
     history_bytes: int | None

@@ -1,26 +1,28 @@
 """The read barrier, which makes a listener's reads linearizable.
 
-It is a Paxos Quorum Read. The listener asks the voters for the highest slot that each has accepted.
-Once it has applied the highest answer of any promise quorum, its reads are linearizable. No leader
-is asked, and nothing is proposed. If that slot is not fixed yet, the leader fixes it, or the next
-leader does, possibly with a no-op.
+The barrier is a Paxos Quorum Read. The listener asks the voters for the highest slot that each has
+accepted. Once the listener has applied the highest answer of any promise quorum, local reads are
+linearizable. No leader is asked, and nothing is proposed. If that slot is not committed yet, the
+leader commits the slot, or the next leader does, possibly with a no-op.
 
 The first quorum to answer may include a former leader with a slot that no other voter has. An idle
-cluster never fixes that slot. So later answers count too, and the quorum with the lowest answers
+cluster never commits that slot. So later answers count too, and the quorum with the lowest answers
 decides. Any answer counts if its request was sent after the read began.
 
-A question goes first only to the quorum that decided the one before. The other voters are asked
-when one of that quorum fails, or after HEDGE_S. Time decides only who is asked, never what counts.
+A question (one round of requests) goes first only to the quorum that decided the previous question.
+The other voters are asked when a voter of that quorum fails, or after HEDGE_S. Time decides only
+who is asked, never what counts.
 
-Why it is safe: a write that was acknowledged before the question is in the journals of an accept
-quorum of its slot's era, because a voter writes before it votes. Each promise quorum of that era
-intersects that quorum, so the highest answer is at or above that slot. It remains to ask the right
-era, which is the one in force at this listener:
+Why the barrier is safe: a write that was acknowledged before the question is in the journals of an
+accept quorum of the era of the write's slot, because a voter writes before voting. Each promise
+quorum of that era intersects that quorum, so the highest answer is at or above that slot. The
+listener must also ask the right era, which is the era in force at this listener:
 
-- Slots of an earlier era are below its first slot, and are already applied here.
-- Slots of a later era are proposed only when all slots of this era are fixed. Then the answer is at
-  least this era's last slot, and once that is applied, another era is in force here. So an answer
-  counts only if the era is still in force then. Otherwise the next era's voters are asked.
+- Slots of an earlier era are below this era's first slot, and are already applied here.
+- Slots of a later era are proposed only when all slots of this era are committed. Then the answer
+  is at least this era's last slot, and once that slot is applied, another era is in force here. So
+  an answer counts only if the era is still in force then. Otherwise the next era's voters are
+  asked.
 
 Source: Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019.
 """
@@ -44,19 +46,20 @@ from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 
 KEEP_S: Final = 55.0
 """Idle time after which a connection to an archive is closed, in seconds: just before the archive
-would close it. A handshake costs the archive as much as many answers, and their rate is limited."""
+would close the connection. A handshake costs the archive as much as many answers, and the rate of
+handshakes is limited."""
 RETRY_S: Final = 0.1
 """Retry delay for a voter that fails to answer, in seconds. The first retry is immediate, the
 second waits this long, and then the delay doubles up to RETRY_S_MAX."""
 RETRY_S_MAX: Final = 2.0
 AGAIN_S: Final = 1.0
-"""If the answered slot is not applied within this time, in seconds, the voters are asked again:
-a voter may have dropped the slot since, at the word of a new leader."""
+"""If the answered slot is not applied within this time, in seconds, the voters are asked again: a
+voter may have dropped the slot since, because a new leader told the voter to."""
 HEDGE_S: Final = 0.01
 """If a question has not passed within this time, in seconds, all voters are asked."""
 ALL_S: Final = 2.0
-"""Seconds after which a question goes to all voters from its start. That finds the fastest quorum
-again, and keeps the connections to the other voters open."""
+"""A question goes to all voters at once if no question has done so for this many seconds. This
+finds the fastest quorum again, and keeps the connections to the other voters open."""
 
 
 class _Question:
@@ -64,21 +67,21 @@ class _Question:
 
     def __init__(self) -> None:
         self.waiting: dict[asyncio.Event, None] = {}
-        """What wakes each waiting caller."""
+        """The event that wakes each waiting caller."""
         self.spared: frozenset[int] = frozenset()
         """The voters that are not asked yet."""
         self.hedge: asyncio.TimerHandle | None = None
-        """The timer after which they are."""
+        """The timer after which the ``spared`` voters are asked too."""
         self.slots: dict[tuple[int, int], int] = {}
-        """(voter, incarnation) -> the lowest of its answers."""
+        """(voter, incarnation) -> the lowest slot that this disk has answered."""
         self.heard: set[tuple[int, int]] = set()
-        """The disks that need not be asked now."""
+        """The disks, as (voter, incarnation), that have answered and need not be asked now."""
         self.slot: int | None = None
         """The slot to wait for, in the era in force; None until a promise quorum has answered."""
         self.has_passed = False
-        """Whether each write that was acknowledged before the question is applied."""
+        """True if each write that was acknowledged before the question is applied."""
         self.passing = anyio.CancelScope()
-        """The scope of the wait for :attr:`slot`."""
+        """The cancel scope of the wait for :attr:`slot`."""
 
     def end(self) -> None:
         """Wake the callers."""
@@ -90,10 +93,10 @@ class _Question:
 
 class ReadBarrier:
     """The read barrier of one replica. Callers share questions to the voters: a caller that arrives
-    while one question is in flight waits for the next one.
+    while one question is in flight waits for the next question.
 
-    ``conversation`` creates a connection; each voter gets its own. ``applied`` waits until a slot
-    is applied. The counter "barriers" in ``counters`` counts the questions.
+    ``conversation`` creates a connection; each voter gets a separate connection. ``applied`` waits
+    until a slot is applied. The counter "barriers" in ``counters`` counts the questions.
     """
 
     def __init__(
@@ -109,10 +112,10 @@ class ReadBarrier:
         self._asked: _Question | None = None
         """The question in flight."""
         self._newest = _Question()
-        """The question in flight, or else the last one that was answered or abandoned."""
+        """The question in flight, or else the last question that was answered or abandoned."""
         self._next = _Question()
         self._askers: dict[int, asyncio.Event] = {}
-        """Voter -> what wakes the task that asks it."""
+        """Voter -> the event that wakes the task that asks this voter."""
         self._spared: frozenset[int] = frozenset()
         """The voters outside the quorum that decided last."""
         self._all_due_s = 0.0
@@ -120,9 +123,9 @@ class ReadBarrier:
         """A slot that is known to be applied."""
         self._tasks: anyio.abc.TaskGroup | None = None
         self._errors: dict[int, str] = {}
-        """Why voters did not answer."""
+        """Voter -> why the last request to this voter gave no answer that counts."""
         self._boots: dict[int, int] = {}
-        """Incarnation -> the highest boot number that it answered with."""
+        """Incarnation -> the highest boot number in an answer of this incarnation."""
         self._answered: dict[_Question, None] = {}
         """Questions that a quorum has answered, and that have not passed yet; the oldest first."""
         self._closed = False
@@ -150,8 +153,9 @@ class ReadBarrier:
 
     async def passed(self, wakeup: asyncio.Event | None = None) -> int:
         """Wait for the barrier. Returns an applied slot such that every write that was acknowledged
-        to any client before this call is at or below it. Raises ``ClosedResourceError`` after
-        :meth:`close`, and ``TimeoutError`` if the caller ends the wait by setting ``wakeup``."""
+        to any client before this call is at or below that slot. Raises ``ClosedResourceError``
+        after :meth:`close`, and ``TimeoutError`` if the caller ends the wait by setting ``wakeup``.
+        """
         self._check_open()
         wakeup = wakeup or asyncio.Event()
         question = self._next
@@ -162,7 +166,7 @@ class ReadBarrier:
             await wakeup.wait()
         finally:
             del question.waiting[wakeup]
-            if not question.waiting:  # unless it has passed, all callers gave up
+            if not question.waiting:  # unless the question has passed, all callers gave up
                 if question in self._answered:
                     question.passing.cancel()
                 elif question is self._asked:
@@ -217,14 +221,17 @@ class ReadBarrier:
         return ". ".join([summary, *silent])
 
     def _ask_soon(self) -> None:
-        """Let the tasks that are ready run first: those that read now share the next question."""
+        """Ask after the tasks that are ready have run, so that all reads that begin now share the
+        next question.
+        """
         asyncio.get_running_loop().call_soon(self._ask)
 
     def _ask(self) -> None:
-        """Start the next question, if a caller waits for it and none is in flight."""
+        """Start the next question, if a caller waits and no question is in flight."""
         allow_anyio_in_callback()
         if self._asked is None and self._next.waiting and not self._closed:
-            # In one step: after an error between the two, later callers would get an old answer.
+            # Swap in one step: after an error between two assignments, later callers would get an
+            # old answer.
             question, self._next = self._next, _Question()
             self._asked = self._newest = question
             self._counters["barriers"] += 1
@@ -244,7 +251,7 @@ class ReadBarrier:
         self._wake_askers()
 
     def _wake_askers(self) -> None:
-        """Wake the task of each voter whose answer is needed, or start it."""
+        """Wake or start the task of each voter whose answer is needed."""
         if self._tasks is not None and self._era is not None and (questions := self._open()):
             for voter in self._era.voters:
                 if self._lacks(questions, voter):
@@ -254,7 +261,7 @@ class ReadBarrier:
                     self._askers[voter].set()
 
     def _lacks(self, questions: list[_Question], voter: int) -> bool:
-        """Whether one of ``questions`` needs an answer of ``voter``."""
+        """True if one of ``questions`` needs an answer of ``voter``."""
         return self._era is not None and any(
             (seat.id, seat.incarnation) not in question.heard
             for seat in self._era.seats
@@ -264,7 +271,9 @@ class ReadBarrier:
         )
 
     async def _ask_voter(self, voter: int) -> None:
-        """Ask ``voter`` whenever its answer is needed, until it has not been for KEEP_S seconds."""
+        """Ask ``voter`` whenever an answer is needed. End when no answer has been needed for KEEP_S
+        seconds.
+        """
         connection, wakeup, pause_s = self._conversation(), self._askers[voter], 0.0
         try:
             while True:
@@ -293,7 +302,7 @@ class ReadBarrier:
     async def _ask_once(
         self, questions: list[_Question], voter: int, connection: CatchupConnection
     ) -> str:
-        """Ask ``voter``. Returns the reason why its answer does not count, or ""."""
+        """Ask ``voter``. Returns the reason why the answer does not count, or ""."""
         try:
             frame, answer = await connection.hear(voter, AcceptedRequest())
         except CatchupError as error:
@@ -323,7 +332,7 @@ class ReadBarrier:
 
     def _lowest(self, era: Era, question: _Question) -> tuple[int | None, list[int]]:
         """The lowest slot that a promise quorum of ``era`` allows, and that quorum. The slot is
-        None if none has answered."""
+        None if no quorum has answered."""
         slots, quorum = self._answers(era, question), Majority(era.voters)
         lowest: list[int] = []
         for voter in sorted(slots, key=slots.__getitem__):

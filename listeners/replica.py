@@ -1,16 +1,16 @@
-"""A listener's replica: it receives slots from the network and applies them.
+"""A listener's replica, which receives slots from the network and applies them.
 
-One task owns all its state. That task takes datagrams and catch-up answers, has the learner put
-them in order, applies each slot in memory at once (``core.replica``), and notifies its listeners.
-The store's thread does the storing. No subscriber or query can delay the task. Only a store that is
-far behind can: memory is bounded, so the task stops reading until the backlog has shrunk, and then
-catches up.
+One task owns all of the replica's state. That task takes datagrams and catch-up answers, has the
+learner put them in order, applies each slot in memory at once (``core.replica``), and notifies the
+listeners. The store's thread does the storing. No subscriber or query can delay the task. Only a
+store that is far behind can: memory is bounded, so the task stops reading until the backlog has
+shrunk, and then catches up.
 
 Listeners without a store share one replica (``replica_pool``), so each slot is received, verified
 and applied once for all of them.
 
-Its machine is the metadata alone (``machines``) or, for a read replica, a service's class too.
-The state of each job beside applying is in a part of ``following``.
+The replica's machine is the metadata alone (``machines``) or, for a read replica, a service's class
+too. Each job other than applying keeps its state in a module of ``following``.
 """
 
 from __future__ import annotations
@@ -130,14 +130,18 @@ if TYPE_CHECKING:
 TURN_SLOTS_MAX: Final = 256
 """Number of slots in one turn after which the replica yields to the event loop."""
 SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS
-"""A listener that is this many slots behind, or has none yet, starts from the newest snapshot."""
+"""A listener that is this many slots behind, or has no slot yet, starts from the newest
+snapshot.
+"""
 STOP_DEADLINE_S: Final = 5.0
 """How long stopping waits for the applied slots to be stored, in seconds. The next start fetches
 the rest again."""
 LEADER_S: Final = 0.2
-"""How long a new listener listens for a leader before it asks a majority how far the log goes."""
+"""How long a new listener listens for a leader before asking a majority how far the log goes, in
+seconds.
+"""
 EVIDENCE_FILE: Final = "contradiction.json"
-"""The file that a listener writes to its directory when it stops because voters contradicted each
+"""The file that a listener writes to its directory when stopping because voters contradicted each
 other."""
 STORE_FILE: Final = "store.duckdb"
 PROBE_SUFFIX: Final = probe_key("").removeprefix(FETCHED_PREFIX)
@@ -157,19 +161,19 @@ class _Jump(msgspec.Struct, frozen=True):
     snapshot: Snapshot
     state: MetadataState
     base: MetadataState
-    """The state that ``changes`` is the difference to."""
+    """The state from which ``changes`` was computed."""
     changes: tuple[Change, ...]
     helper: int
     """The voter or listener that offered the snapshot."""
     skips: bool
-    """Whether the snapshot replaces slots that could also have been fetched."""
+    """True if the snapshot replaces slots that could also have been fetched."""
     service: str
     """The name of the snapshot's machine if that is a service; else ""."""
 
 
 class Handover(msgspec.Struct, frozen=True):
-    """What a listener knows when it starts a child: its newest ``slot``, and the ``seats`` of the
-    voters. Both may be newer than the files from which the child begins."""
+    """What a listener knows when starting a child process: the newest applied ``slot``, and the
+    ``seats`` of the voters. Both may be newer than the files from which the child begins."""
 
     slot: int = 0
     seats: tuple[Seat, ...] = ()
@@ -179,8 +183,8 @@ NO_HANDOVER: Final = Handover()
 
 
 class ListenerReplica:
-    """The replica of ``cluster`` for one or more listeners. ``name`` is the name of the first.
-    With a ``service`` it is a read replica, which has no store."""
+    """The replica of ``cluster`` for one or more listeners. ``name`` is the name of the first
+    listener. With a ``service`` this is a read replica, which has no store."""
 
     def __init__(
         self,
@@ -203,11 +207,11 @@ class ListenerReplica:
         self.counters: Final[Counter[str]] = Counter()
         """Event counts since the start, by name."""
         self.reports: Final = options.reports
-        """Whether its listeners send reports."""
+        """True if the listeners of this replica send reports."""
         self.failure: Exception | None = None
         """The error that stopped the replica."""
         self.has_ended = False
-        """Whether the replica has stopped."""
+        """True if the replica has stopped."""
         self._sharing = Sharing()
         self._voters = Voters(cluster, told=handover.seats)
         self._observer = observer
@@ -219,9 +223,13 @@ class ListenerReplica:
         if service is not None:
             service.report_warnings_to(partial(_log_service_warning, name))
         self.may_apply = service is None
-        """False until a voter has confirmed that the cluster runs the service."""
+        """True if slots may be applied. For a read replica, False until a voter has confirmed that
+        the cluster runs the service.
+        """
         self.exclusive: AbstractContextManager[object] = nullcontext()
-        """Held while the state changes. A read replica that other threads query replaces it."""
+        """Held while the state changes. A read replica that other threads query replaces this
+        context manager with a lock.
+        """
         self._replica = MachineReplica[MetadataMachine](
             service or MetadataOnly(), chain_start(cluster.cluster_id_bytes)
         )
@@ -240,10 +248,10 @@ class ListenerReplica:
         replica = self._replica
         self.state = replica.machine.state
         """The metadata after the newest applied slot. Unlike the machine's own ``state``, any
-        thread may read this one."""
+        thread may read this attribute."""
         self.revisions_from = self.state.revision, self.state.deleted
         """The state's ``revision`` and ``deleted`` at the start, the last snapshot or the raise to
-        level 4, whichever is latest. The changes alone do not show them."""
+        level 4, whichever is latest. The changes alone do not show these values."""
         learned = first_state(cluster.cluster_id_bytes, replica.applied, replica.chain)
         self._learning = Learning(learner, learned, self.counters)
         self.kept: Final = ChangeLog(
@@ -269,17 +277,19 @@ class ListenerReplica:
         self._read_revoked(self.state)
         self._news = ClusterNews()
         self.on_listeners: Callable[[ListenerDigest], None] = lambda _: None
-        """Gets what each heartbeat says of the listeners."""
+        """Called with the digest of the listeners in each heartbeat."""
         self._network = network
         self.asks_voters: Final = isinstance(network, Asked)
-        """Whether :attr:`barrier` can be used."""
+        """True if :attr:`barrier` can be used."""
         self.source: Final = network.stream(self.counters)
         self._receiver = self.source if isinstance(self.source, Source) else None
-        """The stream, if it comes from real sockets."""
+        """The same as ``source`` if the stream comes from real sockets; otherwise None."""
         if self._receiver is not None:
             self._receiver.is_monitor = observer is not None
         self.monitors_until_s = 0.0
-        """Until this time of ``time.monotonic``, the replica is not quiet."""
+        """Until this time of ``time.monotonic``, the replica asks for every tip and report, even in
+        a quiet stream.
+        """
         archives = network.archives(self.counters, self.revoked)
         self._catching_up = CatchingUp(archives, lambda: self._voters, learner.silence_ms)
         self._slots = SlotWaiters()
@@ -292,7 +302,7 @@ class ListenerReplica:
         self._use_eras()
 
     def _prepare_backfill(self, storage: Storage) -> None:
-        """Let ``storage`` fetch the history before its first snapshot."""
+        """Let ``storage`` fetch the history before the store's first snapshot."""
         assert isinstance(self._network, Remembering)
         assert self._directory is not None
         from trex_paxos.listeners.store.backfill import Backfill
@@ -317,12 +327,16 @@ class ListenerReplica:
 
     @property
     def is_building(self) -> bool:
-        """Whether the applied slots wait for one of the :attr:`used_rings`."""
+        """True if the applied slots are not published yet, because one of the :attr:`used_rings` is
+        being built.
+        """
         return self._unpublished_after is not None
 
     @property
     def published(self) -> int:
-        """The newest slot that the views of nodes have. Only that is reported, or ends a wait."""
+        """The newest slot that the views of nodes have. Reports and waits use this slot, not the
+        newest applied slot.
+        """
         return self.kept.applied if self._unpublished_after is None else self._unpublished_after
 
     @property
@@ -332,11 +346,13 @@ class ListenerReplica:
 
     @property
     def commit_wait_ms(self) -> int:
-        """For how long the leader has committed none of its proposals, by its last heartbeat."""
+        """For how long the leader has committed none of its proposals, according to the last
+        heartbeat.
+        """
         return self._news.commit_wait_ms
 
     def ring(self, name: str) -> Ring:
-        """A ring of :attr:`state`; "" is the default one. Raises ``KeyError``."""
+        """A ring of :attr:`state`; "" is the default ring. Raises ``KeyError``."""
         return self._replica.machine.ring_named(name)
 
     @property
@@ -349,7 +365,7 @@ class ListenerReplica:
         return self._views.of(self.state, name, self.ring(name), self.plans)
 
     def has_nodes_without_stamps(self, member: str) -> bool:
-        """Whether the ring of ``member`` has live nodes whose programs carry no stamps."""
+        """True if the ring of ``member`` has live nodes whose programs carry no stamps."""
         return self._views.has_nodes_without_stamps(ring_name_of(self.state.rings, member))
 
     @property
@@ -363,17 +379,21 @@ class ListenerReplica:
         return self._voters.ids
 
     def certificate_until_s(self) -> int:
-        """When the listener's certificate ends, in seconds since 1970; 0: the network has none."""
+        """When the listener's certificate expires, in seconds since 1970; 0 if the network uses no
+        certificate.
+        """
         network = self._network
         return network.credentials.until_s if isinstance(network, Sockets) else 0
 
     def stream_keys(self) -> KeyRing | None:
-        """The current keys of the stream, if the network has such."""
+        """The current keys of the stream, or None if the network uses no keys."""
         network = self._network
         return network.credentials.keys.stream if isinstance(network, Sockets) else None
 
     def past(self) -> Archives | None:
-        """A new catch-up client for old slots, if the network has such. The caller closes it."""
+        """A new catch-up client for old slots, or None if the network offers none. The caller must
+        close the client.
+        """
         network = self._network
         return network.past(Counter(), self.revoked) if isinstance(network, Remembering) else None
 
@@ -384,12 +404,12 @@ class ListenerReplica:
 
     @property
     def is_whole(self) -> bool:
-        """Whether the replica holds all of the cluster's state, as far as it knows."""
+        """True unless the cluster is known to have state that this replica does not hold."""
         return self.service is not None or not is_more_than_metadata(self.machine)
 
     def capture(self) -> bytes | None:
-        """The applied state in the format of a snapshot; None if no slot is applied yet. It is the
-        cluster's snapshot only if :attr:`is_whole`."""
+        """The applied state in the format of a snapshot; None if no slot is applied yet. The result
+        is the cluster's snapshot only if :attr:`is_whole`."""
         if not self.kept.applied:
             return None
         return b"".join(self._replica.capture().encode())
@@ -399,7 +419,7 @@ class ListenerReplica:
         return self._revoked
 
     def _read_revoked(self, state: MetadataState) -> None:
-        """Read the revocation list. If it is unreadable, the previous one stays in force."""
+        """Read the revocation list. If the list is unreadable, the previous list stays in force."""
         try:
             self._revoked = revoked_in(state.config.get(REVOKED_KEY))
         except ConfigError as error:
@@ -407,12 +427,12 @@ class ListenerReplica:
 
     @property
     def trouble(self) -> str:
-        """Why the replica can follow no voter, and what to do; "" if it can."""
+        """Why the replica can follow no voter, and what to do; "" if a voter can be followed."""
         return self._catching_up.trouble
 
     @property
     def lacks_keys(self) -> bool:
-        """Whether the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
+        """True if the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
         return self._catching_up.lacks_keys
 
     def listeners_known(self) -> int:
@@ -421,7 +441,9 @@ class ListenerReplica:
         return self._news.listeners(self._sharing.count, self.now_ms(), is_quiet=is_quiet)
 
     def join(self, listener: ReplicaCallbacks, *, counts: bool = True) -> None:
-        """Register ``listener`` for callbacks. If it ``counts``, it is one of the cluster's."""
+        """Register ``listener`` for callbacks. With ``counts``, include it in the number of the
+        cluster's listeners.
+        """
         self._sharing.listeners[listener] = counts
         self._sharing.joined.set()
         if self.has_ended:
@@ -446,7 +468,7 @@ class ListenerReplica:
         source = self.source
         self._learn(TimeIs(self.now_ms()))
         while True:
-            # Add half a millisecond, so that the clock has surely reached the requested one.
+            # Add half a millisecond, so that the clock has surely reached the requested time.
             wake_ms = self._learning.wake_ms
             until_s = None if wake_ms is None else (wake_ms + 0.5) / 1000
             if self._receiver is not None:
@@ -463,8 +485,9 @@ class ListenerReplica:
                 await self._wait_for_store(self.storage)
 
     def _is_settled(self) -> bool:
-        """Whether the replica can do without details and reports. At its start it must hear the
-        leader soon. After a failed catch-up it needs to know the listeners that can help."""
+        """True if the replica needs no detailed tips and no reports. At the start, the replica must
+        hear the leader soon. After a failed catch-up, the replica must know which listeners can
+        help."""
         catching = self._learning.state.catching
         return (
             self.ready.is_set()
@@ -474,7 +497,7 @@ class ListenerReplica:
 
     async def _wait_for_store(self, storage: Storage) -> None:
         """Wait while the store is too far behind. Meanwhile datagrams queue in the kernel, and
-        catch-up replaces those that are lost. If the disk refuses writes, do not wait: the store
+        catch-up replaces the lost datagrams. If the disk refuses writes, do not wait: the store
         later continues from the whole state."""
         if not await storage.writer.wait_for_capacity():
             storage.reset(self._replica)
@@ -506,7 +529,8 @@ class ListenerReplica:
             event = self._arrived.popleft()
             if isinstance(event, _Jump):
                 self._install(event)
-                self._replica.machine.prepare_restore(None)  # in case it was not used
+                # in case the prepared state was not used
+                self._replica.machine.prepare_restore(None)
             else:
                 self._learn(event)
 
@@ -535,12 +559,14 @@ class ListenerReplica:
     def _on_heartbeat(self, sender: int, message: StreamTip) -> None:
         digest = message.digest
         self._news.hear(message)
-        if message.leading or (digest.machine and message.tip_slot):  # others may be on a new disk
+        # other voters may be on a new disk
+        if message.leading or (digest.machine and message.tip_slot):
             self._on_machine(digest.machine)
         self._on_stream(sender, message)
         has_majority = digest.quorum_age_ms < LED_MS or len(digest.heard_ms) == 1
         if message.leading and has_majority and self.may_apply:
-            # What a new leader proposes again may have been acknowledged by the one before.
+            # Slots that a new leader proposes again may have been acknowledged by the previous
+            # leader.
             self._readiness.require(max(message.tip_slot, digest.proposed))
         if self._receiver is not None and (helper := self._receiver.helper_in(message)):
             self._learn(HelperHeard(helper.instance, able=True, now_ms=self.now_ms()))
@@ -557,8 +583,8 @@ class ListenerReplica:
             self.source.wake()
 
     def _on_machine(self, name: str) -> None:
-        """A voter that holds the cluster's data runs the machine ``name``; "": no service. Raises
-        :class:`ConfigError` if this is a read replica of anything else."""
+        """Note that a voter that holds the cluster's data runs the machine ``name``; "": no
+        service. Raises :class:`ConfigError` if this is a read replica of anything else."""
         machine = self._replica.machine
         if isinstance(machine, MetadataOnly):
             before = machine.followed
@@ -610,7 +636,7 @@ class ListenerReplica:
                 if traced and replica.value.sequence:
                     name = command_id(replica.value.session, replica.value.sequence)
                     log(logging.DEBUG, "listener.command.applied", command=name, slot=slot)
-        finally:  # after TooOld too. The state comes first, because other threads read both
+        finally:  # also after TooOld. Set state before applied, because other threads read both
             self.state = machine.state
             self.kept.applied = replica.applied
         if replica.eras is not self._eras:
@@ -619,7 +645,9 @@ class ListenerReplica:
             self._observer.delivered(run)
 
     def _note_nodes(self, state: MetadataState, changes: list[Change]) -> None:
-        """Take the ``changes`` of the slot of ``state`` that concern nodes or plans."""
+        """Process the ``changes`` that concern nodes or plans. They belong to the slot of
+        ``state``.
+        """
         self._views.follow(state, changes)
         for change in changes:
             is_plan = change.key.startswith(PLAN_PREFIX)
@@ -656,7 +684,9 @@ class ListenerReplica:
         self._sharing.moved()
 
     def _install(self, jump: _Jump) -> None:
-        """Replace the state with a snapshot in one step, unless the stream has overtaken it."""
+        """Replace the state with a snapshot in one step, unless the stream has overtaken the
+        snapshot.
+        """
         now_ms = self.now_ms()
         if jump.skips and not self._may_skip:  # this may have changed during the download
             self._learn(HelperFailed(jump.helper, now_ms))
@@ -706,7 +736,9 @@ class ListenerReplica:
     # --- catch-up ---------------------------------------------------------------------------
 
     async def _catch_up(self) -> None:
-        """Run the learner's catch-up requests one at a time, and give it a result for each."""
+        """Run the learner's catch-up requests one at a time, and give the learner a result for
+        each.
+        """
         while True:
             wanted = await self._catching_up.next_wanted()
             try:
@@ -741,7 +773,7 @@ class ListenerReplica:
 
     @property
     def _may_skip(self) -> bool:
-        """Whether a snapshot may replace slots without losing history or changes that the user
+        """True if a snapshot may replace slots without losing history or changes that the user
         wants."""
         return (self.storage is None or self.storage.may_skip) and not self.kept.is_read
 
@@ -765,12 +797,14 @@ class ListenerReplica:
                 return await self._prepare_jump(helper, answer, data, skips=skip)
 
     def _on_entries(self, helper: int, sender: int, answer: CatchupEntries) -> LearnerEvent:
-        """The event for the entries that ``sender`` gave when ``helper`` was to be asked."""
+        """The learner's event for the entries that ``sender`` gave. ``helper`` is the voter or
+        listener that the learner wanted to ask.
+        """
         if answer.machine and answer.tip.slot and sender <= VOTER_ID_MAX:
             self._on_machine(answer.machine)
         if not self.may_apply:
             return HelperFailed(helper, self.now_ms())
-        if sender <= VOTER_ID_MAX or answer.values:  # else both may be lost
+        if sender <= VOTER_ID_MAX or answer.values:  # else that listener may be cut off too
             self._catching_up.detours.heard_s = time.monotonic()
         return CatchupIn(helper, answer, self.now_ms())
 
@@ -789,7 +823,7 @@ class ListenerReplica:
 
     async def run(self) -> None:
         """Follow the cluster from when the first listener joins until :meth:`stop`, then store what
-        is applied. An error that stops it earlier is left in :attr:`failure`."""
+        is applied. An error that stops the replica earlier is left in :attr:`failure`."""
 
         async def guarded(
             work: Callable[[], Coroutine[Any, Any, None]], scope: anyio.CancelScope
@@ -860,8 +894,9 @@ async def open_listener_replica(
     service: BaseServiceMachine | None = None,
     handover: Handover = NO_HANDOVER,
 ) -> AsyncIterator[ListenerReplica]:
-    """Open a replica, with a store if ``directory`` is given. The caller must run it. ``public``
-    are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
+    """Open a replica, with a store if ``directory`` is given. The caller must run the replica.
+    ``public`` are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and
+    ``StoreError``."""
     limits = store_limits(options)
     store: Store | None = None
     workers, held = Workers("trex-listener"), ExitStack()
@@ -936,7 +971,7 @@ def _alone_in(directory: Path) -> Iterator[None]:
 
 
 def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
-    """Log the slot, its two chains and the signed tips of a contradiction, and save them in the
+    """Log the slot, the two chains and the signed tips of a contradiction, and save them in the
     listener's directory for the operator."""
     tips = [
         {
@@ -960,7 +995,7 @@ def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
     line = msgspec.json.encode(evidence) + b"\n"
     try:
         write_whole(directory / EVIDENCE_FILE, [line], mode=0o666)
-    except OSError as full:  # it is in the log, and the next start finds the contradiction again
+    except OSError as full:  # the evidence is logged, and the next start finds it again
         log(logging.ERROR, "listener.evidence.failed", why=str(full))
 
 

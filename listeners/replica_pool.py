@@ -36,13 +36,13 @@ class _SharedReplica:
 
     @property
     def goes_on(self) -> bool:
-        """Whether one more listener can use it."""
+        """True if another listener can still use this replica."""
         if not self.follower.done():
             return True
         return self.follower.exception() is None and not self.follower.result().has_ended
 
     async def end(self) -> None:
-        """Stop the replica. Raises any error of its task."""
+        """Stop the replica. Raises any error of the replica's task."""
         if self.follower.done() and self.follower.exception() is None:
             self.follower.result().stop()
         else:
@@ -55,16 +55,18 @@ class _SharedReplica:
 _running: Final[
     WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, list[_SharedReplica]]]
 ] = WeakKeyDictionary()
-"""The replicas of each event loop, by the key that listeners must have in common to share one."""
+"""The replicas of each event loop, by the key that listeners must have in common to share a
+replica.
+"""
 
 
 @asynccontextmanager
 async def following(
     key: object, name: str, opened: Callable[[], AbstractAsyncContextManager[ListenerReplica]]
 ) -> AsyncIterator[ListenerReplica]:
-    """The replica for the listener ``name``: that of other listeners with the same ``key``, or a
-    new one from ``opened``, whose errors are raised. A ``key`` of None is never shared, and two
-    listeners with the same name never share."""
+    """The replica for the listener ``name``: the replica of other listeners with the same ``key``,
+    or a new replica from ``opened``, whose errors are raised. A ``key`` of None is never shared,
+    and two listeners with the same name never share."""
     here = _running.setdefault(asyncio.get_running_loop(), {})
     shared = here.setdefault(key, []) if key is not None else []
     running = next((each for each in shared if each.goes_on and name not in each.names), None)

@@ -25,20 +25,24 @@ class Reports:
         self._started_ms = replica.now_ms()
         self._reporter = Reporter(self._started_ms)
         self._reported = False
-        """Whether a report has been sent."""
+        """True if a report has been sent."""
         self.etcd = self.http = 0
-        """The states of the listener's etcd endpoint and HTTP service; 0: it has none."""
+        """The states of the listener's etcd endpoint and HTTP service; 0 for a port that the
+        listener does not have.
+        """
         self.is_plain = False
-        """Whether the listener serves other machines without TLS."""
+        """True if the listener serves other machines without TLS."""
         self.port_certificate_until_s = 0
-        """When the first certificate of its ports ends; 0: they have none."""
+        """The earliest expiry of the certificates of the listener's ports; 0 if the ports have
+        none.
+        """
         self.first_caller = 0, ""
-        """The end and the name of its callers' certificate that is due for renewal first."""
+        """The expiry and the name of the caller's certificate that is due for renewal first."""
         self.etcd_place = "", 0
-        """The address and the group of that endpoint."""
+        """The address and the group of the etcd endpoint."""
         self._lease = 0
-        """The newest lease that this process has kept for the member ``name``. It stays when that
-        lease has ended, so that voters can tell this process from its successor."""
+        """The newest lease that this process has kept for the member ``name``. The value stays when
+        that lease has ended, so that voters can tell this process from its successor."""
         self._seen_slot = replica.state.slot
         """The slot after the last turn that has changed nodes or plans."""
         self._timer: asyncio.TimerHandle | None = None
@@ -54,7 +58,7 @@ class Reports:
     def _schedule(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        # Add half a millisecond, so that the clock has surely reached the requested one.
+        # Add half a millisecond, so that the clock has surely reached the requested time.
         at_s = (self._reporter.next_ms + 0.5) / 1000
         self._timer = self._loop.call_at(at_s, self._report_if_due)
 
@@ -73,16 +77,16 @@ class Reports:
             self._schedule()
 
     def _is_node(self) -> bool:
-        """Whether this process runs the member of this listener's name as a node of a store."""
+        """True if this process runs the member of this listener's name as a node of a store."""
         member = self._replica.state.members.get(self._name)
         if member is None or member.node is None:
             return False
         return is_kept(self._replica.cluster_id, member.lease)
 
     def _is_awaited(self) -> bool:
-        """Whether somebody may wait until this listener has applied the newest changes of nodes and
-        plans. Among nodes with stamps, a return waits for nobody. A plan waits only for those that
-        lose ranges, and they call :meth:`soon` themselves."""
+        """True if somebody may wait until this listener has applied the newest changes of nodes and
+        plans. Among nodes with stamps, a return waits for nobody. A plan waits only for the nodes
+        that lose ranges, and those nodes call :meth:`soon` themselves."""
         replica = self._replica
         seen, self._seen_slot = self._seen_slot, replica.state.slot
         if replica.probed_slot > seen or replica.has_nodes_without_stamps(self._name):
@@ -90,9 +94,9 @@ class Reports:
         return replica.planned_slot > seen and not self._is_node()
 
     def moved(self, *, plans_changed: bool) -> None:
-        """Report early if that is awaited, or if the member is on a new lease of this process. This
-        is checked after each turn, because a client may begin to keep a lease after the slot that
-        put the member on it."""
+        """Report early if somebody may wait for the report, or if the member is on a new lease of
+        this process. This is checked after each turn, because a client may begin to keep a lease
+        after the slot that put the member on that lease."""
         if plans_changed and self._is_awaited():
             self.soon()
         member = self._replica.state.members.get(self._name)
