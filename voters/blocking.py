@@ -1,8 +1,8 @@
-"""An embedded voter for threaded programs: it runs on an event loop in its own thread.
+"""An embedded voter for threaded programs: the voter runs on an event loop in a separate thread.
 
-The voter runs until it is closed, whether or not the program keeps a reference to it. It does not
-keep the program alive, and is closed when the program exits. It belongs to the process that opened
-it: a forked child gets clients from it, and can see whether it runs.
+The voter runs until it is closed, whether or not the program keeps a reference. The voter does not
+keep the program alive, and is closed when the program exits. The voter stays in the process that
+opened it: a forked child can open clients through the voter, and can see whether the voter runs.
 """
 
 from __future__ import annotations
@@ -61,11 +61,11 @@ async def _reporting(
 
 
 class BlockingVoter(Closable):
-    """A running voter. Created by :func:`open_voter_blocking`. Any thread may use it."""
+    """A running voter. Created by :func:`open_voter_blocking`. Any thread may call the methods."""
 
     def __init__(self, opener: Callable[[], AbstractAsyncContextManager[Voter]]) -> None:
         check_threads()
-        # Not uvloop: to start the archive, it would replace the program's handler of SIGCHLD,
+        # Not uvloop: to start the archive, uvloop would replace the program's handler of SIGCHLD,
         # which servers such as gunicorn depend on.
         loop = asyncio.SelectorEventLoop()
         loop.set_default_executor(DaemonExecutor("trex-voter-work"))
@@ -78,8 +78,9 @@ class BlockingVoter(Closable):
 
     def close(self) -> None:
         """Close the clients that this voter gave out, hand leadership over, and stop. Raises
-        ``VoterFailedError``, once, if the voter has stopped itself. In a forked child it closes
-        only that child's connections."""
+        ``VoterFailedError``, once, if the voter has stopped itself. In a forked child this closes
+        only that child's connections.
+        """
         with ExitStack() as stack:
             stack.callback(self._thread.close)
             for reference in self._clients.keyrefs():
@@ -88,15 +89,17 @@ class BlockingVoter(Closable):
 
     @property
     def failure(self) -> VoterFailedError | None:
-        """Why the voter has stopped itself, for example a failed disk; None if it has not. In a
-        forked child it also reports that the voter's process has ended."""
+        """Why the voter has stopped itself, for example a failed disk; otherwise None. In a forked
+        child this also reports that the voter's process has ended.
+        """
         why = self._end.read()
         reported = VoterFailedError(f"the voter has stopped: {why}") if why else None
         return self._voter.failure or reported
 
     def wait(self, deadline_s: float | None = None) -> bool:
         """Wait until the voter is closed, and return True; False after ``deadline_s`` seconds.
-        Raises ``VoterFailedError`` if it has stopped itself."""
+        Raises ``VoterFailedError`` if the voter has stopped itself.
+        """
         if not self._thread.inherited:
             return self._thread.wait(deadline_s)
         has_ended = self._end.read(deadline_s) is not None
@@ -105,9 +108,10 @@ class BlockingVoter(Closable):
         return has_ended
 
     def status(self) -> Status:
-        """What this voter reports of itself. Raises ``VoterFailedError`` if it has stopped itself,
-        and ``RuntimeError`` if it is closed. A forked child asks as a client, and gets the errors
-        of one."""
+        """This voter's status. Raises ``VoterFailedError`` if the voter has stopped itself, and
+        ``RuntimeError`` if the voter is closed. A forked child asks as a client, and gets a
+        client's errors.
+        """
 
         async def ask() -> Status:
             return self._voter.status()
@@ -136,7 +140,9 @@ class BlockingVoter(Closable):
 
     def connect_service(self, service: type | None = None, **options: Unpack[ClientOptions]) -> Any:
         """As :func:`trex_paxos.connect_service_blocking`, with the credentials of this voter, and
-        by default for its class. Name the class if a type checker is to know the proxy."""
+        by default for the voter's service class. Pass the class so that a type checker knows the
+        proxy's type.
+        """
         service = service or self._voter.service_class()
         connect = load_add_on("service.proxies").connect_service_blocking
         return self._own(connect(service, *self._voter.access, **options))
@@ -162,14 +168,16 @@ def open_voter_blocking(
     service: type | None = None,
     accept_new_results: bool = False,
 ) -> BlockingVoter:
-    """As :func:`open_voter`, for programs with threads. It returns once the voter takes part in
-    the cluster, without waiting for a leader. The voter's thread calls ``machine``, and makes
-    and calls the instance of ``service``.
+    """As :func:`open_voter`, for programs with threads. Returns once the voter takes part in the
+    cluster, without waiting for a leader. The voter's thread calls ``machine``, and makes and calls
+    the instance of ``service``.
 
-    Use it in a ``with`` statement, call ``close()``, or let it run until the program exits.
+    Use the voter in a ``with`` statement, call ``close()``, or let it run until the program exits.
 
-    It does not keep the program alive. A SIGTERM that the program does not handle is a crash:
-    the others elect a leader. A ``machine`` must open SQLite with ``check_same_thread=False``."""
+    The voter does not keep the program alive. A SIGTERM that the program does not handle is a
+    crash: the other voters elect a leader. A ``machine`` must open SQLite with
+    ``check_same_thread=False``.
+    """
     return BlockingVoter(
         partial(
             open_voter,

@@ -56,21 +56,22 @@ def put(key: str, value: str | bytes, *, lease: int = 0) -> ConfigPut | KeyPut |
 
 
 def delete(key: str) -> ConfigDelete:
-    """Remove ``key``. If it is absent, the transaction is rejected: not_found."""
+    """Remove ``key``. If the key is absent, the transaction is rejected: not_found."""
     return ConfigDelete(key)
 
 
 def delete_all(prefix: str, *, start: str = "", end: str = "") -> ConfigDeleteRange:
     """Remove all keys that begin with ``prefix``, optionally only from ``start`` up to but
-    excluding ``end``. There may be none. The result's ``keys`` is their number.
+    excluding ``end``. The range may be empty. The result's ``keys`` is the number of keys removed.
 
-    The voters refuse a range that would take the cluster's own keys (``trex/``, ``ring/``) along
-    with others, as an empty prefix does."""
+    The voters refuse a range that would remove the cluster's own keys (``trex/``, ``ring/``) along
+    with others, as an empty prefix does.
+    """
     return ConfigDeleteRange(*range_of(prefix, start, end))
 
 
 def get(key: str) -> ConfigGet:
-    """Read ``key``: its entry, or None."""
+    """Read ``key``. The result is the key's entry, or None."""
     return ConfigGet(key)
 
 
@@ -79,7 +80,8 @@ def list(  # noqa: A001 - as the method of the client
 ) -> ConfigRange:
     """Read the entries whose key begins with ``prefix``, optionally only from ``start`` up to but
     excluding ``end``, and at most ``limit`` (0: all). The result has ``entries``, and ``more`` if
-    there are further ones."""
+    there are further entries.
+    """
     return ConfigRange(*range_of(prefix, start, end), limit)
 
 
@@ -120,7 +122,7 @@ def leave(member: str) -> MemberLeave:
 
 
 def member(member: str) -> MemberGet:
-    """Read one member, or None."""
+    """Read one member. The result is None if there is no such member."""
     return MemberGet(member)
 
 
@@ -130,15 +132,15 @@ def members(prefix: str = "", *, start: str = "", end: str = "", limit: int = 0)
 
 
 def grant(ttl_ms: int) -> LeaseGrant:
-    """Grant a lease, at most one per transaction. The slot of the transaction is its id."""
+    """Grant a lease, at most one per transaction. The slot of the transaction is the lease's id."""
     return LeaseGrant(ttl_ms)
 
 
 def revoke(lease: int) -> LeaseRevoke:
-    """End a lease; its members leave."""
+    """End a lease. The members on that lease are removed."""
     return LeaseRevoke(lease)
 
 
 def lease_info(lease: int) -> LeaseGet:
-    """Read one lease, or None."""
+    """Read one lease. The result is None if there is no such lease."""
     return LeaseGet(lease)

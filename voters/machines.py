@@ -1,4 +1,6 @@
-"""The names of state machines (``core.machine``): what they offer, and how messages put them."""
+"""The names of state machines (``core.machine``): what each machine offers, and how messages
+describe a machine.
+"""
 
 from __future__ import annotations
 
@@ -16,33 +18,41 @@ from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MA
 
 
 def machine_of(status: Status) -> str:
-    """The machine that a voter runs; "" if it is not known. An older voter gives no name, but the
-    built-in machine has had several feature levels since voters report them."""
+    """The machine that a voter runs; "" if unknown. An older voter gives no name. If such a voter
+    knows only feature level 1, it runs a user's own machine: the built-in machine has had several
+    levels for as long as voters have reported levels.
+    """
     return status.machine or (OWN_MACHINE if status.level_known == 1 else "")
 
 
 def machine_of_cluster(statuses: Iterable[Status]) -> str:
-    """The machine of the cluster whose voters gave ``statuses``: that of the leader, or else of the
-    voter with the most slots. Without any hint it is the built-in one; "" without a status."""
+    """The machine of the cluster whose voters gave ``statuses``: the leader's machine, or else the
+    machine of the voter with the most committed slots. If no status gives a hint, the result is the
+    built-in machine; without any status, "".
+    """
     ranked = sorted(statuses, key=lambda each: (each.role != "leader", -each.fixed))
     return next(filter(None, map(machine_of, ranked)), METADATA if ranked else "")
 
 
 def is_named(name: str, wanted: str) -> bool:
-    """Whether ``name`` is the machine ``wanted``. SERVICE_PREFIX alone stands for any service."""
+    """True if ``name`` is the machine ``wanted``. SERVICE_PREFIX alone stands for any service."""
     return name.startswith(wanted) if wanted == SERVICE_PREFIX else name == wanted
 
 
 def command_bytes_max(command: bytes, name: str = METADATA) -> int:
     """The limit on the size of ``command`` for the machine ``name``. Only etcd's commands have the
-    higher one. A leader proposes none of them before the raise, so no older node meets one."""
+    higher limit. A leader proposes no such command before the feature level is raised, so no older
+    node receives one.
+    """
     is_of_etcd = name != OWN_MACHINE and level_of(command) == ETCD_LEVEL
     return KV_COMMAND_BYTES_MAX if is_of_etcd else COMMAND_BYTES_MAX
 
 
 def why_not_for(name: str, wanted: str) -> str:
     """Why a client of the machine ``wanted`` ("": any) cannot use a voter that runs ``name``; "" if
-    it can. A service offers the metadata too. A voter that gives no name is too old for one."""
+    the client can. A service offers the metadata too. A voter that gives no name is too old to run
+    a service.
+    """
     if not wanted or is_named(name, wanted) or (wanted == METADATA and name != OWN_MACHINE):
         return ""
     if wanted == METADATA:
@@ -55,7 +65,7 @@ def why_not_for(name: str, wanted: str) -> str:
 
 
 def is_command_of_metadata(command: bytes) -> bool:
-    """Whether ``command`` is, to its last byte, a command of the built-in machine."""
+    """True if all of ``command``, to the last byte, is a command of the built-in machine."""
     try:
         decode_command(command)
     except (CommandError, TooOld):
@@ -64,7 +74,7 @@ def is_command_of_metadata(command: bytes) -> bool:
 
 
 def is_query_of_metadata(query: bytes) -> bool:
-    """The same for a query."""
+    """True if ``query`` is a query of the built-in machine."""
     try:
         decode_question(query)
     except CommandError:
@@ -73,7 +83,7 @@ def is_query_of_metadata(query: bytes) -> bool:
 
 
 def in_words(name: str) -> str:
-    """The machine ``name``, for a sentence."""
+    """Describe the machine ``name`` in words that fit into a sentence."""
     if name.startswith(SERVICE_PREFIX):
         service = name.removeprefix(SERVICE_PREFIX)
         return f"the service {service}" if service else "a service"
@@ -81,7 +91,9 @@ def in_words(name: str) -> str:
 
 
 def how_to_start(name: str, voter: int | str) -> str:
-    """What starts ``voter`` with the machine ``name`` ("": unknown). Follows "start it with"."""
+    """How to start ``voter`` with the machine ``name`` ("": unknown), as a phrase to follow "start
+    it with".
+    """
     if name == METADATA:
         return f"`trex-voter run --id {voter}`"
     if name.startswith(SERVICE_PREFIX):

@@ -1,8 +1,8 @@
-"""The clients that a program gets from the voter that it embeds.
+"""The clients that a program gets from an embedded voter.
 
 They are ordinary clients with the voter's cluster file and credentials. They reach the leader over
 the network, whichever voter that is, and do not depend on this voter. The client's code is imported
-on first use, so that ``trex-voter`` never loads it.
+on first use, so that ``trex-voter`` never loads that code.
 """
 
 from __future__ import annotations
@@ -31,23 +31,26 @@ class ClientOptions(TypedDict, total=False):
 
 
 class DriverOptions(ClientOptions, total=False):
-    """The same for ``open_driver``."""
+    """The arguments of ``open_driver`` besides the cluster and the credentials."""
 
     session: int
     next_sequence: int
 
 
 class OwnClients:
-    """The part of a voter that opens clients. They have the rights of a writer while the voter has
-    a seat."""
+    """The part of a voter that opens clients. These clients have the rights of a writer while the
+    voter has a seat.
+    """
 
     def __init__(self, cluster: ClusterConfig, credentials: Path, machine: Machine) -> None:
         self.access = (cluster, credentials)
-        """The first two arguments of ``connect`` and its like."""
+        """The first two arguments of ``connect`` and similar functions: the cluster and the
+        credentials.
+        """
         self._service = machine.cls if isinstance(machine, BaseServiceMachine) else None
 
     def service_class(self) -> type:
-        """The class that this voter replicates. Raises ``TypeError`` if it has no service."""
+        """The class that this voter replicates. Raises ``TypeError`` if there is no service."""
         if self._service is None:
             raise TypeError(
                 "this voter runs no service. Open it with service=YourClass, or use connect() for "
@@ -75,7 +78,8 @@ class OwnClients:
         self, service: type | None = None, **options: Unpack[ClientOptions]
     ) -> AbstractAsyncContextManager[Any]:
         """As :func:`trex_paxos.connect_service`, with the credentials of this voter, and by default
-        for its class. Name the class if a type checker is to know the proxy."""
+        for the voter's service class. Pass the class so that a type checker knows the proxy's type.
+        """
         connect = load_add_on("service.proxies").connect_service
         proxy: AbstractAsyncContextManager[Any] = connect(
             service or self.service_class(), *self.access, **options

@@ -1,7 +1,8 @@
-"""A transaction in JSON or TOML, and its results: the format of ``trex txn`` and of HTTP.
+"""A transaction in JSON or TOML, and the results: the format of ``trex txn`` and of HTTP.
 
-It may contain the functions of ``voters.when`` and ``voters.do``, with their arguments. A binary
-``value`` is given as ``value_base64``. Anything else is refused, with its position in the file.
+A transaction may contain the functions of ``voters.when`` and ``voters.do``, with their arguments.
+A binary ``value`` is given as ``value_base64``. Anything else is refused, with the position in the
+file.
 """
 
 from __future__ import annotations
@@ -39,7 +40,9 @@ TOML_PARTS_MAX: Final = 100_000
 
 T = TypeVar("T", bound=msgspec.Struct)
 TXN_FILE_BYTES_MAX: Final = 16 << 20
-"""A transaction has at most 1 MiB, and escapes in UTF-16 make it 12 times as long."""
+"""Maximum size of a transaction's file. A transaction has at most 1 MiB, and escapes in UTF-16 make
+the text 12 times as long.
+"""
 _RANGE: Final = frozenset({"start", "end"})
 _GRANTED: Final = "granted"
 """The file's name for the lease that the transaction granted earlier."""
@@ -61,7 +64,7 @@ class _RawTransaction(msgspec.Struct, rename={"otherwise": "else"}, forbid_unkno
 
 
 class TxnFile(msgspec.Struct, frozen=True):
-    """A parsed transaction. Each operation comes with its name."""
+    """A parsed transaction. Each operation comes with the operation's name."""
 
     compare: list[Compare]
     then: list[tuple[str, Operation]]
@@ -69,7 +72,7 @@ class TxnFile(msgspec.Struct, frozen=True):
 
     @property
     def command(self) -> Txn:
-        """The command that runs it."""
+        """The command that runs the transaction."""
         then, otherwise = (tuple(each for _, each in part) for part in (self.then, self.otherwise))
         return Txn(tuple(self.compare), then, otherwise)
 
@@ -93,7 +96,7 @@ def rows_of(asked: TxnFile, done: TxnDone) -> Iterator[TxnRow]:
 
 
 def member_fields(member: Member) -> dict[str, Any]:
-    """A member as it is given in JSON. Only a node of a store has ``status`` and ``node``."""
+    """The fields of a member in JSON. Only a node of a store has ``status`` and ``node``."""
     fields = {name: _plain(getattr(member, name)) for name in Member.__struct_fields__}
     if member.node is not None:
         fields |= {"status": status_of(member), "node": _plain(member.node)}
@@ -167,7 +170,7 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
 
 
 def _check_lengths(found: dict[str, object]) -> None:
-    """Refuse what the voters would, before the parts are converted, which takes long."""
+    """Refuse lists that are too long for the voters, before the slow conversion of the parts."""
     for name, part in found.items():
         most = TXN_COMPARES_MAX if name == "compare" else TXN_OPERATIONS_MAX
         if isinstance(part, list) and len(part) > most:
@@ -183,7 +186,9 @@ def _each_once(pairs: list[tuple[str, object]]) -> None:
 
 
 def _comparison(part: dict[str, Any], at: str) -> Compare:
-    """``{"config": KEY, ...}``: the first argument has the name of the function."""
+    """Parse a comparison, ``{"config": KEY, ...}``. The first argument's key is the function's
+    name.
+    """
     names = [name for name in _COMPARISONS if name in part]
     if not names:
         raise FileError(f"{at} must have one of {', '.join(_COMPARISONS)}")
@@ -202,7 +207,7 @@ def _comparison(part: dict[str, Any], at: str) -> Compare:
 
 
 def _operation(part: dict[str, Any], at: str) -> tuple[str, Operation]:
-    """``{"put": {...}}``: the name of the function, and its arguments."""
+    """Parse an operation, ``{"put": {...}}``: the name of the function, and the arguments."""
     if len(part) != 1:
         raise FileError(f'{at} must have one operation, such as {{"get": {{"key": "a"}}}}')
     ((name, arguments),) = part.items()
@@ -271,5 +276,5 @@ _OPERATIONS: Final = {
 }
 _COMPARISONS: Final = {
     name: _arguments(getattr(when, name), name)
-    for name in sorted(when.__all__, key=lambda name: name == "lease")  # members have one too
+    for name in sorted(when.__all__, key=lambda name: name == "lease")  # members have a lease too
 }

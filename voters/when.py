@@ -1,5 +1,6 @@
-"""The comparisons of a transaction (``client.txn``). Each holds if all its given
-arguments match."""
+"""The comparisons of a transaction (``client.txn``). A comparison holds if all the given arguments
+match.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +27,9 @@ def config(
     slot: int | None = None,
     value: str | bytes | None = None,
 ) -> ConfigCompare:
-    """Compare whether ``key`` exists, the ``slot`` of its last write (0: it is absent), or its
-    ``value``."""
+    """Compare whether ``key`` exists, the ``slot`` of the key's last write (0: the key is absent),
+    or the key's ``value``.
+    """
     held = None if value is None else text_or_bytes(value)
     if isinstance(held, bytes):
         return BytesCompare(key, exists, slot, held)
@@ -61,9 +63,11 @@ def member(
     tokens: tuple[int, ...] | None = None,
     lease: int | None = None,
 ) -> MemberCompare:
-    """Compare whether a member exists, the ``slot`` of its last write (0: it does not exist), or
-    its fields. An empty ``address``, ``zone`` or ``tokens``, and ``lease=0``, match a member that
-    has none. Only the named ``attributes`` are compared, and None matches a missing one."""
+    """Compare whether a member exists, the ``slot`` of the member's last write (0: no such member),
+    or the member's fields. An empty ``address``, ``zone`` or ``tokens``, and ``lease=0``, match a
+    member that has none. Only the named ``attributes`` are compared, and None matches a missing
+    attribute.
+    """
     given = None if attributes is None else dict(attributes)
     return MemberCompare(member, exists, slot, address, zone, weight, state, given, tokens, lease)
 

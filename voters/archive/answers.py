@@ -36,13 +36,15 @@ from trex_paxos.voters.storage.reader import BASE_SLOTS, Cursor, DamagedError, F
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 OFFER_S: Final = 3.0
-"""Seconds that a request waits while a snapshot is read for the first time. After that the follower
-is referred to another archive. Followers' own deadline is longer."""
+"""Seconds that a request waits while a snapshot is read for the first time. After this time the
+follower is referred to another archive. A follower's own deadline is longer.
+"""
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 18
 """Bytes of one SnapshotChunk."""
 FAR_BEHIND_SLOTS: Final = 64 * SNAPSHOT_SLOTS
-"""A follower that lacks more slots than this is offered a snapshot even if the log has them:
-replaying them would take minutes."""
+"""A follower that lacks more slots than this is offered a snapshot even if the log has the slots:
+replaying so many would take minutes.
+"""
 PAST_REST: Final = 2.0
 """The pause after an answer to a history request, as a multiple of the time that answer took.
 History requests thus use at most a third of this process."""
@@ -58,8 +60,9 @@ assert BASE_SLOTS <= SNAPSHOT_SLOTS < FAR_BEHIND_SLOTS, "bases are finer than sn
 
 
 class Archive:
-    """Answers catch-up requests from the files of one voter. It signs fixed slots and snapshot
-    offers with that voter's key."""
+    """Answers catch-up requests from the files of one voter. Committed slots and snapshot offers
+    are signed with that voter's key.
+    """
 
     def __init__(
         self,
@@ -90,7 +93,7 @@ class Archive:
         return Identity(self.files.cluster_id)
 
     async def tip(self) -> tuple[int, bytes]:
-        """The newest fixed slot in the journal now, and the chain there."""
+        """The newest committed slot in the journal now, and the chain at that slot."""
         return (await self._at_the_end()).tip
 
     async def _at_the_end(self) -> Cursor:
@@ -108,7 +111,7 @@ class Archive:
                 try:
                     await _read_until(cursor, _to_the_end)
                 except FileNotFoundError:
-                    self._tip_cursor = None  # its segment was deleted: begin again
+                    self._tip_cursor = None  # the cursor's segment was deleted: begin again
                     self.files.refresh()
                     continue
                 self._tip_cursor = cursor
@@ -137,7 +140,7 @@ class Archive:
                     case SnapshotRequest(slot=slot, offset=offset):
                         return self._chunk(slot, offset), cursor
                     case AcceptedRequest():
-                        # A voter writes what it accepts into the journal before it votes for it.
+                        # A voter writes an accepted value into the journal before voting for it.
                         end = self._tip_cursor
                         if end is None or not end.is_at_the_end():
                             end = await self._at_the_end()
@@ -150,7 +153,7 @@ class Archive:
             except TimeoutError:
                 return AskOther(0, "this archive is still reading its snapshot"), None
             except FileNotFoundError:
-                cursor = None  # the voter deleted a segment while it was read: look again
+                cursor = None  # the voter deleted a segment during the read: look again
         return AskOther(0, "the slots were deleted here during the request. Ask again"), None
 
     async def _past(
@@ -216,7 +219,7 @@ class Archive:
             reading = self._offers.get(slot)
             if reading is None or (reading.done() and reading.exception() is not None):
                 reading = self._offers[slot] = asyncio.create_task(self._examined(slot))
-                # All requests may have timed out when it fails. The next one tries again.
+                # The read may fail after all requests have timed out. The next request tries again.
                 reading.add_done_callback(lambda done: done.cancelled() or done.exception())
             async with asyncio.timeout(OFFER_S):
                 # The snapshot is read once, even if more requests come or all of them time out.
@@ -242,7 +245,7 @@ class Archive:
 
 
 def _examine(path: Path, slot: int) -> SnapshotOffer | None:
-    """Read and verify a snapshot. Returns its offer, or None if it is damaged or deleted."""
+    """Read and verify a snapshot. Returns the offer, or None if the file is damaged or deleted."""
     try:
         data = path.read_bytes()
         snapshot = decode_snapshot(data)

@@ -1,7 +1,7 @@
 """A cache of the log chunks that an archive has read recently.
 
 Listeners that start together load the same snapshot, and then request the same chunks. If the
-journal were read for each of them, all would miss their deadline and retry. Fixed slots never
+journal were read for each listener, all would miss their deadline and retry. Committed slots never
 change, so one read serves them all.
 """
 
@@ -16,14 +16,18 @@ KEPT_S: Final = 30.0
 KEPT_BYTES_MAX: Final = 16 << 20
 """Maximum bytes of values in the cache."""
 KEPT_SLOTS_MIN: Final = 32
-"""A shorter chunk is not cached: it is cheap to read, and the next read may return more."""
+"""A chunk with fewer slots is not cached: it is cheap to read, and the next read may return
+more.
+"""
 
 Chunk: TypeAlias = tuple[bytes, tuple[bytes, ...], bytes]
-"""The chain before its first slot, the values, and the chain at its last slot."""
+"""A part of the log: the chain before the first slot, the values, and the chain at the last
+slot.
+"""
 
 
 class Chunks:
-    """The cache. It reads a chunk once for all requests within KEPT_S."""
+    """The cache of chunks. A chunk is read once for all requests within KEPT_S."""
 
     def __init__(self) -> None:
         self._kept: dict[Hashable, Chunk] = {}

@@ -1,8 +1,8 @@
 """Snapshot files that followers are downloading from an archive.
 
-The voter deletes old snapshots regardless of downloads. With many downloads at once, that may
-happen before any has finished, and again for each newer snapshot. So the archive keeps the files
-open: an open file stays readable.
+The voter deletes old snapshots regardless of downloads. With many downloads at once, a snapshot may
+be deleted before any download has finished, and again for each newer snapshot. So the archive keeps
+the files open: an open file stays readable.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ class Downloads:
         self._open: dict[Path, tuple[int, asyncio.TimerHandle]] = {}
 
     def read(self, path: Path, offset: int, size_bytes: int) -> bytes:
-        """Read a part of a file. Raises ``OSError``; ``FileNotFoundError`` if it was deleted."""
+        """Read a part of a file. Raises ``OSError``, or ``FileNotFoundError`` for a deleted
+        file.
+        """
         try:
             fd = os.open(path, os.O_RDONLY)
         except FileNotFoundError:

@@ -1,5 +1,6 @@
-"""A voter's metrics and health endpoints. Its archive serves them, so a scrape never delays a
-vote."""
+"""A voter's metrics and health endpoints. The voter's archive process serves them, so a scrape
+never delays a vote.
+"""
 
 from __future__ import annotations
 

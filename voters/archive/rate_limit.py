@@ -2,8 +2,8 @@
 
 An archive is a separate process, but it shares the network card, memory and caches with its voter.
 Without a limit, a few listeners that request data nonstop saturate them and slow down commits.
-Small answers never wait. A large answer that reaches the newest slot waits only for others that do,
-so starting listeners do not delay those that are nearly up to date.
+Small answers never wait. A large answer that reaches the newest slot waits only for other such
+answers, so starting listeners do not delay listeners that are nearly up to date.
 
 Pure: callers pass the time, in seconds.
 """
@@ -26,7 +26,8 @@ WAIT_S_MAX: Final = 3.0
 Listeners' own deadline is longer."""
 REPEAT_S: Final = 0.4
 """Seconds between two repeated answers, over all connections. An answer is a *repeat* if it starts
-no later than the previous one on its connection."""
+at or before the position of the previous large answer on the same connection.
+"""
 
 
 class Bandwidth:
@@ -35,8 +36,9 @@ class Bandwidth:
 
     def __init__(self) -> None:
         self._free_s = {False: 0.0, True: 0.0}
-        """When all reserved bytes will have been sent (False), and when the urgent ones will
-        (True)."""
+        """The time at which all reserved bytes will have been sent (key False), and the time at
+        which the urgent bytes will have been sent (key True).
+        """
         self._repeat_s = 0.0
 
     def repeat_wait_s(self, now_s: float) -> float:

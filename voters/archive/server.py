@@ -37,20 +37,23 @@ from trex_paxos.voters.net.frame_server import accept_tls, port_in_time
 from trex_paxos.voters.storage.reader import Cursor
 
 CONNECTIONS_MAX: Final = 128
-"""Maximum number of catch-up connections. A further one evicts a connection that sends no requests,
-or one of the certificate with the most connections. Failing that, it is referred to another
-archive."""
+"""Maximum number of catch-up connections. A further connection evicts a connection that sends no
+requests, or a connection of the certificate with the most connections. If none can be evicted, the
+newcomer is referred to another archive.
+"""
 READERS_MAX: Final = 12_000
-"""Maximum number of readers: connections whose latest request was that of a read barrier. They do
+"""Maximum number of readers: connections whose latest request came from a read barrier. Readers do
 not count against CONNECTIONS_MAX, and use at most half of the files that the process may open. A
-further one is answered, and evicts the reader that has not been answered for longest."""
+further reader is answered, and evicts the reader that has not been answered for longest.
+"""
 BARRIERS_PER_S_MAX: Final = 3_000
 """Maximum rate of answers to readers. Further requests wait in the order of their arrival, so that
 catch-up and the stream get their turns. READERS_MAX requests are answered within their deadline."""
 BACKLOG: Final = 128
-"""The listen backlog. It must be worked off, at the limited rate of handshakes, well before a node
-gives up connecting. Otherwise a crowd fills it with connections that are all abandoned when their
-turn comes, and nobody gets in."""
+"""The listen backlog. At the limited rate of handshakes, the archive must work off the backlog well
+before a node gives up connecting. Otherwise a crowd fills the backlog with connections that are all
+abandoned when their turn comes, and nobody gets in.
+"""
 CURSORS_MAX: Final = 16
 """Maximum number of connections that keep their journal cursor; the others must seek again."""
 STRANGER_S: Final = 10.0
@@ -82,7 +85,7 @@ class ArchiveServer:
         self._open: dict[CatchupPeer, None] = {}
         """Sessions that count against CONNECTIONS_MAX, oldest first."""
         self._readers: dict[CatchupPeer, None] = {}
-        """Sessions that count against READERS_MAX, the one with the oldest answer first."""
+        """Sessions that count against READERS_MAX, ordered by their last answer, oldest first."""
         self._readers_max = min(READERS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
         self._barriers = TokenBucket(BARRIERS_PER_S_MAX, CONNECTIONS_MAX)
         self._cursors: dict[CatchupPeer, Cursor] = {}
@@ -90,7 +93,7 @@ class ArchiveServer:
         self._resting: dict[CatchupPeer, float] = {}
         """Idle connections and the time of their last answer, longest idle first."""
         self._paces: dict[CatchupPeer, Pace] = {}
-        """Rate limiters of the sessions that are not voters'."""
+        """Rate limiters of the sessions whose peer is not a voter."""
         self._tasks: set[asyncio.Task[None] | None] = set()
         self._sessions: set[CatchupPeer] = set()
         """All sessions with a permitted certificate, including followers."""
@@ -103,8 +106,9 @@ class ArchiveServer:
 
     async def listen(self, host: str, port: int) -> None:
         """Start accepting. Waits briefly for a port in use, because the just started archive of a
-        killed voter may still bind it before it exits. Raises :class:`StartError` if it stays in
-        use."""
+        killed voter may still bind the port before exiting. Raises :class:`StartError` if the port
+        stays in use.
+        """
         sock = await port_in_time(host, port, "archive_port")
         sock.listen(BACKLOG)
         self._acceptor = accept_tls(
@@ -163,7 +167,9 @@ class ArchiveServer:
     # --- CatchupService ---------------------------------------------------------------------
 
     async def admit(self, session: CatchupPeer) -> bool:
-        """Register a session, evicting another if necessary, or send it a refusal."""
+        """Register a session, evicting another if necessary. Returns False if the session was
+        refused.
+        """
         keep_alive(session.writer.transport)
         grant = session.holder.grant
         if not grant.has_stream or session.holder.serial in self._revoked:
@@ -177,7 +183,9 @@ class ArchiveServer:
         return await self._place(session)
 
     async def _place(self, session: CatchupPeer) -> bool:
-        """Count a session against CONNECTIONS_MAX, or send it a refusal."""
+        """Count a session against CONNECTIONS_MAX. If there is no room, send a refusal and return
+        False.
+        """
         if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):
             self.count("too_many")
             why = "too many followers use this archive"
@@ -191,7 +199,9 @@ class ArchiveServer:
         return IDLE_S if session.has_asked else STRANGER_S
 
     async def answer(self, session: CatchupPeer, request: CatchupMessage) -> bool:
-        """Answer a request, or serve a follower until it leaves."""
+        """Answer a request, or stream to a follower until the follower leaves. Returns True if the
+        connection may send another request.
+        """
         writer, pace = session.writer, self._paces.get(session)
         self._resting.pop(session, None)
         if isinstance(request, AcceptedRequest):
@@ -221,8 +231,10 @@ class ArchiveServer:
         return True
 
     async def _answer_reader(self, session: CatchupPeer, request: AcceptedRequest) -> None:
-        """Answer a read barrier, and count the session as a reader. A first request does not wait:
-        it has waited for its handshake, and still holds a place of catch-up."""
+        """Answer a read barrier, and count the session as a reader. A session's first request is
+        not delayed: the session has already waited for the handshake, and still counts against
+        CONNECTIONS_MAX.
+        """
         self._barriers.refill(asyncio.get_running_loop().time())
         self._barriers.spend(1)
         if session in self._readers and (wait_s := self._barriers.debt_s):
@@ -260,11 +272,12 @@ class ArchiveServer:
         return True
 
     def _choose_victim(self, serial: str) -> tuple[CatchupPeer | None, str]:
-        """Choose the connection to evict for a new one of certificate ``serial``, and the counter
-        name. In this order: the oldest without a request, the one idle for longest, the oldest of
-        the certificate with the most connections if that is more than ``serial`` will have.
-        Listeners share a certificate, so a voter that is behind can connect however many listeners
-        there are."""
+        """Choose the connection to evict for a new connection with certificate ``serial``, and the
+        counter name. In this order: the oldest connection without a request, the connection idle
+        for longest, the oldest connection of the certificate with the most connections if that
+        certificate has more than ``serial`` will have. Listeners share a certificate, so a voter
+        that is behind can connect however many listeners there are.
+        """
         for held in self._open:
             if not held.has_asked:
                 return held, "stranger"

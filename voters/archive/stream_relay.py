@@ -1,13 +1,14 @@
 """The stream relay of an archive: it forwards voters' datagrams to followers, and followers'
 datagrams to voters.
 
-The archive's own voter passes it its datagrams (``net.archive_channel``). While it has followers,
-the archive also follows the archives of all other voters. So a follower receives every voter
-through one archive, and loses nothing when another voter or its archive dies. Followers' datagrams
-go to this voter and to the other archives, each of which passes them to its own voter.
+The archive's own voter hands its datagrams to the archive (``net.archive_channel``). While there
+are followers, the archive also follows the archives of all other voters. So a follower receives
+every voter through one archive, and loses nothing when another voter or its archive dies.
+Followers' datagrams go to this voter and to the other archives, each of which passes them to its
+own voter.
 
-Only listeners' reports are used on the way. They show which listeners relay, so that a follower
-refused here can be referred to them.
+Of the forwarded datagrams, the archive itself uses only listeners' reports. The reports show which
+listeners relay, so that a follower refused here can be referred to those listeners.
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ FOLLOWERS_MAX: Final = 64
 """Maximum number of followers, not counting other archives. Each costs about 20 µs of CPU time per
 datagram. Relaying listeners serve the rest."""
 UP_PER_S_MAX: Final = 700
-"""Maximum datagrams per second from all followers to the voter; each one wakes its loop. The
-nodes of a store report up to 500 times a second."""
+"""Maximum datagrams per second from all followers to the voter; each datagram wakes the voter's
+loop. The nodes of a store report up to 500 times a second.
+"""
 BURST_MAX: Final = 256
 """Maximum number of the voter's datagrams forwarded at once."""
 LINGER_S: Final = 10.0
@@ -80,7 +82,7 @@ class StreamRelay:
         self._followed = asyncio.Event()
         """Set while there is a follower that is not an archive."""
         self._left_s = -LINGER_S
-        """When the last such follower left."""
+        """When the last follower that is not an archive left."""
         self._archives: Mapping[int, Places] = {}
         self._moved = asyncio.Event()
         self._feeds: dict[int, tuple[FollowerFeed, Holder]] = {}
@@ -96,7 +98,9 @@ class StreamRelay:
         self._moved.set()
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """Set the revoked certificates, and stop following archives that hold one."""
+        """Set the revoked certificates, and stop following archives whose certificate is
+        revoked.
+        """
         self._revoked = serials
         for feed, holder in self._feeds.values():
             if holder.serial in serials:
@@ -226,7 +230,7 @@ class StreamRelay:
             pass  # the voter has ended, and so will this process
 
     def _record_report(self, datagram: bytes) -> None:
-        """If the datagram is a listener's report, add it to the roster."""
+        """Add the datagram to the roster if it is a listener's report."""
         keys = self._credentials.keys.stream
         if keys is not None and keys is not self._keys:
             self._keys = keys

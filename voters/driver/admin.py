@@ -1,6 +1,6 @@
 """Administrative requests: statuses, hand-over, snapshots, voter changes and feature levels.
 
-Most of them go to one particular voter, each over a connection of its own. So they also work in a
+Most requests go to one particular voter, each over a separate connection. So these also work in a
 driver that was never opened. The methods of the same name in ``Driver`` document the results and
 errors.
 """
@@ -52,10 +52,11 @@ from trex_paxos.voters.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.voters.driver.topology import Topology
 
 LEVELS_S: Final = 2.0
-"""Seconds for which a raise of the level waits for the status of a slow voter."""
+"""Seconds for which ``raise_level`` waits for the status of a slow voter."""
 POLL_S: Final = 1.0
-"""The first deadline for the voters' statuses in a search for the leader. It doubles while too few
-of them answer in time."""
+"""The first deadline for the voters' statuses in a search for the leader. The deadline doubles
+while too few voters answer in time.
+"""
 
 
 class Admin:
@@ -107,7 +108,7 @@ class Admin:
     async def statuses(
         self, deadline_s: float, enough_s: float = math.inf
     ) -> dict[int, Status | Unavailable]:
-        """The status of each current voter, or the reason why it cannot be reached."""
+        """The status of each current voter, or the reason why that voter cannot be reached."""
         self._contact.check_process()
         topology = self._topology
         found: dict[int, Status | Unavailable] = {}
@@ -129,15 +130,15 @@ class Admin:
             except Unauthorized as error:  # every role may ask for a status
                 refusal = str(error)
                 group.cancel_scope.cancel()
-            except (TrexError, ConfigError) as error:  # ConfigError: it no longer votes
+            except (TrexError, ConfigError) as error:  # ConfigError: the voter was removed
                 if not isinstance(error, Unavailable):
                     error = Unavailable(f"voter {voter} refused to answer: {error}")
-                # It may have been found meanwhile, or be known to be elsewhere.
+                # The voter may have been found meanwhile, or be known to be elsewhere.
                 if voter not in found or (
                     isinstance(found[voter], Unavailable) and entry in topology.cluster.voters
                 ):
                     found[voter] = error
-            ask_all()  # it may have named other voters, or other addresses
+            ask_all()  # the status may have named other voters, or other addresses
             if not self._is_enough(found):
                 group.cancel_scope.deadline = math.inf
             elif group.cancel_scope.deadline == math.inf:
@@ -154,14 +155,14 @@ class Admin:
         }
 
     def _is_enough(self, found: dict[int, Status | Unavailable]) -> bool:
-        """Whether a majority of the voters has answered, and so has each leader that they name."""
+        """True if a majority of the voters has answered, and so has each leader that they name."""
         voters = self._topology.cluster.voter_ids
         known = [each for voter in voters if isinstance(each := found.get(voter), Status)]
         leaders = {each.leader for each in known}.intersection(voters)
         return 2 * len(known) > len(voters) and leaders <= {each.voter for each in known}
 
     async def find_leader(self, deadline_s: float) -> Status:
-        """Poll all voters until one leads, and return its status."""
+        """Poll all voters until one leads, and return the leader's status."""
         contact = self._contact
         contact.check_process()
         since = loop_time()
@@ -216,7 +217,7 @@ class Admin:
                 return after.voter
 
     async def snapshot_now(self, voter: int, deadline_s: float) -> int:
-        """Make ``voter`` write a snapshot, and return its slot."""
+        """Make ``voter`` write a snapshot, and return the snapshot's slot."""
         reply = await self._ask_voter(voter, SnapshotNow(1), deadline_s)
         return int(msgspec.msgpack.decode(answer_of(reply).body, type=str))
 
@@ -235,7 +236,8 @@ class Admin:
         holders: tuple[LeaseHolder, ...],
     ) -> tuple[str, ...]:
         """The listeners among ``names`` that have not applied ``slot``, according to ``voter``.
-        0 stands for the leader, on the connection that the driver has to it already."""
+        Voter 0 stands for the leader, which is asked over the driver's existing connection.
+        """
 
         def request(number: int) -> AppliedWait:
             return AppliedWait(number, slot, names, round(wait_s * 1000), holders)
@@ -251,11 +253,12 @@ class Admin:
     async def _ask_voter(
         self, voter: int, request: ClientRequest, deadline_s: float
     ) -> ClientReply:
-        """Ask one voter, leader or not, at each of its addresses in turn. Raises Unavailable, or
-        the error for its refusal."""
+        """Ask one voter, leader or not, at each known address in turn. Raises Unavailable, or the
+        error for the voter's refusal.
+        """
         ends = loop_time() + deadline_s
         if not self._topology.places_of(voter):
-            await self.statuses(deadline_s / 2)  # it may have joined since the last status
+            await self.statuses(deadline_s / 2)  # a voter may have joined since the last status
         places = self._topology.places_of(voter)
         if not places:
             raise _unknown(voter, {place.id for place in self._topology.places})
@@ -307,7 +310,8 @@ class Admin:
             )
         wanted = level
         if not wanted:
-            # An older leader must refuse. Its own highest level would be granted, and mean nothing.
+            # An older leader must refuse. A request for that leader's own highest level would be
+            # granted, and mean nothing.
             found = await self.statuses(max(0.0, ends - loop_time()), LEVELS_S)
             known = [each.level_known for each in found.values() if isinstance(each, Status)]
             wanted = max(leader.level, leader.level_known, *known)

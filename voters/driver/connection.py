@@ -54,15 +54,16 @@ from trex_paxos.voters.driver.errors import (
 from trex_paxos.voters.driver.own_certificate import look_at
 
 NEVER_S: Final = 86_400.0
-"""Longer than any deadline."""
+"""A wait, in seconds, that is longer than any deadline."""
 ROUND_TRIPS: Final = 4
 """A voter gets at least the time of this many round trips to answer a request."""
 READ_BYTES: Final = 512 << 10
-"""Size of a connection's read buffer. Without one, the event loop allocates 256 KiB for each read,
-which glibc may map and unmap each time. It is larger than what TLS takes from the socket at once:
-any remainder would be lost when the connection ends."""
+"""Size of a connection's read buffer. Without this buffer, the event loop allocates 256 KiB for
+each read, which glibc may map and unmap each time. The buffer is larger than what TLS takes from
+the socket at once: any remainder would be lost when the connection ends.
+"""
 OnReplies = Callable[[list[ClientReply], float], None]
-"""A callback for replies. It also gets the loop's time at which they arrived."""
+"""A callback for replies. The second argument is the loop's time at which the replies arrived."""
 
 
 class _LinkLost(Exception):  # noqa: N818 - named after the event
@@ -70,15 +71,18 @@ class _LinkLost(Exception):  # noqa: N818 - named after the event
 
 
 class _TurnedAway(_LinkLost):
-    """The voter refuses every request of this client, because its certificate was revoked."""
+    """The voter refuses every request of this client, because the client's certificate was
+    revoked.
+    """
 
 
 class _Link(asyncio.BufferedProtocol):
     """One connection to one voter: requests out, replies in. Raises only :class:`_LinkLost`.
 
-    It uses the event loop's own TLS, because a coroutine-based stream on top would cost more than
-    everything else here. It buffers at most the replies of one turn of the loop. A user with many
-    requests in flight should call :meth:`deliver_to`, which avoids a task switch for replies.
+    The link uses the event loop's own TLS, because a coroutine-based stream on top would cost more
+    than everything else here. The link buffers at most the replies of one turn of the loop. A user
+    with many requests in flight should call :meth:`deliver_to`, which avoids a task switch for
+    replies.
     """
 
     def __init__(self, cluster_id: bytes) -> None:
@@ -89,7 +93,7 @@ class _Link(asyncio.BufferedProtocol):
         self._read = memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
         self._replies: list[ClientReply] = []
         self._lost = ""
-        """Why the connection can no longer be used; empty while it can."""
+        """Why the connection can no longer be used; empty while the connection is usable."""
         self._reader: asyncio.Future[bool] | None = None
         self._drained = asyncio.Event()
         self._drained.set()
@@ -108,8 +112,9 @@ class _Link(asyncio.BufferedProtocol):
             on_replies(replies, self.now())
 
     def silence_s(self, least_s: float) -> float:
-        """How long this voter may be silent while an answer is due: ``least_s``, or longer if it is
-        far away."""
+        """How long this voter may be silent while an answer is due: ``least_s``, or longer if the
+        voter is far away.
+        """
         return max(least_s, ROUND_TRIPS * self.round_trip_s)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -172,18 +177,20 @@ class _Link(asyncio.BufferedProtocol):
 
     @property
     def is_writable(self) -> bool:
-        """Whether :meth:`write` may be called."""
+        """True if :meth:`write` may be called."""
         return self._drained.is_set() and not self._lost
 
     def write(self, requests: list[ClientRequest]) -> None:
-        """Write ``requests`` now. Requires :attr:`is_writable`. If the connection is closing, they
-        are dropped, and :meth:`receive` soon reports its end."""
+        """Write ``requests`` now. Requires :attr:`is_writable`. If the connection is closing, the
+        requests are dropped, and :meth:`receive` soon reports the connection's end.
+        """
         if not self._transport.is_closing():
             self._transport.write(b"".join(map(self._framer.frame, requests)))
 
     async def receive(self, timeout_s: float = NEVER_S) -> list[ClientReply] | None:
-        """The replies that came since the last call: an empty list if only a part of one came, None
-        if nothing came within ``timeout_s``."""
+        """The replies that came since the last call: an empty list if only a part of a reply came,
+        None if nothing came within ``timeout_s``.
+        """
         if not self._replies and not self._lost:
             self._reader = self._loop.create_future()
             timer = self._loop.call_later(max(0.0, timeout_s), self.wake, False)
@@ -211,8 +218,10 @@ class _Link(asyncio.BufferedProtocol):
 
 
 async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> None:
-    """Connect ``link`` to the voter at ``entry``, at the first of its addresses that answers. It
-    shows a renewed certificate if there is one for the same name, to which its session belongs."""
+    """Connect ``link`` to the voter at ``entry``, at the first of the voter's addresses that
+    answers. A renewed certificate is presented only if it has the same name as before, because the
+    client's session belongs to that name.
+    """
     look_at(credentials)
     addresses = [entry.host]
     if not is_address(entry.host):
@@ -251,7 +260,7 @@ async def _connect_in_time(
 
 
 def _why_not_of(link: _Link, entry: VoterEntry, cluster_id: bytes) -> str:
-    """Why the other end of ``link`` is not the voter of ``entry``; "" if it is."""
+    """Why the other end of ``link`` is not the voter of ``entry``; "" if it is the right voter."""
     try:
         who = other_end(link.session, cluster_id)
     except ConfigError as error:
@@ -265,7 +274,7 @@ async def _link_to(
     """A connection to the voter at ``entry``, which the caller must close. Raises
     :class:`_LinkLost`."""
     link = _Link(cluster_id)
-    try:  # a caller that is cancelled while it connects may leave a connection, too
+    try:  # a caller that is cancelled while connecting may also leave a connection open
         await _connect_in_time(link, entry, credentials, timeout_s)
         if why := _why_not_of(link, entry, cluster_id):
             raise _LinkLost(why)
@@ -294,7 +303,8 @@ async def ask_voter(
     deadline_s: float,
 ) -> Answer | Status | Outcome:
     """Send a request to one voter of ``cluster``, leader or not. Raises :class:`Unavailable`, or
-    the error for its refusal."""
+    the error for the voter's refusal.
+    """
     entry = cluster.voter(voter)
     return await _ask_at(entry, cluster.cluster_id_bytes, credentials, request, deadline_s)
 
@@ -307,7 +317,8 @@ async def _ask_at(
     deadline_s: float,
 ) -> Answer | Status | Outcome:
     """Send a request to the voter at ``entry``, leader or not. With id 0, any voter at that address
-    is accepted. Raises :class:`Unavailable`, or the error for its refusal."""
+    is accepted. Raises :class:`Unavailable`, or the error for the voter's refusal.
+    """
     try:
         with anyio.fail_after(deadline_s):
             async with _linked(entry, cluster_id, credentials, deadline_s) as link:
@@ -337,7 +348,7 @@ def unreachable(entry: VoterEntry, why: str) -> Unavailable:
 
 
 def answer_of(reply: ClientReply) -> Answer:
-    """``reply`` as an :class:`Answer`, the only kind of reply that its request can have."""
+    """``reply`` as an :class:`Answer`, for a request that can have no other kind of reply."""
     assert isinstance(reply, Answer), f"an Answer was expected, not {type(reply)}"
     return reply
 

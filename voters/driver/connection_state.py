@@ -34,29 +34,31 @@ class ConnectionState(StrEnum):
     """The leader answers."""
     SUSPENDED = "SUSPENDED"
     """No voter answers as the leader. Commands in flight may still be applied, and the client still
-    has its session and the leases that it renews."""
+    has its session and the renewed leases.
+    """
     LOST = "LOST"
     """The session is gone, a lease that the client renews is gone or may have expired, or the
     client is closed. After a loss, the state is CONNECTED as soon as the leader answers again."""
 
 
 class StateRecord:
-    """The current state of one client, and the number of its losses. An answer from the leader is
-    valid for ``sure_s`` seconds."""
+    """The current state of one client, and how often the state has become LOST. An answer from the
+    leader is valid for ``sure_s`` seconds.
+    """
 
     def __init__(self, sure_s: float) -> None:
         self.now = ConnectionState.SUSPENDED
         self.losses = 0
         self.closed = False
         self.watched = False
-        """Whether the program has ever read the state."""
+        """True if the program has ever read the state."""
         self._changed = anyio.Event()
         self._sure_s = sure_s
         self._answered_s = -math.inf
 
     @property
     def is_stale(self) -> bool:
-        """Whether the state is CONNECTED although the leader's last answer is too old."""
+        """True if the state is CONNECTED although the leader's last answer is too old."""
         connected = self.now == ConnectionState.CONNECTED
         return connected and clock_s() - self._answered_s > self._sure_s
 
@@ -87,14 +89,15 @@ class StateRecord:
         self._changed = anyio.Event()
 
     async def changed(self) -> None:
-        """Wait for the next report."""
+        """Wait until the state is next set."""
         await self._changed.wait()
 
 
 class States(AsyncIterator[ConnectionState]):
-    """An iterator over the current state and each new one, until the client is closed. A slow
+    """An iterator over the current state and each new state, until the client is closed. A slow
     reader gets the newest state, but after a loss always LOST first. ``check`` raises if the client
-    cannot be used in this process."""
+    cannot be used in this process.
+    """
 
     def __init__(self, record: StateRecord, check: Callable[[], None]) -> None:
         self._record = record

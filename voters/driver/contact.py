@@ -1,4 +1,4 @@
-"""A driver's contact with its cluster, and the error of a call that got no answer."""
+"""A driver's contact with the cluster, and the error of a call that got no answer."""
 
 from __future__ import annotations
 
@@ -37,23 +37,25 @@ class Contact:
 
     states: StateRecord
     why_invalid: Callable[[], str] = str
-    """Returns why the client's own certificate is not valid now; "" if it is."""
+    """Returns why the client's own certificate is not valid now; "" for a valid certificate."""
     has_leader: bool = False
-    """Whether the driver is working with a leader now."""
+    """True if the driver is working with a leader now."""
     answered_at: float = -1.0
     """When a voter last answered."""
     trouble: str = "not connected yet"
     """The last obstacle, for error messages."""
     turned_away: tuple[float, str] = (-1.0, "")
-    """When a voter last reported that this client's certificate was revoked, and its message."""
+    """When a voter last reported that this client's certificate was revoked, and the voter's
+    message.
+    """
     round_trip_s: float = 0.0
     """The time that a voter needed to answer, on the newest connection."""
     look_at: float = 0.0
-    """When to ask for a status again; 0 before the first one."""
+    """When to ask for a status again; 0 before the first status."""
     uncertain: bool = False
-    """Whether a request may take effect although its caller was cancelled."""
+    """True if a request may take effect although the caller was cancelled."""
     closed: bool = False
-    """Whether the driver is closed."""
+    """True if the driver is closed."""
     process: int = field(default_factory=os.getpid)
     """The process that created the driver."""
 
@@ -64,13 +66,14 @@ class Contact:
             raise (TrexError if begun else Unavailable)(why)
 
     def cancelled(self, request: ClientRequest) -> None:
-        """Record that ``request`` may have been sent, and that its caller was cancelled."""
+        """Record that ``request`` may have been sent, and that the caller was cancelled."""
         self.uncertain |= not isinstance(request, _READS)
 
     def not_done(self, since: float) -> TrexError:
         """The error for a request that has waited from ``since`` and surely was not proposed:
-        Unauthorized if a voter refused the certificate in that time, NoQuorum if one was reachable,
-        otherwise Unavailable."""
+        Unauthorized if a voter refused the certificate in that time, NoQuorum if a voter was
+        reachable, otherwise Unavailable.
+        """
         waited_s = loop_time() - since
         if self.closed:
             return Unavailable("the client was closed before this request was sent")

@@ -1,4 +1,4 @@
-"""Time in a driver: its intervals, the deadlines of its calls, and events to wait for."""
+"""Time in a driver: the intervals, the deadlines of calls, and events to wait for."""
 
 from __future__ import annotations
 
@@ -24,19 +24,21 @@ class Pacing(msgspec.Struct, frozen=True):
     """The intervals of one driver, in seconds. The constants in ``driver`` explain their values."""
 
     silence_s: float
-    """A voter counts as lost if an answer is due and it sends nothing for this time."""
+    """A voter counts as lost if an answer is due and the voter sends nothing for this time."""
     look_s: float
-    """Between status requests while the driver is in use."""
+    """The time between status requests while the driver is in use."""
     look_idle_s: float
-    """Between status requests while it is unused."""
+    """The time between status requests while the driver is unused."""
     pause_s_min: float
     """The first pause before a retry."""
     pause_s_max: float
-    """Up to this, pauses grow quickly. They stay near it for as long as an election takes."""
+    """Pauses grow quickly up to this length, and stay near it for as long as an election takes."""
     random: Random
 
     def jittered(self, pause_s: float) -> float:
-        """A random time from half of ``pause_s`` to all of it, so that clients retry apart."""
+        """A random time between ``pause_s / 2`` and ``pause_s``, so that clients do not retry
+        together.
+        """
         return pause_s * self.random.uniform(0.5, 1.0)
 
     def grown(self, pause_s: float, factor: float = 2.0) -> float:
@@ -89,7 +91,7 @@ class Deadlines:
 
 
 class OneShot(msgspec.Struct, eq=False):
-    """A one-shot event. Any number of tasks may wait for it, each with its own deadline.
+    """A one-shot event. Any number of tasks may wait, each with a separate deadline.
 
     An anyio event inside a timeout does the same, but costs as much as everything else that the
     client does for a write.
@@ -106,7 +108,7 @@ class OneShot(msgspec.Struct, eq=False):
                 future.set_result(None)
 
     def is_set(self) -> bool:
-        """Whether the event is set."""
+        """True if the event is set."""
         return self._happened
 
     async def wait(self, deadlines: Deadlines, ends: float) -> None:

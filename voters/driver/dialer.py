@@ -1,9 +1,9 @@
 """Connecting to voters, however far away or slow they are.
 
-A dead voter and a distant one look the same at first. So a client waits only ``silence_s`` for an
-attempt before it tries the next voter, but the attempt goes on, and is used when it succeeds. A
-dead voter therefore costs no more than ``silence_s``, and only the caller's deadline limits the
-time that a slow one may take.
+A dead voter and a distant voter look the same at first. So a client waits only ``silence_s`` for an
+attempt before trying the next voter, but the attempt goes on, and is used on success. A dead voter
+therefore costs no more than ``silence_s``, and only the caller's deadline limits the time that a
+slow voter may take.
 
 A TLS handshake is the most expensive thing that a client asks of a voter. So a further attempt at
 the same voter begins only after a growing, random pause.
@@ -29,30 +29,31 @@ from trex_paxos.voters.driver.deadlines import loop_time
 AGAIN_SILENCES_MIN: Final = 4
 """The first pause before a further attempt at a voter that has not answered, in ``silence_s``."""
 AGAIN_SILENCES_MAX: Final = 8
-"""The longest such pause."""
+"""The longest pause before a further attempt at the same voter, in ``silence_s``."""
 LATE_WAITS_MAX: Final = 8
 """How often the wait for an attempt is repeated because this process itself is slow."""
 LATE_FACTOR: Final = 1.25
-"""A wait that took this many times as long as it should shows that."""
+"""A wait that took this many times as long as intended shows that this process is slow."""
 _random = random.SystemRandom()
 
 Greet: TypeAlias = Callable[[VoterEntry], Awaitable[tuple[_Link, Status]]]
-"""A function that connects to a voter and gets its status. Raises ``_LinkLost``."""
+"""A function that connects to a voter and gets the voter's status. Raises ``_LinkLost``."""
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
     """One attempt to connect to ``place``. ``with`` gives the connection and the voter's status,
-    and closes it afterwards, or raises ``_LinkLost``."""
+    and closes the connection afterwards, or raises ``_LinkLost``.
+    """
 
     place: VoterEntry
     result: tuple[_Link, Status] | _LinkLost
     scope: anyio.CancelScope = field(default_factory=anyio.CancelScope)
     began: float = 0.0
     again_at: float = 0.0
-    """No further attempt at this place begins before this time, while this one runs."""
+    """While this attempt runs, no further attempt at the same place begins before this time."""
     is_kept: bool = False
-    """Set this to leave the connection open after the ``with`` block, and close it yourself."""
+    """If set, the connection stays open after the ``with`` block, and the caller must close it."""
 
     def __enter__(self) -> tuple[_Link, Status]:
         if isinstance(self.result, _LinkLost):
@@ -69,13 +70,13 @@ class Attempt:
             self.close()
 
     def close(self) -> None:
-        """Close its connection, if it has one."""
+        """Close the attempt's connection, if there is one."""
         if not isinstance(self.result, _LinkLost):
             self.result[0].close()
 
 
 class Dialer:
-    """The attempts of one task, which run in ``group``."""
+    """Makes the connection attempts of one task. The attempts run in ``group``."""
 
     def __init__(self, group: TaskGroup, greet: Greet, silence_s: float) -> None:
         self._group = group
@@ -87,15 +88,16 @@ class Dialer:
         self._wake = anyio.Event()
 
     async def dial(self, place: VoterEntry) -> Attempt:
-        """Try ``place``, and return the first attempt that ends. That may be an earlier one, for
-        another place. After ``silence_s``, return a failed attempt for ``place``."""
+        """Try ``place``, and return the first attempt that ends. That may be an earlier attempt,
+        for another place. After ``silence_s``, return a failed attempt for ``place``.
+        """
         if not self._ended:
             self._begin(place)
             for _ in range(LATE_WAITS_MAX):
                 late_at = loop_time() + LATE_FACTOR * self._silence_s
                 await self.pause(self._silence_s)
                 if self._ended or loop_time() < late_at:
-                    break  # else the voter is not to blame, and more handshakes would not help
+                    break  # else this process is slow, and more handshakes would not help
         if self._ended:
             return self._ended.popleft()
         return Attempt(place, _LinkLost("it does not answer"))
@@ -112,7 +114,8 @@ class Dialer:
         running = [each for each in self._running if each.place == place]
         if running and attempt.began < running[-1].again_at:
             return
-        # The oldest may only be slow. A new one succeeds at once if the network was repaired.
+        # The oldest attempt may only be slow. A new attempt succeeds at once if the network was
+        # repaired.
         for surplus in running[1:]:
             surplus.scope.cancel()
         waited_s = attempt.began - running[0].began if running else 0.0
@@ -143,7 +146,7 @@ class Dialer:
         self._ended.append(attempt)
         self._wake.set()
         try:
-            await anyio.sleep(self._silence_s)  # after that, its status is too old
+            await anyio.sleep(self._silence_s)  # after that, the voter's status is too old
         finally:
             if attempt in self._ended:
                 self._ended.remove(attempt)

@@ -1,17 +1,17 @@
-"""Finding the leader, and keeping a connection to it for a driver's commands and requests.
+"""Finding the leader, and keeping a connection open for a driver's commands and requests.
 
 After connecting, the driver asks the voter for its status. A voter that does not lead names the
-leader, and the driver goes there. It tries the next voter when a connection is refused or lost. For
-``silence_s`` it ignores hints that point to a voter it has just lost. Its connections to
-voters that do not lead stay open until the search ends, so a search of any length costs each voter
-one handshake.
+leader, and the driver goes there. The driver tries the next voter when a connection is refused or
+lost. For ``silence_s`` the driver ignores hints that point to a voter that was just lost.
+Connections to voters that do not lead stay open until the search ends, so a search of any length
+costs each voter one handshake.
 
 Once the program has read the state of the connection, the driver stays with the leader even while
-it has nothing to send, and checks every ``look_s`` that it still leads. Otherwise an idle client
-costs the voters nothing.
+there is nothing to send, and checks every ``look_s`` that this voter still leads. Otherwise an idle
+client costs the voters nothing.
 
-The driver also asks for a status periodically, and after its connection has ended. So it keeps
-track of the voters even if all of them are replaced one after the other.
+The driver also asks for a status periodically, and after a connection has ended. So the driver
+keeps track of the voters even if all of them are replaced one after the other.
 """
 
 from __future__ import annotations
@@ -42,7 +42,9 @@ The pause grows until the driver visits each voter once in ``look_s``."""
 ATTEMPT_S: Final = 60.0
 """The longest time for one attempt to connect, and again for the voter's first answer."""
 HINTS_MAX: Final = 2
-"""Hints in a row that are followed without a pause. During an election they may form a circle."""
+"""Maximum number of hints about the leader that are followed in a row without a pause. During an
+election the hints may form a circle.
+"""
 STRETCH_MAX: Final = 32
 """The largest factor by which the wait for a slow leader grows."""
 
@@ -50,8 +52,8 @@ STRETCH_MAX: Final = 32
 class Dispatcher:
     """Delivers the commands of ``pipeline``, and other requests, to whichever voter leads.
 
-    :meth:`run` is its task. Call ``schedule_send`` after changing the pipeline. ``end_waits``
-    wakes the callers of all commands.
+    :meth:`run` is the dispatcher's task. Call ``schedule_send`` after changing the pipeline.
+    ``end_waits`` wakes the callers of all commands.
     """
 
     def __init__(
@@ -74,15 +76,17 @@ class Dispatcher:
         self._followers: dict[VoterEntry, _Link] = {}
         """The open connections of the current search, to voters that did not lead."""
         self._why_lost: dict[int, str] = {}
-        """Why each voter was last given up, since a leader was last found."""
+        """Why the driver last gave up on each voter, since a leader was last found."""
         self._pause_s = pacing.pause_s_min
         """The next pause of the search."""
         self._wake = anyio.Event()
         self._cut_off = False
-        """Whether the last connection has ended, and no voter has been asked since."""
+        """True if the last connection has ended, and no voter has been asked since."""
         self._stretch = 1
-        """The factor for the next connection's silence. It doubles each time a leader sends its
-        status and nothing else, as when a large command crosses a slow network."""
+        """The factor by which the next connection's ``silence_s`` is stretched. The factor doubles
+        each time a leader sends a status and nothing else, as when a large command crosses a slow
+        network.
+        """
         self.leader = 0
         """The voter that last answered as the leader; 0 if none has."""
         self.schedule_send: Callable[[], None] = self._wake_up
@@ -95,7 +99,7 @@ class Dispatcher:
         self.schedule_send()
 
     def withdraw(self, request: PendingRequest) -> None:
-        """Never send ``request`` again. Afterwards its ``maybe_done`` is final."""
+        """Never send ``request`` again. Afterwards ``request.maybe_done`` is final."""
         request.given_up = True
         if self._connection is not None:
             self._connection.withdraw(request)
@@ -121,7 +125,8 @@ class Dispatcher:
         link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
         connected = loop_time()
         status = await self._status_or_close(link, reports=reports)
-        # Each of the two takes a round trip or more, and a single pause stretches only one.
+        # Connecting and getting the status each take a round trip or more, and a single pause
+        # stretches only one of the two.
         link.round_trip_s = min(connected - began, loop_time() - connected)
         self._contact.round_trip_s = link.round_trip_s
         return link, status
@@ -214,8 +219,9 @@ class Dispatcher:
         return min(pacing.look_s / len(self._topology.places), rest_s * 1.5)
 
     async def _serve(self, link: _Link, place: VoterEntry, mismatch: Mismatch | None) -> int:
-        """Work with the leader until it stops leading or is lost. Returns the next leader, if it
-        names one. If this is cancelled, :meth:`close` ends what is in flight."""
+        """Work with the leader until that voter stops leading or is lost. Returns the next leader
+        that the voter names, or 0. If this call is cancelled, :meth:`close` ends what is in flight.
+        """
         contact = self._contact
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
         pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
@@ -241,7 +247,7 @@ class Dispatcher:
             self._lost(place, str(lost))
             hint = 0
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
-        self._pause_s = connection.backoff_s  # a leader that was busy is not stormed again
+        self._pause_s = connection.backoff_s  # do not flood a busy leader again
         self._connection, self.schedule_send = None, self._wake_up
         contact.has_leader = False
         contact.states.suspended()
@@ -266,8 +272,9 @@ class Dispatcher:
         return True
 
     def _has_work(self) -> bool:
-        """Whether a caller waits for the leader. Drops withdrawn requests. Replaces the queue, so
-        it must not be called while a connection uses it."""
+        """True if a caller waits for the leader. Drops withdrawn requests. This method replaces the
+        queue, so do not call it while a connection uses the queue.
+        """
         self._queue = deque(request for request in self._queue if not request.given_up)
         return bool(self._queue) or self._pipeline.busy
 

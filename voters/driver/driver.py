@@ -1,9 +1,10 @@
 """The driver: a client of any state machine, with exactly-once commands and deadlines.
 
-The driver does not interpret commands; ``client.api`` uses it for the metadata service. Its parts:
+The driver does not interpret commands; ``client.api`` uses the driver for the metadata service. The
+driver's parts are:
 
 - ``pipeline`` decides which command is sent or sent again, and in which order.
-- ``dispatcher`` finds the leader, and ``leader_connection`` exchanges messages with it.
+- ``dispatcher`` finds the leader, and ``leader_connection`` exchanges messages with the leader.
 - ``dialer`` connects to voters.
 - ``local_reads`` reads from any voter, and ``admin`` makes the administrative requests.
 - ``topology`` tracks the voters, and ``contact`` whether they answer.
@@ -89,26 +90,31 @@ IN_FLIGHT_MAX: Final = 256
 QUERY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 """Maximum size of a query, in bytes. A voter closes the connection on a much larger request."""
 PAUSE_S_MIN: Final = 0.01
-"""First pause after a refusal, or when no leader was found. It grows quickly up to PAUSE_S_MAX,
-and then slowly (``Pacing.grown``)."""
+"""First pause after a refusal, or when no leader was found. The pause grows quickly up to
+PAUSE_S_MAX, and then slowly (``Pacing.grown``).
+"""
 PAUSE_S_MAX: Final = 0.2
 FOLLOWER_S: Final = (0.001, 0.003)
 """Pauses, in seconds, before a local read is retried because the voter has not applied the wanted
 slot. After the last retry the read goes to the leader."""
 LOOK_S: Final = 10.0
 """Seconds between status requests, which refresh the leader and the voters, while a driver sends
-requests or its state is watched. An idle driver that lost its connection asks within this time."""
+requests or the connection state is watched. An idle driver that has lost the connection asks within
+this time.
+"""
 LOOK_IDLE_S: Final = 600.0
-"""The same for an unused driver. It is long enough that a voter may evict the connection for a new
-one (``IDLE_S_MIN`` of ``voters.net.frame_server``)."""
+"""Seconds between status requests of an unused driver. This is long enough that a voter may evict
+the connection for a new connection (``IDLE_S_MIN`` of ``voters.net.frame_server``).
+"""
 CLOSE_S: Final = 0.5
 """How long a closing driver waits for its session to be closed. Otherwise the session expires."""
 
 _random = random.SystemRandom()
 
 
-# A voter closes the connection on a request that it cannot decode. The driver would send it again
-# on the next connection, with the requests of all other callers. So each is checked before queuing.
+# A voter closes the connection on a request that cannot be decoded. The driver would send that
+# request again on the next connection, with the requests of all other callers. So each request is
+# checked before queuing.
 
 
 def _checked_bytes(data: object, what: str, bytes_max: int) -> bytes:
@@ -147,7 +153,7 @@ def credentials_of(driver: Driver) -> Path:
 
 
 def contact_of(driver: Driver) -> Contact:
-    """What ``driver`` has last seen of its cluster."""
+    """What ``driver`` has last seen of the cluster."""
     return driver._contact  # noqa: SLF001 - as above
 
 
@@ -170,7 +176,7 @@ async def submit_for(
         return await driver.submit(command, deadline_s)
     named = vouched(driver._stream(), grant_held_by(driver), caller.name)  # noqa: SLF001 - as above
     ticket = await driver.begin(command, driver._left_s(deadline_s))  # noqa: SLF001 - as above
-    ticket.call.caller = named  # it is sent in a later turn of the loop
+    ticket.call.caller = named  # the command is sent in a later turn of the loop
     return await driver.finish(ticket, ticket.since + deadline_s - loop_time())
 
 
@@ -181,7 +187,7 @@ def check_usable(driver: Driver) -> None:
 
 
 def reaches_no_voter(driver: Driver) -> bool:
-    """Whether ``driver`` has never reached a voter, and has just tried each."""
+    """True if ``driver`` has never reached a voter, and has just tried every voter."""
     if contact_of(driver).answered_at >= 0:
         return False
     topology, now = driver._topology, loop_time()  # noqa: SLF001 - as above
@@ -189,15 +195,16 @@ def reaches_no_voter(driver: Driver) -> bool:
 
 
 async def until_closed(driver: Driver) -> None:
-    """Wait until ``driver`` is closed. It sends nothing for this."""
+    """Wait until ``driver`` is closed. The wait causes no requests."""
     record = driver._contact.states  # noqa: SLF001 - as above
     while not record.closed:
         await record.changed()
 
 
 async def lease_left_ms(driver: Driver, lease: int, deadline_s: float) -> int | None:
-    """The milliseconds that ``lease`` has left by the leader's clock; None if it has ended. Raises
-    Unavailable, NoQuorum, and Rejected below feature level 4."""
+    """The milliseconds that ``lease`` has left by the leader's clock; None if the lease has ended.
+    Raises Unavailable, NoQuorum, and Rejected below feature level 4.
+    """
     return await driver._lease_left_ms(lease, deadline_s)  # noqa: SLF001 - as above
 
 
@@ -214,11 +221,12 @@ class Driver:
     """Commands and queries for the state machine of one cluster. Created by :func:`open_driver`.
 
     Commands begun one after another are applied in that order, each exactly once. Each call takes
-    ``deadline_s`` (seconds; by default the driver's) and raises a :class:`TrexError` when it ends.
+    ``deadline_s`` (seconds; by default the driver's) and raises a :class:`TrexError` when the
+    deadline passes.
 
     ``machine`` names the state machine that the caller needs (``voters.machines.why_not_for``). On
-    a cluster with another one, its commands, queries, watches and renewals raise :class:`Rejected`
-    without being sent. The administrative requests work on any cluster.
+    a cluster with another state machine, the driver's commands, queries, watches and renewals raise
+    :class:`Rejected` without being sent. The administrative requests work on any cluster.
     """
 
     def __init__(
@@ -239,7 +247,7 @@ class Driver:
         identity = Credentials(credentials, cluster.cluster_id_bytes)
         self._identity = identity
         self.deadline_s = deadline_s
-        """The deadline of calls that are given none, in seconds."""
+        """The default deadline of a call, in seconds."""
         self.slot = 0
         """The highest slot that a write or a read of this driver has returned."""
         silence_s = max(0.5, cluster.timing.election_ticks_max * cluster.timing.tick_ms / 1000)
@@ -259,14 +267,14 @@ class Driver:
         self._command_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
         self._request_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
         self._urgent_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
-        """Renewals have their own, so that they never wait for this client's reads."""
+        """Renewals have their own permits, so that they never wait for this client's reads."""
         self._level_lock = anyio.Lock()
         self._tickets: dict[PendingCommand, Ticket] = {}
         """The commands that hold a permit."""
         self._deadlines = Deadlines()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread = 0
-        """The thread in which that loop was last seen running."""
+        """The thread in which ``_loop`` was last seen running."""
         self._tracer = tracer_in_use()
         self._stream: Callable[[], KeyRing | None] = lambda: None
 
@@ -293,12 +301,14 @@ class Driver:
 
     @property
     def round_trip_s(self) -> float:
-        """The time that a voter needed to answer, on the newest connection; 0 before the first."""
+        """The time that a voter needed to answer, on the newest connection; 0 before any
+        connection.
+        """
         return self._contact.round_trip_s
 
     @property
     def uncertain(self) -> bool:
-        """Whether a command may be applied although its caller was cancelled."""
+        """True if a command may be applied although the caller was cancelled."""
         return self._contact.uncertain
 
     @property
@@ -315,21 +325,22 @@ class Driver:
         return record.now
 
     def states(self) -> States:
-        """The current state, and then each new one, until the driver is closed. A slow reader gets
-        the newest, but never misses a LOST. Raises Unavailable in a forked process."""
+        """The current state, and then each new state, until the driver is closed. A slow reader
+        gets the newest state, but never misses a LOST. Raises Unavailable in a forked process.
+        """
         _ = self.state
         return States(self._contact.states, self._contact.check_process)
 
     def lose(self) -> None:
-        """Report that this client has lost its session, or a lease that it renews."""
+        """Report that this client has lost the session, or a lease that the client renews."""
         self._contact.states.lost()
         self._dispatcher.confirm_leader()
 
     # --- commands ---------------------------------------------------------------------------
 
     async def submit(self, command: bytes, deadline_s: float | None = None) -> Outcome:
-        """Replicate ``command``. It is applied once, and the outcome has the ``slot`` and the
-        result (``body``) of that application.
+        """Replicate ``command``. The command is applied once, and the outcome has the ``slot`` and
+        the result (``body``) of that application.
 
         Raises: Unavailable, NoQuorum (surely not proposed), OutcomeUnknown, TooLarge, Failed (the
         state machine raised), Rejected.
@@ -371,7 +382,7 @@ class Driver:
             self._command_permits.release()
 
     def _end_waits(self) -> None:
-        """End the wait for each command now, as its deadline would."""
+        """End the wait for each command now, as if the deadline had passed."""
         for ticket in self._tickets.values():
             ticket.done.set()
 
@@ -395,7 +406,8 @@ class Driver:
 
     async def resolve(self, error: OutcomeUnknown, deadline_s: float | None = None) -> Outcome:
         """Wait for the result of a command whose outcome was unknown. Raises as :meth:`submit`:
-        OutcomeUnknown again if it is still unknown at the deadline or can never be known."""
+        OutcomeUnknown again if the outcome is still unknown at the deadline or can never be known.
+        """
         self._contact.check_process(begun=True)
         ticket = error.token
         if ticket is None:
@@ -405,7 +417,7 @@ class Driver:
         return self._settled(ticket)
 
     def _give_up(self, ticket: Ticket) -> bool:
-        """Stop waiting for a command. Returns whether it surely will never be proposed."""
+        """Stop waiting for a command. Returns True if the command surely will never be proposed."""
         call = ticket.call
         if call.end is not None or ticket.closed:
             return False
@@ -466,8 +478,8 @@ class Driver:
         at_least: int = 0,
     ) -> Answer:
         """Query the state machine. If ``linearizable``, the answer is current and confirmed by a
-        quorum. Otherwise any reachable voter answers, as of the slot that it has applied. The
-        answer is as of slot ``at_least`` or a later one.
+        quorum. Otherwise any reachable voter answers, as of that voter's last applied slot. The
+        answer is as of slot ``at_least`` or a later slot.
 
         Raises: Unavailable, NoQuorum, Failed (the state machine raised), Rejected.
         """
@@ -519,11 +531,12 @@ class Driver:
         self, table: str, key: str, version: int, deadline_s: float | None = None
     ) -> int:
         """Wait until a row's version differs from ``version``, and return the new version. A
-        version is the slot of the row's last write, or 0 if it is absent. At the deadline, returns
-        ``version``. ``table`` is "config", "member", "lease" or "claim", and ``key`` is text.
-        Waiting costs the voters nothing.
+        version is the slot of the row's last write, or 0 if the row is absent. At the deadline,
+        returns ``version``. ``table`` is "config", "member", "lease" or "claim", and ``key`` is
+        text. Waiting costs the voters nothing.
 
-        Raises: Unavailable, NoQuorum, Rejected (the cluster is at feature level 1)."""
+        Raises: Unavailable, NoQuorum, Rejected (the cluster is at feature level 1).
+        """
         deadline_s = self._left_s(deadline_s)
         since = loop_time()
         if table != "claim":  # claims do not exist below this level
@@ -544,8 +557,9 @@ class Driver:
         return msgspec.msgpack.decode(answer_of(watch.reply).body, type=int)
 
     async def _reach_level(self, level: int, what: str, deadline_s: float) -> None:
-        """Check that the cluster has that feature level: an older voter would close the
-        connection on a request that it does not know. Raises as :meth:`changed`."""
+        """Check that the cluster has the feature level ``level``: an older voter would close the
+        connection on an unknown request. Raises as :meth:`changed`.
+        """
         since = loop_time()
         with anyio.move_on_after(deadline_s) as scope:
             async with self._level_lock:
@@ -563,33 +577,38 @@ class Driver:
             )
 
     async def next_sequence(self, session: int, deadline_s: float | None = None) -> int:
-        """The next sequence number of ``session``, read linearizably; 0 if it is not open."""
+        """The next sequence number of ``session``, read linearizably; 0 if the session is not
+        open.
+        """
         _checked_ids((session,), "session")
         reply = await self._ask(lambda number: SessionQuery(number, session), deadline_s)
         return msgspec.msgpack.decode(answer_of(reply).body, type=int)
 
     async def settled_slot(self, deadline_s: float | None = None) -> int:
-        """A slot at or above that of every write acknowledged before this call. Works with any
-        state machine. Raises Unavailable and NoQuorum."""
+        """A slot at or above the slot of every write acknowledged before this call. Works with any
+        state machine. Raises Unavailable and NoQuorum.
+        """
         reply = await self._ask(lambda number: SessionQuery(number, 0), deadline_s)
         return answer_of(reply).slot
 
     async def open_session(self, deadline_s: float | None = None) -> int:
-        """Open an extra session, separate from the driver's own, and return its id. A failure may
-        leave an unused session behind, which expires."""
+        """Open an extra session, separate from the driver's own, and return the new session's id. A
+        failure may leave an unused session behind, which expires.
+        """
         reply = await self._ask(lambda number: Submit(number, Kind.OPEN, 0, 0, 0, b""), deadline_s)
         return _slot(reply)
 
     async def close_session(self, session: int, deadline_s: float | None = None) -> None:
-        """Close a session. Closing one that is not open does nothing."""
+        """Close a session. Does nothing if the session is not open."""
         _checked_ids((session,), "session")
         await self._ask(lambda number: Submit(number, Kind.CLOSE, session, 0, 0, b""), deadline_s)
 
     async def renew(
         self, leases: tuple[int, ...], deadline_s: float | None = None
     ) -> tuple[int, ...]:
-        """Renew ``leases``, RENEW_LEASES_MAX per request. Returns those that are alive, without
-        duplicates. On failure some may have been renewed."""
+        """Renew ``leases``, RENEW_LEASES_MAX per request. Returns the leases that are alive,
+        without duplicates. On failure some leases may have been renewed.
+        """
         self._contact.check_process()
         deadline_s = self._given_s(deadline_s)
         ends = loop_time() + deadline_s
@@ -617,17 +636,20 @@ class Driver:
         return await self._admin.status(voter, self._given_s(deadline_s))
 
     async def status_at(self, host: str, port: int, deadline_s: float | None = None) -> Status:
-        """The status of the voter with this client port, even if it does not vote yet. Raises
-        Unavailable."""
+        """The status of the voter with this client port, even if that voter does not vote yet.
+        Raises Unavailable.
+        """
         place = VoterEntry(0, host, 0, port, 0, "")
         return await self._admin.status_at(place, self._left_s(deadline_s))
 
     async def statuses(
         self, deadline_s: float | None = None, enough_s: float = math.inf
     ) -> dict[int, Status | Unavailable]:
-        """The status of each current voter, or the reason why it cannot be reached, by voter id.
-        Once a majority and its leader have answered, the others get only ``enough_s`` in all, or
-        twice the time that this took. Raises Unauthorized if the certificate was revoked."""
+        """The status of each current voter, or the reason why that voter cannot be reached, by
+        voter id. Once a majority and their leader have answered, the others get only ``enough_s``
+        in all, or twice the time that this took. Raises Unauthorized if the certificate was
+        revoked.
+        """
         return await self._admin.statuses(self._given_s(deadline_s), enough_s)
 
     async def find_leader(self, deadline_s: float | None = None) -> Status:
@@ -642,7 +664,9 @@ class Driver:
         return await self._admin.hand_over(to, self._left_s(deadline_s))
 
     async def snapshot_now(self, voter: int, deadline_s: float | None = None) -> int:
-        """Make ``voter`` write a snapshot now. Returns its slot when it is durable."""
+        """Make ``voter`` write a snapshot now. Returns the snapshot's slot once the file is
+        durable.
+        """
         return await self._admin.snapshot_now(voter, self._left_s(deadline_s))
 
     async def change_seats(
@@ -652,18 +676,20 @@ class Driver:
         after: int,
         deadline_s: float | None = None,
     ) -> Eras:
-        """Ask the leader to add the voters in ``add`` (each with the newest slot that it has) and
-        to remove those in ``remove``. ``after`` is the slot of the newest known change
-        (``Era.slot``). Returns once the new voters have fixed a slot. It is safe to repeat.
-        ``client.change_voters`` does all the preparation.
+        """Ask the leader to add the voters in ``add`` (each with that voter's newest slot) and to
+        remove the voters in ``remove``. ``after`` is the slot of the newest known change
+        (``Era.slot``). Returns once the new voters have committed a slot. The call is safe to
+        repeat. ``client.change_voters`` does all the preparation.
 
         Raises Rejected with the reason, Unauthorized, Unavailable, NoQuorum, and OutcomeUnknown if
-        the change may still happen."""
+        the change may still happen.
+        """
         return await self._admin.change_seats(add, remove, after, self._given_s(deadline_s))
 
     async def levels(self, voter: int, deadline_s: float | None = None) -> Levels:
-        """The feature levels of the cluster and its listeners, as one voter sees them. Only a voter
-        that reports a ``Status.level_known`` supports this. Raises Unavailable."""
+        """The feature levels of the cluster and of the listeners, as one voter sees them. Only a
+        voter that reports a ``Status.level_known`` supports this. Raises Unavailable.
+        """
         return await self._admin.levels(voter, self._left_s(deadline_s))
 
     async def behind(
@@ -677,17 +703,19 @@ class Driver:
     ) -> tuple[str, ...]:
         """The listeners among ``names`` that have not reported to ``voter`` that they have applied
         ``slot``. Returns as soon as there are none, or after ``wait_s``. ``holders[i]`` decides
-        whose reports count for ``names[i]``; without it, all listeners of that name do. Raises
-        Unavailable, and Rejected if the voter's version is too old."""
+        whose reports count for ``names[i]``; without ``holders``, all listeners of that name count.
+        Raises Unavailable, and Rejected if the voter's version is too old.
+        """
         return await self._admin.behind(voter, slot, names, wait_s, deadline_s, holders)
 
     async def raise_level(self, level: int = 0, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
-        supports, and the level of its service too). Returns the resulting feature level. It is safe
-        to repeat.
+        supports, and the level of the service too). Returns the resulting feature level. The call
+        is safe to repeat.
 
         Raises Rejected (naming the processes that do not support the level, and what to do),
-        Unauthorized, Unavailable, NoQuorum, and OutcomeUnknown if it may still be raised."""
+        Unauthorized, Unavailable, NoQuorum, and OutcomeUnknown if the level may still be raised.
+        """
         return await self._admin.raise_level(level, self._left_s(deadline_s))
 
     # --- deadlines and permits --------------------------------------------------------------
@@ -705,7 +733,7 @@ class Driver:
         try:
             await request.done.wait(self._deadlines, since + deadline_s)
         except asyncio.CancelledError:
-            self._dispatcher.withdraw(request)  # first, since it sets maybe_done
+            self._dispatcher.withdraw(request)  # first, since withdrawing sets maybe_done
             if request.maybe_done or request.reply is not None:
                 self._contact.cancelled(request.make(0))
             raise
@@ -720,12 +748,13 @@ class Driver:
         return request.reply
 
     def _given_s(self, deadline_s: float | None) -> float:
-        """The deadline of a call: the given one, or the default."""
+        """The deadline of a call: ``deadline_s``, or the driver's default."""
         return self.deadline_s if deadline_s is None else _seconds(deadline_s)
 
     def _left_s(self, deadline_s: float | None) -> float:
-        """The same for a request to be sent now. Raises Unavailable if no time is left, and in a
-        forked process."""
+        """As :meth:`_given_s`, for a request to be sent now. Raises Unavailable if no time is left,
+        and in a forked process.
+        """
         self._contact.check_process()
         left_s = self._given_s(deadline_s)
         if left_s <= 0:
@@ -733,7 +762,7 @@ class Driver:
         return left_s
 
     def _own_loop(self) -> asyncio.AbstractEventLoop:
-        """The running event loop. Raises Unavailable unless this driver is open in it."""
+        """The running event loop. Raises Unavailable unless this driver is open in that loop."""
         if self._contact.closed:
             raise Unavailable("the client is closed. Use it inside its `async with` block")
         loop, thread = self._loop, threading.get_ident()
@@ -771,7 +800,8 @@ class Driver:
         self, beside: Callable[[], Coroutine[Any, Any, None]] | None = None
     ) -> AsyncIterator[Driver]:
         """Run the driver for the block, with ``beside`` as an extra task. Unlike the block of
-        :func:`open_driver`, this one must end in the task in which it began."""
+        :func:`open_driver`, this block must end in the task in which it began.
+        """
         self._loop = asyncio.get_running_loop()
         try:
             async with anyio.create_task_group() as group:
@@ -791,11 +821,11 @@ class Driver:
             try:
                 await self.close_session(session, min(CLOSE_S, self.deadline_s))
             except TrexError:
-                return  # it expires by itself
+                return  # the session expires by itself
 
     async def _dispatch(self) -> None:
         await self._dispatcher.run()
-        self._end()  # in a forked process: the session belongs to the parent, which goes on with it
+        self._end()  # in a forked process: the session belongs to the parent, which still uses it
 
     def _end(self) -> None:
         """End all calls that still wait."""
@@ -824,12 +854,12 @@ async def open_driver(
     session: int = 0,
     next_sequence: int = 1,
 ) -> AsyncIterator[Driver]:
-    """A driver for ``cluster``. It connects on first use, and closes when the block ends.
+    """A driver for ``cluster``. The driver connects on first use, and closes when the block ends.
 
     ``cluster`` and ``credentials`` are as in :func:`trex_paxos.voters.connect`. Raises
     ``ConfigError`` if they cannot be used.
 
-    With ``session``, the driver is pinned to that open session, and its first command gets the
+    With ``session``, the driver is pinned to that open session, and the first command gets the
     number ``next_sequence``. Such a session is not closed at the end.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)

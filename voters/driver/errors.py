@@ -15,9 +15,11 @@ if TYPE_CHECKING:
 
 
 class TrexError(BaseTrexError):
-    """A request to the cluster failed, or may have failed. ``retry_safe`` is true if it can be
-    repeated without the risk of being applied twice. ``ran`` is whether the method of a service or
-    machine has run: None if that is unknown, or the error is about something else."""
+    """A request to the cluster failed, or may have failed. ``retry_safe`` is true if the request
+    can be repeated without the risk of being applied twice. ``ran`` is true if the method of a
+    service or machine has run, false if not, and None if that is unknown, or the error is about
+    something else.
+    """
 
     retry_safe: ClassVar[bool] = False
     ran: ClassVar[bool | None] = None
@@ -57,17 +59,18 @@ def late_at_leader(message: str) -> NoQuorum:
 
 
 def was_late_at_leader(error: TrexError) -> bool:
-    """Whether ``error`` is from :func:`late_at_leader`."""
+    """True if ``error`` was created by :func:`late_at_leader`."""
     return isinstance(error, NoQuorum) and error._has_leader  # noqa: SLF001 - as above
 
 
 class Rejected(TrexError):
     """The cluster definitely refused the request. ``reason`` is one word from a fixed vocabulary,
-    ``detail`` explains it, and ``slot`` is the version at which it was refused (0: not applicable).
-    Only for the subclass :class:`Failed` has a method run.
+    ``detail`` explains the reason, and ``slot`` is the version at which the request was refused (0:
+    not applicable). Only for the subclass :class:`Failed` has a method run.
 
     The reasons are ``not_found``, ``exists``, ``cas_failed``, ``lease_not_found``, ``invalid``,
-    ``quota``, ``malformed``, and ``level``: the command needs a higher feature level."""
+    ``quota``, ``malformed``, and ``level``: the command needs a higher feature level.
+    """
 
     ran = False
 
@@ -82,7 +85,8 @@ class Rejected(TrexError):
 class Failed(Rejected):
     """The state machine raised an exception of class ``detail``, in the command of ``slot`` or in a
     query (``slot`` is 0). ``message`` is the exception's text, if the cluster has reported it.
-    ``undone`` is false if the machine keeps what the command changed before it raised."""
+    ``undone`` is false if the machine keeps what the command changed before raising.
+    """
 
     ran = True
 
@@ -106,15 +110,17 @@ class Failed(Rejected):
 
 
 class ResultLost(TrexError):
-    """A method of a service ran, but its result is too large, cannot be encoded, or is not of the
-    annotated type. A command was applied, so it is not safe to repeat."""
+    """A method of a service ran, but the result is too large, cannot be encoded, or is not of the
+    annotated type. A command was applied, so the call is not safe to repeat.
+    """
 
     ran = True
 
 
 class TooLarge(TrexError):
     """The command has more than COMMAND_BYTES_MAX bytes, or the query more than QUERY_BYTES_MAX.
-    Split it. Nothing was proposed."""
+    Split the request. Nothing was proposed.
+    """
 
     ran = False
 
@@ -127,14 +133,15 @@ class Unauthorized(TrexError):
 
 
 class Compacted(TrexError):
-    """The command was applied, but its result was acknowledged before and is no longer kept."""
+    """The command was applied, but the result was acknowledged before and is no longer kept."""
 
     ran = True
 
 
 class Fenced(TrexError):
-    """The lease can no longer be relied on: another client may hold it. Stop what it protects, then
-    grant a new one."""
+    """The lease can no longer be relied on: another client may have taken over. Stop the work that
+    the lease protects, then grant a new lease.
+    """
 
 
 class NotGranted(TrexError, TimeoutError):
@@ -154,9 +161,10 @@ class Behind(TrexError, TimeoutError):
 
 
 class OutcomeUnknown(TrexError):
-    """The command was sent and may be applied, now or later. Repeating it could apply it twice: use
-    ``await driver.resolve(error)`` to wait for its result. ``summary`` is the message without the
-    advice for programmers. A pickled copy has no ``token``, and cannot be resolved."""
+    """The command was sent and may be applied, now or later. A repeated command could be applied
+    twice: use ``await driver.resolve(error)`` to wait for the result. ``summary`` is the message
+    without the advice for programmers. A pickled copy has no ``token``, and cannot be resolved.
+    """
 
     def __init__(self, summary: str, token: Ticket | None, advice: str = "") -> None:
         super().__init__(f"{summary}; {advice}" if advice else summary)

@@ -1,9 +1,10 @@
 """A driver's work with one leader, over one connection.
 
-The connection ends when the voter stops leading, when it is cut, or when an answer is due and the
-voter has been silent for ``silence_s``. Half-way through the silence the driver asks for a status,
-to distinguish a slow leader from a dead one. Each connection gets a new :class:`LeaderConnection`,
-so no state carries over to the next leader except the unanswered commands and requests.
+The connection ends when the voter stops leading, when the link is cut, or when an answer is due and
+the voter has been silent for ``silence_s``. Half-way through the silence the driver asks for a
+status, to distinguish a slow leader from a dead leader. Each connection gets a new
+:class:`LeaderConnection`, so no state carries over to the next leader except the unanswered
+commands and requests.
 """
 
 from __future__ import annotations
@@ -56,18 +57,20 @@ class PendingRequest:
     given_up: bool = False
     reply: ClientReply | None = None
     is_watch: bool = False
-    """Whether the answer may take any time. The voter does not count as silent meanwhile."""
+    """True if the answer may take any time. The voter does not count as silent meanwhile."""
     maybe_done: bool = False
-    """Whether a copy was sent and not definitely refused, so that it may have taken effect."""
+    """True if a copy was sent and not definitely refused, so the request may have taken effect."""
     is_urgent: bool = False
-    """Whether it is sent also in the pause after the refusal of another request: a renewal."""
+    """True if the request is sent even in the pause after another request's refusal. Renewals of
+    leases are urgent.
+    """
 
 
 class LeaderConnection:
     """Sends the commands of ``pipeline`` and the requests of ``queue`` to ``voter``, which leads.
 
-    Call :meth:`run` once, and :meth:`end` after it has returned or lost the link. Meanwhile, call
-    :meth:`schedule_send` whenever there is something new to send.
+    Call :meth:`run` once, and :meth:`end` after :meth:`run` has returned or lost the link.
+    Meanwhile, call :meth:`schedule_send` whenever there is something new to send.
     """
 
     def __init__(
@@ -93,9 +96,9 @@ class LeaderConnection:
         self._pacing = pacing
         self._loop = asyncio.get_running_loop()
         self._requests: dict[int, PendingRequest] = {}
-        """Sent and not answered yet, by id."""
+        """The requests that were sent and are not answered yet, by id."""
         self._watches: dict[int, PendingRequest] = {}
-        """The same for watches."""
+        """The watches that were sent and are not answered yet, by id."""
         self._ended_watches: list[int] = []
         """Ids of withdrawn watches that the voter still has to be notified of."""
         self._send_scheduled = False
@@ -104,7 +107,7 @@ class LeaderConnection:
         self.backoff_s = pacing.pause_s_min
         """The next pause after a refusal."""
         self._leaving = False
-        """Whether the voter has stopped leading, or is lost. Nothing more is sent."""
+        """True if the voter has stopped leading, or is lost. Nothing more is sent."""
         self._leave_at = 0.0
         """When to leave a voter that has stopped leading, even if answers are missing."""
         self._hint = 0
@@ -114,18 +117,22 @@ class LeaderConnection:
         self._pinged = False
         self._has_answered = False
         self.was_mute = False
-        """Whether the connection ended in silence, without a single answer."""
+        """True if the connection ended in silence, without a single answer."""
         self._unanswered = False
-        """Whether an answer is due for which no caller waits: its caller gave up, or the driver
-        itself asked. Without this, short deadlines would keep a client at a silent voter."""
+        """True if an answer is due for which no caller waits: the caller gave up, or the driver
+        itself asked. Without this flag, short deadlines would keep a client at a silent voter.
+        """
         self._silent_since = link.now()
         self._confirming = 0
-        """Only the status for this request id or a later one proves that the voter leads. After the
-        earlier requests, the client lost its session or a lease, or was paused."""
+        """Only the status for this request id or a later id proves that the voter leads. After the
+        earlier requests, the client lost the session or a lease, or was paused.
+        """
 
     async def run(self) -> int:
-        """Work until the voter stops leading. Returns the leader that it names (0: none). Raises
-        ``_LinkLost`` if the connection is lost, or the voter is silent while an answer is due."""
+        """Work until the voter stops leading. Returns the leader that the voter names (0: none).
+        Raises ``_LinkLost`` if the connection is lost, or the voter is silent while an answer is
+        due.
+        """
         self._link.deliver_to(self._on_replies, self.schedule_send)
         self.schedule_send()
         silence_s = self._pacing.silence_s
@@ -173,7 +180,7 @@ class LeaderConnection:
         return [*self._requests.values(), *self._watches.values()]
 
     def withdraw(self, request: PendingRequest) -> None:
-        """Forget ``request`` if it is in flight: its caller has stopped waiting."""
+        """Forget ``request``, if in flight, because the caller has stopped waiting."""
         if self._requests.pop(request.id, None) is not None:
             request.maybe_done = True
             self._unanswered = True
@@ -199,8 +206,9 @@ class LeaderConnection:
         return bool(self._pipeline.in_flight or self._requests or self._unanswered)
 
     def _send(self) -> None:
-        """Write what is queued. It waits while the send buffer is full, and is never sent to a
-        voter that has stopped leading. In the pause after a refusal, only what is urgent goes."""
+        """Write what is queued. Nothing is written while the send buffer is full, or to a voter
+        that has stopped leading. In the pause after a refusal, only urgent requests are written.
+        """
         self._send_scheduled = False
         link = self._link
         if self._leaving or not link.is_writable:
@@ -264,11 +272,13 @@ class LeaderConnection:
         return batch
 
     def _status_request(self, request_id: int) -> StatusRequest:
-        """A request for a status. It tells the voter of a renewal, which the connection hides."""
+        """Build a status request. The request tells the voter of a renewed certificate, because the
+        open connection still shows the old certificate.
+        """
         return StatusRequest(request_id, certificate_until_s=look_at(self._credentials))
 
     def _is_look_due(self, busy: bool) -> bool:
-        """Whether it is time to ask the leader for the voters, and whether it still leads."""
+        """True if a status request is due, to refresh the voters and to confirm the leader."""
         often = busy or self._contact.states.watched or bool(self._watches)
         later_s = 0 if often else self._pacing.look_idle_s - self._pacing.look_s
         return self._link.now() >= self._contact.look_at + later_s
@@ -293,8 +303,9 @@ class LeaderConnection:
             self.schedule_send()
 
     def _take(self, reply: ClientReply) -> int | None:
-        """Handle one reply. Returns None to stay with this voter, otherwise the leader that it
-        names (0: unknown)."""
+        """Handle one reply. Returns None to stay with this voter, otherwise the leader that the
+        voter names (0: unknown).
+        """
         if type(reply) is Status:
             if reply.role == "leader" and reply.id >= self._confirming and not self._leaving:
                 self._contact.states.connected()
@@ -304,7 +315,7 @@ class LeaderConnection:
         if request is not None:
             if isinstance(reply, Refusal) and reply.reason not in FINAL:
                 request.maybe_done |= reply.reason == RefusalReason.LEADERSHIP_LOST
-                request.is_urgent &= reply.reason in LEADS_NO_MORE  # else it must pause, too
+                request.is_urgent &= reply.reason in LEADS_NO_MORE  # else this request pauses, too
                 self._queue.append(request)
                 return self._bounced(reply)
             self.backoff_s = self._pacing.pause_s_min
@@ -312,7 +323,7 @@ class LeaderConnection:
             request.done.set()
             return None
         if type(reply) is not Outcome and not isinstance(reply, Refusal):
-            return None  # its caller gave up
+            return None  # the caller gave up
         expired = self._pipeline.expired
         bounced = not self._pipeline.receive(reply)
         if self._pipeline.expired != expired:
@@ -337,7 +348,8 @@ class LeaderConnection:
 
     def _pause(self) -> None:
         """Send nothing for a while. Further refusals do not extend the pause: they answer requests
-        that were sent before it."""
+        that were sent before the pause.
+        """
         if self._pause_timer is None:
             pause_s = self._pacing.jittered(self.backoff_s)
             self._pause_timer = self._loop.call_later(pause_s, self._resume)

@@ -1,8 +1,8 @@
-"""Local reads: any voter answers them, as of the slot that it has applied.
+"""Local reads: any voter answers them, as of that voter's last applied slot.
 
-They use their own connection, to a randomly chosen voter, which spreads the reads of many clients
-over the voters. Many reads can be in flight at once. If that voter is lost or silent, all are sent
-again to the next one.
+Local reads use their own connection, to a randomly chosen voter, which spreads the reads of many
+clients over the voters. Many reads can be in flight at once. If that voter is lost or silent, all
+reads are sent again to the next voter.
 """
 
 from __future__ import annotations
@@ -46,9 +46,10 @@ class _LocalRead:
 
 class LocalReads:
     """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
-    A voter counts as lost if an answer is due and it sends nothing for ``pacing.silence_s``, or for
-    longer if it is far away. ``mismatch_of`` is ``Topology.mismatch``, and
-    ``why_invalid`` is ``Credentials.why_invalid``."""
+    A voter counts as lost if an answer is due and the voter sends nothing for ``pacing.silence_s``,
+    or for longer if the voter is far away. ``mismatch_of`` is ``Topology.mismatch``, and
+    ``why_invalid`` is ``Credentials.why_invalid``.
+    """
 
     def __init__(
         self,
@@ -71,12 +72,12 @@ class LocalReads:
         self._last_id = 0
         self._link: _Link | None = None
         self._answer_due = False
-        """Whether a read was sent since the voter last answered."""
+        """True if a read was sent since the voter last answered."""
         self._wake = anyio.Event()
         self._trouble = "no voter was asked yet"
 
     async def ask(self, question: bytes, deadline_s: float) -> Answer:
-        """Query any voter. Raises Unavailable, or the error for its refusal."""
+        """Query any voter. Raises Unavailable, or the error for the voter's refusal."""
         since = loop_time()
         self._answer_due = True
         self._last_id += 1
@@ -86,7 +87,7 @@ class LocalReads:
                 if self._link is None:
                     self._wake.set()
                 elif not self._is_barred(read):
-                    with suppress(_LinkLost):  # then it goes to the next voter
+                    with suppress(_LinkLost):  # then the read goes to the next voter
                         await self._link.send([read.query])
                 await read.done.wait()
         finally:
@@ -133,7 +134,7 @@ class LocalReads:
                         if status.role == "learner":
                             raise _LinkLost("it does not vote")
                         self._mismatch = self._mismatch_of(status)
-                        if self._mismatch and not status.leader:  # it may be the one that is wrong
+                        if self._mismatch and not status.leader:  # this voter may be the wrong one
                             raise _LinkLost(self._mismatch.refusal.detail)
                         dialer.cancel()
                         self._trouble = f"voter {attempt.place.id} has not answered in time"
@@ -171,7 +172,9 @@ class LocalReads:
                 idle_s += silence_s
 
     def _is_barred(self, read: _LocalRead) -> bool:
-        """End ``read`` if it is not for this voter's machine, and return whether it was so."""
+        """If ``read`` is not meant for this voter's state machine, refuse the read and return
+        True.
+        """
         if self._mismatch is None or not self._mismatch.bars(read.query):
             return False
         read.reply = self._mismatch.refusal

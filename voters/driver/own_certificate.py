@@ -1,4 +1,4 @@
-"""A client's own certificate: the warnings in its log, and its error after the end."""
+"""A client's own certificate: reloading after a renewal, and logging warnings about the expiry."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ LOG.addFilter(spell_out)
 
 @lru_cache(maxsize=256)
 def _expiry_of(folder: Path) -> Expiry:
-    """One for each folder, so that a program which opens many clients still warns once a day."""
+    """One ``Expiry`` per folder, so that a program with many clients still warns once a day."""
     return Expiry(LOG, {"folder": str(folder)}, part="client")
 
 
 def look_at(credentials: Credentials) -> int:
-    """Take up a renewed certificate, and log a warning if the certificate is due. Returns its end,
-    in seconds since 1970. The name must stay the same, because the client's session has it."""
+    """Load a renewed certificate, and log a warning if the certificate is due for renewal. Returns
+    the time of expiry, in seconds since 1970. The certificate's name must stay the same, because
+    the client's session belongs to that name.
+    """
     with suppress(ConfigError):  # in the middle of a renewal, the old files stay in use
         credentials.refresh(same_name=True)
     _expiry_of(credentials.folder).look(credentials)

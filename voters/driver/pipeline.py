@@ -1,18 +1,19 @@
 """Exactly-once, ordered commands: which command of a session is sent, resent or replaced, and when.
 
 The pipeline decides what a client may claim about a command: done, surely not proposed, or unknown.
-It uses no socket, clock or task.
+The pipeline uses no socket, clock or task.
 
 Rules, each tested in tests/voters/driver/test_pipeline.py:
 
 1. A command gets the next sequence number when it is first sent. An unsent command uses none.
-2. If a copy was *surely not proposed* (refused, or fixed behind a gap), that command and all later
-   ones are sent again in order (go-back-N). First one is sent alone, and each answer doubles the
-   number in flight (slow start), so that a busy leader is not flooded.
+2. If a copy was *surely not proposed* (refused, or committed behind a gap), that command and all
+   later commands are sent again in order (go-back-N). First one command is sent alone, and each
+   answer doubles the number in flight (slow start), so that a busy leader is not flooded.
 3. When a connection ends, each unanswered command is sent again in order under the same
    (session, sequence). The result may come from any copy.
-4. If a command is given up and no copy of it can still be applied, a SKIP takes its sequence, so
-   that later commands are not blocked. If a copy can, it stays as it is, with an unknown outcome.
+4. If a command is given up and no copy can still be applied, a SKIP takes the sequence number, so
+   that later commands are not blocked. If a copy can still be applied, the command stays unchanged,
+   with an unknown outcome.
 5. When a session expires, a command whose earlier copy may have been applied ends as unknown. All
    others move, in order, to a new session.
 6. In a *pinned* session (used by imports), rule 4 makes no SKIP and rule 5 moves nothing: a
@@ -60,12 +61,14 @@ COPIES_MAX: Final = 1 << 20
 
 
 def _no_callback(call: PendingCommand) -> None:
-    """The callback of a call that has no caller."""
+    """The callback of a command that has no caller."""
 
 
 class PendingCommand(msgspec.Struct, eq=False):
-    """One command in progress. ``end`` is set once, to the reply that settled it. ``copies`` counts
-    the copies that were sent and not definitely refused: above 0, the command may be applied."""
+    """One command in progress. ``end`` is set once, to the reply that settled the command.
+    ``copies`` counts the copies that were sent and not definitely refused: above 0, the command may
+    be applied.
+    """
 
     kind: int
     command: bytes
@@ -80,12 +83,12 @@ class PendingCommand(msgspec.Struct, eq=False):
 
     @property
     def place(self) -> tuple[int, int]:
-        """Its position in the order of all commands."""
+        """The command's position in the order of all commands."""
         return (self.session, self.sequence)
 
 
 class Ticket(msgspec.Struct, eq=False):
-    """A command in progress. :meth:`Driver.begin` returns it; :meth:`Driver.finish` takes it."""
+    """A command in progress. Get a ticket from :meth:`Driver.begin`, for :meth:`Driver.finish`."""
 
     call: PendingCommand
     done: OneShot
@@ -118,19 +121,22 @@ class Pipeline:
         self._queue.append(call)
 
     def give_up(self, call: PendingCommand) -> bool:
-        """Record that no caller waits for ``call`` any more. Returns whether it surely will never
-        be proposed. Otherwise it goes on, and ``call.end`` may still be set."""
+        """Record that no caller waits for ``call`` any more. Returns True if the command surely
+        will never be proposed. Otherwise the command goes on, and ``call.end`` may still be set.
+        """
         assert call.end is None, "an answered command is not given up"
         call.given_up = True
         if call.sequence == 0:
-            return True  # outgoing() passes over it
+            return True  # outgoing() skips this command
         if call.copies or self.pinned:
             return False
         self._fill(call)
         return True
 
     def refuse_queued(self, refusal: Refusal, which: Callable[[bytes], bool]) -> None:
-        """End ``which`` of the commands that have no sequence yet, and so were not proposed."""
+        """End with ``refusal`` each queued command for which ``which`` returns True. Queued
+        commands have no sequence number yet, and so were not proposed.
+        """
         queue, self._queue = self._queue, deque()
         for waiting in queue:
             if not which(waiting.command):
@@ -140,7 +146,7 @@ class Pipeline:
 
     @property
     def busy(self) -> bool:
-        """Whether something waits to be sent or answered."""
+        """True if something waits to be sent or answered."""
         return bool(
             self._ready
             or self._copies
@@ -151,7 +157,7 @@ class Pipeline:
 
     @property
     def unsent(self) -> bool:
-        """Whether outgoing() may have something to send."""
+        """True if outgoing() may have something to send."""
         return bool(self._ready or self._queue)
 
     @property
@@ -198,8 +204,9 @@ class Pipeline:
     # --- receiving --------------------------------------------------------------------------
 
     def receive(self, reply: Outcome | Refusal) -> bool:
-        """Handle a reply. Returns False if a copy bounced: then pause before the next
-        outgoing()."""
+        """Handle a reply. Returns False if a request bounced, and so must be sent again: then pause
+        before the next outgoing().
+        """
         if reply.id == self._open_id:
             self._open_id = 0
             if isinstance(reply, Refusal):
@@ -264,7 +271,9 @@ class Pipeline:
         self._ready = deque(everything[place] for place in sorted(everything))
 
     def _bounced(self, call: PendingCommand, copy_id: int) -> bool:
-        """Send ``call`` and all behind it again, if its newest copy was the one that bounced."""
+        """Queue ``call`` and all later commands again, if ``copy_id`` is the newest copy of
+        ``call``. Returns True in that case.
+        """
         if call.id != copy_id:
             return False
         self._limit = 1
@@ -279,7 +288,7 @@ class Pipeline:
         if refusal.reason in SURELY_NOT_PROPOSED:
             call.copies -= 1
         if refusal.reason in FINAL and call.copies == 0:
-            if call.kind == Kind.SKIP:  # even a SKIP is refused, and so will all behind it be
+            if call.kind == Kind.SKIP:  # even a SKIP is refused, so later commands will be too
                 self._forget(call)
             elif not self.pinned:
                 self._fill(call)
@@ -310,7 +319,7 @@ class Pipeline:
         if call.copies or self.pinned:
             self._finish(call, reply)
             return
-        # This command was never applied in its session, so none behind it was either.
+        # This command was never applied in the expired session, so no later command was either.
         moved = [
             other
             for other in self._leftover

@@ -1,7 +1,7 @@
 """A client's knowledge of the current voters and their addresses. No I/O and no clock.
 
 The voters can change while a client runs, and each status lists them. The cluster file is only a
-starting point: one running voter from it is enough.
+starting point: one running voter from the file is enough.
 """
 
 from __future__ import annotations
@@ -34,18 +34,20 @@ from trex_paxos.voters.machines import (
 
 
 class Mismatch(msgspec.Struct, frozen=True):
-    """A voter does not run the machine ``wanted``. What is meant for that machine is not sent, but
-    ends with ``refusal``. Other bytes may still go through the driver of a metadata client."""
+    """A voter does not run the machine ``wanted``. Requests that are meant for that machine are not
+    sent, but end with ``refusal``. Other bytes may still go through the driver of a metadata
+    client.
+    """
 
     refusal: Refusal
     wanted: str
 
     def bars_command(self, command: bytes) -> bool:
-        """Whether ``command`` must not be sent."""
+        """True if ``command`` must not be sent."""
         return self.wanted != METADATA or is_command_of_metadata(command)
 
     def bars(self, request: ClientRequest) -> bool:
-        """The same for another request."""
+        """True if ``request``, which is not a command, must not be sent."""
         if isinstance(request, Query):
             return self.wanted != METADATA or is_query_of_metadata(request.query)
         return isinstance(request, Await | Renew | LeaseQuery)
@@ -67,8 +69,9 @@ class Topology:
         self.told: Callable[[], Iterable[Seat]] = tuple
         """Gives seats that are known from elsewhere."""
         self._places = file.voters
-        """In this order: the addresses in the log for the current and the coming era, those that
-        the voters report themselves, those in the cluster file."""
+        """The voters' addresses, in this order: from the log for the current and the coming era,
+        from the voters' own reports, from the cluster file.
+        """
         self._reported: dict[tuple[int, int], Seat] = {}
         """The seats that voters report for themselves, by id and incarnation."""
         self._avoided_until: dict[VoterEntry, float] = {}
@@ -87,7 +90,7 @@ class Topology:
         return tuple(places.values())
 
     def update(self, status: Status) -> None:
-        """Take the current voters and their addresses from ``status``, unless it is outdated."""
+        """Take the current voters and their addresses from ``status``, unless they are outdated."""
         self.level = max(self.level, status.level)
         eras, known = status.eras, self.eras
         if known is not None and (eras is None or _version(eras) <= _version(known)):
@@ -107,7 +110,7 @@ class Topology:
             now, *coming = [self._file.with_seats(era.seats) for era in seated]
             found = [self._file.with_seats([seat]) for seat in reported.values()]
         except ValueError:
-            return  # none of them is in the file, and they report no address
+            return  # no such voter is in the file, and they report no address
         self.eras, self.cluster, self._reported = eras, now, reported
         clusters = (now, *coming, *found, self._file)
         self._places = tuple(entry for cluster in clusters for entry in cluster.voters)
@@ -127,7 +130,7 @@ class Topology:
         return self.places[(at + 1) % len(self.places)]
 
     def avoid(self, place: VoterEntry, until: float) -> None:
-        """Make :meth:`usable_place` skip ``place`` until that time."""
+        """Make :meth:`usable_place` skip ``place`` until the time ``until``."""
         self._avoided_until[place] = until
 
     def usable_place(self, voter: int, now: float) -> VoterEntry | None:

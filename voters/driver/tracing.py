@@ -15,7 +15,8 @@ WRITE: Final = "trex.write"
 def tracer_in_use() -> Tracer | None:
     """The tracer for the spans, or None if the program has set no tracer provider. Even a span that
     is discarded costs as much as encoding and sending the write."""
-    # A provider is set through this module or this variable. Without both, skip the slow import.
+    # A provider is set through this module or this variable. If neither is there, skip the slow
+    # import.
     if "opentelemetry.trace" not in sys.modules and "OTEL_PYTHON_TRACER_PROVIDER" not in os.environ:
         return None
     try:

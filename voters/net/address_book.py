@@ -1,9 +1,10 @@
-"""The address book of a voter: which disks of other voters it accepts, and their addresses.
+"""The address book of a voter: which disks of other voters are accepted, and their addresses.
 
-The log defines the voters (``trex_core.eras``). Until the first slot is fixed, the local cluster
-file does. An address is only a hint, because the certificate identifies the other end. So a voter
-may have several known addresses. They are tried in this order (E10): the one it announced over TLS,
-the one in the log, the one it announced to another voter, the one in the local cluster file.
+The log defines the voters (``trex_core.eras``). Until the first slot is committed, the local
+cluster file defines them. An address is only a hint, because the certificate identifies the other
+end. So a voter may have several known addresses. These are tried in this order (E10): the address
+that the voter announced over TLS, the address in the log, the address announced to another voter,
+the address in the local cluster file.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def seat_of(entry: VoterEntry, incarnation: int = 0, key: bytes = b"") -> Seat:
 
 
 def why_no_seat(seat: Seat) -> str:
-    """Why ``seat`` is invalid, as a phrase to follow the voter's name; "" if it is valid."""
+    """Why ``seat`` is invalid, as a phrase to follow the voter's name; "" for a valid seat."""
     if why := why_no_host(seat.host):
         return f'has the address "{seat.host}", which {why}'
     if not all(0 < port <= PORT_MAX for port in place_of(seat)[1:]):
@@ -61,18 +62,23 @@ class AddressBook:
         self._file: Final = {entry.id: seat_of(entry) for entry in cluster.voters}
         self._eras: tuple[Era, ...] = ()
         self._announced: dict[tuple[int, int], tuple[Seat, Seat]] = {}
-        """By voter and incarnation: the first and the latest seat that it announced."""
+        """By voter and incarnation: the first and the latest seat that this disk announced."""
         self._forwarded: dict[tuple[int, int], Seat] = {}
         """By voter and incarnation: the latest seat that another voter forwarded."""
         self.levels: Final[dict[int, int]] = {}
-        """The highest feature level that each voter reports to support; 0 if its version has no
-        levels."""
+        """The highest feature level that each voter reports to support; 0 if that voter's version
+        has no levels.
+        """
         self.service_levels: Final[dict[int, int]] = {}
-        """The same for the level of the service; 0 without one."""
+        """The highest level of the service that each voter reports to support; 0 without a
+        service.
+        """
         self.interface: frozenset[int] = frozenset()
         """What the class of this voter's service knows (``SealTold.interface``)."""
         self.lacking: Final[dict[int, frozenset[int]]] = {}
-        """For each voter that has reported another interface, what it lacks of this one."""
+        """For each voter that has reported another interface, the parts of ``interface`` that it
+        lacks.
+        """
         self.use(eras)
 
     def use(self, eras: Eras | None) -> None:
@@ -86,7 +92,7 @@ class AddressBook:
         self.machine.use(eras.now.voters if eras else self._file, is_formed=eras is not None)
 
     def has(self, voter: int, incarnation: int) -> bool:
-        """Whether this disk of another voter has a seat in the current or the coming era."""
+        """True if this disk of another voter has a seat in the current or the coming era."""
         if voter == self.me.id:
             return False
         if not self._eras:
@@ -95,7 +101,7 @@ class AddressBook:
 
     @property
     def mine(self) -> bool:
-        """Whether this voter has a seat. Always true before the first slot is fixed."""
+        """True if this voter has a seat. Always true before the first slot is committed."""
         return not self._eras or (self.me.id, self.me.incarnation) in self._disks
 
     @property
@@ -107,8 +113,9 @@ class AddressBook:
         return frozenset(ids) - {self.me.id}
 
     def hear(self, seat: Seat) -> bool:
-        """Record the seat that a voter announced over TLS. Returns whether its address has
-        changed."""
+        """Record the seat that a voter announced over TLS. Returns True if the voter's address is
+        new or has changed.
+        """
         disk = (seat.id, seat.incarnation)
         if not self.has(*disk) or why_no_seat(seat):
             return False
@@ -142,9 +149,10 @@ class AddressBook:
         return tuple(found.values())
 
     def today(self, seat: Seat, public: dict[int, bytes]) -> Seat:
-        """Return ``seat``, which is from the log, with its newest address and key. A new key is
-        accepted only if the authority issued it: it must be in ``public``, the keys in the local
-        credentials."""
+        """Return ``seat``, which is from the log, with the newest address and key. A new key is
+        accepted only if issued by the authority: the key must be in ``public``, the keys in the
+        local credentials.
+        """
         if seat.id == self.me.id:
             return self.me
         _, announced = self._announced.get((seat.id, seat.incarnation), (None, None))
@@ -155,8 +163,9 @@ class AddressBook:
         return replace(at, id=seat.id, incarnation=seat.incarnation, key=key)
 
     def moved(self, seat: Seat) -> bool:
-        """Whether the voter of ``seat`` announces an address that differs from the one in the log
-        or, if the log has none, from the first one it announced."""
+        """True if the voter of ``seat`` announces an address that differs from the address in the
+        log or, if the log has none, from that voter's first announced address.
+        """
         if seat.id == self.me.id:
             return bool(seat.host) and place_of(seat) != place_of(self.me)
         first, last = self._announced.get((seat.id, seat.incarnation), (seat, seat))

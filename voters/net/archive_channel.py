@@ -1,9 +1,9 @@
 """The channel between a voter and its archive process: a local socket pair, and lines of settings.
 
-While the archive has followers, the voter passes it every stream datagram. That is one non-blocking
-send, however many followers there are. The archive sends back the followers' datagrams for voters,
-and RENEWAL, which means that it still has followers. So an archive that exits or hangs costs the
-voter nothing.
+While the archive has followers, the voter passes the archive every stream datagram. That is one
+non-blocking send, however many followers there are. The archive sends back the followers' datagrams
+for voters, and RENEWAL, which means that the archive still has followers. So an archive that exits
+or hangs costs the voter nothing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
 RENEWAL: Final = b"+"
-"""Sent by the archive while it has followers. Not a stream datagram."""
+"""Sent by the archive while there are followers. Not a stream datagram."""
 DETAIL: Final = b"?"
 """Sent by the voter in front of a datagram that is only for monitors."""
 RENEWED_S: Final = 1.0
@@ -55,7 +55,7 @@ class ArchiveChannel:
         for sock, size in ((self.socket, DOWN_BYTES), (self._other, UP_BYTES)):
             sock.setblocking(False)
             ask_buffer(sock, socket.SO_SNDBUF, size)
-        if not IS_LINUX:  # on BSD the receiver's buffer counts, and it has only 4 kB
+        if not IS_LINUX:  # on BSD the receiver's buffer counts, and is only 4 kB
             ask_buffer(self._other, socket.SO_RCVBUF, DOWN_BYTES)
             ask_buffer(self.socket, socket.SO_RCVBUF, UP_BYTES)
         self._followed_until_s = 0.0
@@ -70,7 +70,7 @@ class ArchiveChannel:
         self._followed_until_s = now_s + FOLLOWED_S
 
     def followed(self, now_s: float) -> bool:
-        """Whether the archive has reported followers recently."""
+        """True if the archive has reported followers recently."""
         return now_s < self._followed_until_s
 
     def close(self) -> None:
@@ -80,8 +80,9 @@ class ArchiveChannel:
 
 
 class ArchiveSettings(msgspec.Struct, frozen=True):
-    """Settings that a voter sends to its archive: the serials of revoked certificates, the
-    addresses of the other voters' archives, and the name of its state machine."""
+    """Settings that a voter sends to the archive: the serials of revoked certificates, the
+    addresses of the other voters' archives, and the name of the voter's state machine.
+    """
 
     revoked: tuple[str, ...] = ()
     archives: dict[int, Places] = {}

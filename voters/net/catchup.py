@@ -3,7 +3,7 @@
 One request is in flight at a time. ``paxos`` chooses the voter and the first slot
 (:meth:`VoterCatchup.ask`). The result is an event (``Learn``, or ``CatchupFailed`` if there is no
 usable answer) or a verified snapshot that is durable on disk. An interrupted download resumes at
-the next voter, if that one offers the same bytes.
+the next voter, if that voter offers the same bytes.
 """
 
 from __future__ import annotations
@@ -146,8 +146,9 @@ class VoterCatchup:
             self._learn(CatchupFailed(voter))
 
     async def _check_machine(self, name: str, judge: Callable[[_T], str], data: _T) -> None:
-        """As :meth:`_require_machine`. An older archive gives no ``name``: then ``judge`` finds
-        it in the ``data``."""
+        """As :meth:`_require_machine`. An older archive gives no ``name``: then ``judge`` infers
+        the name from ``data``.
+        """
         if not name and not self._seats.machine.is_settled:
             name = await call_in_pool(judge, data)
         self._require_machine(name)
@@ -158,8 +159,9 @@ class VoterCatchup:
             raise ConfigError("its data belongs to another state machine")
 
     def _warn(self, voter: int, first: int, why: str, *, may_be_starting: bool) -> None:
-        """Log a failure; the same one at most once in WARN_AGAIN_S seconds. The first one is no
-        warning if the peer's archive may still be starting."""
+        """Log a failure. The same failure is logged at most once in WARN_AGAIN_S seconds. The first
+        failure is logged as INFO if the peer's archive may still be starting.
+        """
         now_s = asyncio.get_running_loop().time()
         logged_why, logged_s = self._warned.get(voter, ("", 0.0))
         if why != logged_why or now_s - logged_s >= WARN_AGAIN_S:
@@ -186,7 +188,7 @@ class VoterCatchup:
         return why_not_voter(holder.grant, voter)
 
     async def _fetch(self, link: CatchupLink, offer: SnapshotOffer) -> Snapshot:
-        """Download the offered snapshot, resuming an earlier download of it."""
+        """Download the offered snapshot, resuming an earlier download of the same snapshot."""
         download = self._download
         if download is None or download.offer != offer:
             if download is not None:

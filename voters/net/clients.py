@@ -2,10 +2,10 @@
 
 Requests are decoded into four inboxes: commands to be proposed; renewals, statuses and an admin's
 requests; local reads, which may each take long; and all others. So no kind waits behind a flood of
-another. While an inbox is full, reading pauses on the connections that fill it; no request is
-refused for that. Each inbox serves certificates round-robin, so a client with many requests delays
-only itself. Each request is checked against the client's certificate (``access``). The replies of
-one turn are sent in at most two writes per connection.
+another. While an inbox is full, reading pauses on the connections that fill the inbox; no request
+is refused for that. Each inbox serves certificates round-robin, so a client with many requests
+delays only itself. Each request is checked against the client's certificate (``access``). The
+replies of one turn are sent in at most two writes per connection.
 
 A connection beyond the limits becomes a *guest*. Any guest gets a status, and an admin everything.
 Other requests are refused as busy, with the reason, until there is capacity. So a refused client
@@ -61,42 +61,52 @@ from trex_paxos.voters.net.write_batching import WriteBatcher
 CONNECTIONS_MAX: Final = 16_384
 """Maximum number of client connections per voter. One certificate may have three quarters."""
 GUESTS_MAX: Final = 128
-"""Maximum number of connections beyond that. The oldest is closed for a new one, an admin's
-last."""
+"""Maximum number of connections beyond CONNECTIONS_MAX. The oldest guest is closed for a new guest;
+admins are closed last.
+"""
 WAITING_MAX: Final = 4096
 """Maximum number of accepted connections that wait for their handshake, and the listen backlog."""
 OTHER_FILES: Final = 256
 """Files that clients must leave to the journal, the snapshots and the other voters."""
 HANDSHAKES_PER_S: Final = 400
-"""Maximum handshakes started per second. They then take about half of the voter's time."""
+"""Maximum handshakes started per second. At this rate, handshakes take about half of the voter's
+time.
+"""
 HANDSHAKES_MAX: Final = 256
 """Maximum number of handshakes in progress; the oldest is closed for a new one. They may all end in
 one pass of the loop, which must not take as long as an election timeout."""
 CROWDED_S: Final = 10.0
-"""For how long after a crowd its last clients may still be on their way to a first renewal. One
-whose attempt has failed pauses for up to 8 s."""
+"""Seconds after a crowd of connections during which the last clients may still be on their way to a
+first renewal. A client whose attempt has failed pauses for up to 8 s.
+"""
 REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
-"""A larger request closes its connection. A smaller one above its own limit gets a refusal."""
+"""Maximum size of a request: a larger request closes the connection. A smaller request that exceeds
+the limit for its kind gets a refusal.
+"""
 INBOX_REQUESTS_MAX: Final = 8192
 """Number of one certificate's requests in an inbox at which reading pauses on the connections that
 send more."""
 INBOX_BYTES_MAX: Final = 16 << 20
 """Payload bytes in an inbox, of all certificates together, at which reading pauses."""
 SMALL_BYTES: Final = 1024
-"""A request of at most this size pauses its connection only at twice INBOX_BYTES_MAX. So the large
-writes of others do not hold up the renewals behind it."""
+"""A request of at most this size pauses the connection only at twice INBOX_BYTES_MAX. So the large
+writes of other clients do not hold up the renewals behind that request.
+"""
 INBOX_REQUESTS_BUSY: Final = 8 * INBOX_REQUESTS_MAX
-"""Number of one certificate's queued requests above which new ones are refused as busy. Reading
-pauses far earlier; the rest were already in the buffers of many connections."""
+"""Number of one certificate's queued requests above which new requests are refused as busy. Reading
+pauses far earlier; the rest were already in the buffers of many connections.
+"""
 INBOX_REQUESTS_ALL: Final = 4 * INBOX_REQUESTS_BUSY
-"""The same limit for all certificates together."""
+"""Number of queued requests, of all certificates together, above which new requests are refused as
+busy.
+"""
 WRITE_BYTES_MAX: Final = 8 << 20
 """A connection with more bytes of unread replies is closed."""
 FLUSH_CLIENTS: Final = 16
 """Once this many connections have replies, they are sent before the turn ends. Their clients can
 then continue while the rest of a large batch is applied."""
 TIMER_S_MIN: Final = 0.001
-"""The shortest timer; uvloop fires a shorter one immediately."""
+"""The shortest timer; uvloop fires a shorter timer immediately."""
 _URGENT: Final = frozenset(
     {
         Renew,
@@ -149,7 +159,7 @@ class Inbox(Generic[R]):
 
     def __init__(self, kind: str = "requests") -> None:
         self.kind: Final = kind
-        """What it holds, as in ``Overload.kind``."""
+        """The kind of requests in this inbox, as in ``Overload.kind``."""
         self._queues: dict[str, deque[tuple[ClientConnection, R]]] = {}
         """Queues by certificate serial, in the order in which they are served."""
         self._count = 0
@@ -191,7 +201,7 @@ class Inbox(Generic[R]):
         if not is_flood and size_bytes <= SMALL_BYTES and self.bytes < 2 * INBOX_BYTES_MAX:
             return
         client.hold(self)
-        if is_flood or self.holders > 1:  # an import that has the voter to itself is no overload
+        if is_flood or self.holders > 1:  # an import that is the voter's only load is no overload
             client.server.overload.note(self.kind, client.holder.grant.name)
 
     def first(self) -> R:
@@ -222,7 +232,7 @@ class Inbox(Generic[R]):
         return taken
 
     def has_capacity(self, client: ClientConnection) -> bool:
-        """Whether reading from a paused client may resume."""
+        """True if reading from a paused client may resume."""
         few = self.waiting(client) < INBOX_REQUESTS_MAX // 2
         return few and self.bytes < INBOX_BYTES_MAX // 2
 
@@ -237,7 +247,9 @@ class ClientConnection(FrameConnection):
         self._replies: list[bytes] = []
         self.is_dirty = False
         self.compares_machines = False
-        """Whether the client has said that it sends no command to the wrong machine."""
+        """True if the client has declared that it checks the voter's state machine before sending
+        commands.
+        """
         self.held_by: Inbox[Any] | None = None
         """The full inbox that paused reading from this client; None if reading is not paused."""
         self.released_s = 0.0
@@ -260,13 +272,13 @@ class ClientConnection(FrameConnection):
         self.server.take_in(self, requests)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the connection and whatever it was waiting for."""
+        """Forget the connection and whatever the client was waiting for."""
         super().connection_lost(exc)
         self.server.batcher.gone(self)
         self.server.on_gone(self)
 
     def reply(self, message: ClientReply) -> None:
-        """Queue a reply. It is sent at the server's next flush at the latest."""
+        """Queue a reply, to be sent at the server's next flush at the latest."""
         if not self.open:
             return
         if not self.is_dirty:
@@ -311,14 +323,16 @@ class ClientConnection(FrameConnection):
             self.transport.resume_reading()
 
     def may_have_unread(self, since_s: float) -> bool:
-        """Whether requests that arrived before the loop time ``since_s`` may still be unread:
-        reading was paused since, or it goes on and has stopped within a frame."""
+        """True if requests that arrived before the loop time ``since_s`` may still be unread. That
+        is so if reading has been paused since then, or if a frame is partly read and still
+        arriving.
+        """
         was_paused = self.held_by is not None or self.released_s >= since_s
         return was_paused or (self.unfinished > 0 and self.since >= since_s)
 
 
 class ClientServer(FrameServer):
-    """The server for client connections. It calls ``on_input`` when a request has arrived."""
+    """The server for client connections. ``on_input`` is called when a request has arrived."""
 
     def __init__(
         self,
@@ -357,9 +371,9 @@ class ClientServer(FrameServer):
         """Renewals, statuses and administration."""
         self.local_reads: Inbox[ClientRequest] = Inbox("reads")
         self.others: Inbox[ClientRequest] = Inbox("reads")
-        """Linearizable reads, and all that waits for a change."""
+        """Linearizable reads, and all requests that wait for a change."""
         self.inboxes: Final = (self.urgent, self.others, self.local_reads)
-        """All but ``submits``, in the order in which the voter serves them."""
+        """All inboxes but ``submits``, in the order in which the voter serves them."""
         self.batcher: Final = WriteBatcher()
         self._batch_timer: asyncio.TimerHandle | None = None
         self.dirty: list[ClientConnection] = []
@@ -378,10 +392,11 @@ class ClientServer(FrameServer):
         self.voters: Callable[[], tuple[int, ...]] = tuple
         """Returns the voters that have a seat now. Their certificates may write."""
         self.divert: Callable[[ClientConnection, ClientRequest], bool | None] | None = None
-        """May keep a request back, to :meth:`enqueue` it later. It returns None if it does not,
-        and False if too many are waiting."""
+        """A hook that may keep a request back, to :meth:`enqueue` the request later. The hook
+        returns None if the request is not kept, and False if too many requests are waiting.
+        """
         self.machine = MachineCheck()
-        """The voter's check of its state machine."""
+        """The check that the voter runs the cluster's state machine."""
         self._revoked_before: frozenset[str] = frozenset()
 
     @classmethod
@@ -395,7 +410,8 @@ class ClientServer(FrameServer):
         on_input: Callable[[], None],
     ) -> ClientServer:
         """Bind and listen. ``names`` returns the names that a command would change. Raises
-        ``StartError`` naming the port and its key in the cluster file."""
+        ``StartError`` naming the port and the port's key in the cluster file.
+        """
         self = cls(identity, entry, credentials, names, count, on_input)
         key = f"voters: client_port of voter {entry.id}"
         await self.listen(entry.bind_host, entry.client_port, key)
@@ -422,7 +438,7 @@ class ClientServer(FrameServer):
         return self._queue
 
     def is_crowded(self) -> bool:
-        """Whether many clients wait to connect, or have just done so."""
+        """True if many clients wait to connect, or have just connected."""
         return self.loop.time() < self._queue.crowded_s + CROWDED_S
 
     def refused(self, error: ssl.SSLError) -> None:
@@ -463,7 +479,8 @@ class ClientServer(FrameServer):
         self, guest: ClientConnection, requests: list[ClientRequest]
     ) -> list[ClientRequest]:
         """Return the requests that ``guest`` may make, and refuse the others. If there is capacity
-        by now, it is no guest any more."""
+        by now, the guest becomes a regular connection.
+        """
         if not self.limit_reached(guest.holder.serial)[1]:
             del self.guests[guest]
             self.register(guest)
@@ -492,8 +509,9 @@ class ClientServer(FrameServer):
         return self._largest
 
     def why_denied(self, holder: Holder) -> str:  # noqa: ARG002 - the answer to a request says why
-        """Allow every certificate to connect. A revoked one gets the reason in the reply to its
-        request."""
+        """Allow every certificate to connect. A client with a revoked certificate gets the reason
+        in the reply to a request.
+        """
         return ""
 
     def sweep(self) -> None:
@@ -556,7 +574,7 @@ class ClientServer(FrameServer):
             self._on_input()
 
     def unread(self, since_s: float) -> set[ClientConnection]:
-        """The clients of which :meth:`ClientConnection.may_have_unread` holds."""
+        """The clients for which :meth:`ClientConnection.may_have_unread` is true."""
         return {
             client
             for client in self.all_connections()
@@ -582,8 +600,9 @@ class ClientServer(FrameServer):
     def _within_limit(
         self, client: ClientConnection, requests: list[ClientRequest]
     ) -> list[ClientRequest]:
-        """Refuse the requests that read outside the client's limit, and return the others, cut to
-        it. If the role forbids a request too, that is the reason given."""
+        """Refuse the requests that read outside the client's limit, and return the others, cut down
+        to that limit. If the role also forbids a request, the refusal gives the role as the reason.
+        """
         grant, kept = client.holder.grant, []
         for request in requests:
             try:
@@ -593,8 +612,9 @@ class ClientServer(FrameServer):
         return kept
 
     def _proven(self, client: ClientConnection, submit: Submit) -> Submit:
-        """``submit``, without its caller unless a listener vouches for that. The command stays: a
-        listener with an old stream key must still be able to write."""
+        """Return ``submit``, without ``caller`` unless a listener vouches for that caller. The
+        command is kept in any case: a listener with an old stream key must still be able to write.
+        """
         stream, caller = self._credentials.keys.stream, submit.caller
         if caller is not None and is_proven(stream, client.holder.grant, caller):
             return submit
@@ -612,8 +632,9 @@ class ClientServer(FrameServer):
         return command_bytes_max(submit.command, self.machine.name)
 
     def _is_misdirected(self, client: ClientConnection, request: ClientRequest) -> bool:
-        """Refuse a request that must not reach this voter's machine, and return whether it was one.
-        An older client of the metadata does not know that the machine is a user's."""
+        """Refuse a request that must not reach this voter's machine, and return True if the request
+        was refused. An older client of the metadata does not know that the machine is a user's.
+        """
         match request:
             case StatusRequest(compares=True):
                 client.compares_machines = True
@@ -630,8 +651,9 @@ class ClientServer(FrameServer):
         return False
 
     def _batch_is_open(self) -> bool:
-        """Whether the queued commands should wait for more. If so, schedule a turn for the end of
-        the wait."""
+        """True if the queued commands should wait for more. If so, schedule a turn for the end of
+        the wait.
+        """
         wait_s = self.batcher.wait_s(time.monotonic())
         if wait_s and self._batch_timer is None:
             self._batch_timer = self.loop.call_later(max(wait_s, TIMER_S_MIN), self._close_batch)
@@ -672,7 +694,9 @@ class ClientServer(FrameServer):
 
     def flush(self, proposed_s: float | None = None) -> None:
         """Write all queued replies, and resume paused clients whose inbox has capacity again. If
-        the replies answer a commit, ``proposed_s`` is its start time on the monotonic clock."""
+        the replies answer a commit, ``proposed_s`` is that commit's start time on the monotonic
+        clock.
+        """
         self.reply_bytes = 0
         if self.dirty:
             dirty, self.dirty = self.dirty, []

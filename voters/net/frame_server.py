@@ -1,16 +1,16 @@
 """TLS servers for framed messages, with limits on connections and idle time.
 
 Peer links and client connections both carry untrusted bytes, so a voter accepts both through
-:class:`FrameServer`. It splits each connection into frames, counts invalid input by reason, closes
-that connection, and lets no exception escape. A connection without a certificate of the cluster
-gets no further than :class:`TlsAcceptor`, which limits handshakes.
+:class:`FrameServer`. The server splits each connection into frames, counts invalid input by reason,
+closes that connection, and lets no exception escape. A connection without a certificate of the
+cluster gets no further than :class:`TlsAcceptor`, which limits handshakes.
 
 Limits: ``connections_max`` connections, a share of them per certificate; STRANGER_S_MAX seconds
 until the first permitted frame; FRAME_S_MAX seconds to finish a frame; UNFINISHED_BYTES_MAX bytes
 of unfinished frames in total; ``write_bytes_max`` bytes not yet read by the other end. At a
-connection limit, a new connection evicts the oldest one that has sent no permitted frame, or else
-one that has been idle for IDLE_S_MIN. TCP keep-alive and TCP_USER_TIMEOUT detect a machine that has
-vanished.
+connection limit, a new connection evicts the oldest connection that has sent no permitted frame, or
+else a connection that has been idle for IDLE_S_MIN. TCP keep-alive and TCP_USER_TIMEOUT detect a
+machine that has vanished.
 """
 
 from __future__ import annotations
@@ -40,19 +40,21 @@ STRANGER_S_MAX: Final = 10.0
 FRAME_S_MAX: Final = 30.0
 """Seconds within which a started frame must be complete."""
 IDLE_S_MIN: Final = 300.0
-"""Idle seconds after which a connection may be evicted for a new one."""
+"""Idle seconds after which a connection may be evicted for a new connection."""
 HOLDER_SHARE: Final = 4
 """One certificate may use at most 1 / HOLDER_SHARE of all connections."""
 UNFINISHED_BYTES_MAX: Final = 64 << 20
-"""Maximum bytes of unfinished frames per server. Above it, the certificate with the most such bytes
-loses its largest connection."""
+"""Maximum bytes of unfinished frames per server. Above this limit, the certificate with the most
+such bytes loses its largest connection.
+"""
 GREETINGS_MAX: Final = 64
 """Maximum number of handshakes in progress; the oldest is closed for a new one."""
 GREETINGS_PER_S: Final = 200
 """Maximum handshakes started per second."""
 GREETINGS_BURST: Final = 4
-"""Handshakes that may start at once. It is small because all clients connect to a new leader
-together, and its commits and heartbeats must continue between their handshakes."""
+"""Handshakes that may start at once. The number is small because all clients connect to a new
+leader together, and the leader's commits and heartbeats must continue between their handshakes.
+"""
 CONNECTIONS_WAITING_MAX: Final = 512
 """The listen backlog."""
 PORT_S_MAX: Final = 3.0
@@ -98,7 +100,8 @@ def listening_socket(host: str, port: int, key: str) -> socket.socket:
 
 async def port_in_time(host: str, port: int, key: str) -> socket.socket:
     """Like :func:`listening_socket`, but wait up to PORT_S_MAX seconds for a port that is in use.
-    Its previous owner may just have been killed and still be exiting."""
+    The port's previous owner may just have been killed and still be exiting.
+    """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + PORT_S_MAX
     while True:
@@ -127,7 +130,7 @@ def accept_tls(
 
 
 class FrameConnection(asyncio.Protocol):
-    """One accepted connection. Subclasses handle its frames in :meth:`on_frames`."""
+    """One accepted connection. Subclasses handle the frames in :meth:`on_frames`."""
 
     transport: asyncio.Transport
     holder: Holder
@@ -137,7 +140,7 @@ class FrameConnection(asyncio.Protocol):
         self.server = server
         self.open = False
         self.known = False
-        """Whether a complete, permitted frame has arrived. Set by :meth:`on_frames`."""
+        """True if a complete, permitted frame has arrived. Set by :meth:`on_frames`."""
         self.since = 0.0
         """Loop time at which the wait for the current frame began; until ``known`` is set, the time
         of connecting."""
@@ -146,8 +149,9 @@ class FrameConnection(asyncio.Protocol):
         self._buffer = FrameBuffer(server.cluster_id, server.channel, server.body_bytes_max)
 
     def on_frames(self, frames: list[Frame]) -> None:
-        """Handle the frames of one read, and set ``known`` if one was permitted. Raises
-        :class:`FrameError` to close the connection."""
+        """Handle the frames of one read, and set ``known`` if a frame was permitted. Raises
+        :class:`FrameError` to close the connection.
+        """
         raise NotImplementedError
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -288,7 +292,7 @@ class FrameServer:
         """Called when a TLS handshake was rejected. May be overridden."""
 
     def why_denied(self, holder: Holder) -> str:
-        """Why ``holder`` may not connect here at all; "" if it may."""
+        """Why ``holder`` may not connect here at all; "" if the holder may connect."""
         return "revoked" if holder.serial in self.revoked else ""
 
     def revoke(self, serials: frozenset[str]) -> None:
@@ -299,7 +303,9 @@ class FrameServer:
                 connection.close("revoked")
 
     def admit(self, connection: FrameConnection) -> None:
-        """Register a connection. At a limit, evict another one, or else call :meth:`overflow`."""
+        """Register a connection. At a limit, evict another connection, or else call
+        :meth:`overflow`.
+        """
         serial = connection.holder.serial
         among, reason = self.limit_reached(serial)
         if reason:
@@ -312,8 +318,9 @@ class FrameServer:
         self.register(connection)
 
     def limit_reached(self, serial: str) -> tuple[Collection[FrameConnection], str]:
-        """The connections that leave no capacity for another of this certificate, and the name of
-        the limit's counter; "" if there is capacity."""
+        """The connections that leave no capacity for another connection with this certificate, and
+        the name of the limit's counter; "" if there is capacity.
+        """
         same = self.by_serial.get(serial, ())
         if len(same) >= self.holder_connections_max:
             return same, "too_many_of_one_holder"
@@ -331,7 +338,7 @@ class FrameServer:
         self.by_serial.setdefault(connection.holder.serial, {})[connection] = None
 
     def forget(self, connection: FrameConnection) -> None:
-        """Undo :meth:`register`, if it was called."""
+        """Undo :meth:`register`, if the connection was registered."""
         if connection in self.connections:
             serial = connection.holder.serial
             del self.connections[connection], self.by_serial[serial][connection]
@@ -343,8 +350,10 @@ class FrameServer:
         return list(self.connections)
 
     def _choose_victim(self, among: Collection[FrameConnection]) -> FrameConnection | None:
-        """Choose a connection to evict: the oldest without a permitted frame, or else the one idle
-        for longest, if that is at least IDLE_S_MIN. Its client may reconnect."""
+        """Choose a connection to evict: the oldest without a permitted frame, or else the
+        connection idle for longest, if that is at least IDLE_S_MIN. The evicted client may
+        reconnect.
+        """
         for held in among:
             if not held.known:
                 return held

@@ -39,12 +39,15 @@ PEER_GONE_S: Final = 10.0
 """Seconds without a TCP acknowledgement after which the link to a peer is reopened."""
 RETRANSMITS_MAX: Final = 2
 """With more unacknowledged TCP retransmissions than this, the other end counts as gone. The third
-comes after 1.4 s or later."""
+retransmission comes after 1.4 s or later.
+"""
 
 Address = tuple[str, int]
 OnFrame = Callable[[Frame, str], bool]
-"""A callback for a frame from a link and the serial of that link's certificate. It returns whether
-the sender has restarted, so that its older links must be closed. It may raise ``FrameError``."""
+"""A callback for a frame from a link and the serial of that link's certificate. The callback
+returns True if the sender has restarted, so that the sender's older links must be closed. The
+callback may raise ``FrameError``.
+"""
 
 
 class _Inbound(FrameConnection):
@@ -52,7 +55,7 @@ class _Inbound(FrameConnection):
 
     server: _LinkServer
     incarnation = 0
-    """The incarnation of the peer's disk; 0 until its first frame."""
+    """The incarnation of the peer's disk; 0 until the first frame."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -113,7 +116,9 @@ class PeerLink(asyncio.Protocol):
     """The outgoing TLS link to one peer: a bounded queue and the current connection, if any.
     ``where`` returns the addresses to try, best first. Each connection starts with the frame that
     ``greeting`` returns for the certificate holder at the other end. ``ended`` is called when the
-    peer's process has exited: a connection was lost, and all its addresses refuse new ones."""
+    peer's process has exited: a connection was lost, and all the peer's addresses refuse new
+    connections.
+    """
 
     def __init__(
         self,
@@ -128,7 +133,7 @@ class PeerLink(asyncio.Protocol):
     ) -> None:
         self._ended = ended
         self._refused = False
-        """Whether the last connection attempt was refused."""
+        """True if the last connection attempt was refused."""
         self._greeting = greeting
         self._holder: Holder | None = None
         """The certificate holder at the other end; None without an accepted connection."""
@@ -167,7 +172,9 @@ class PeerLink(asyncio.Protocol):
             transport.write(self._greeting(self._holder))
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """Send nothing to a peer with one of these certificates, and close the connection to it."""
+        """Send nothing to a peer with one of these certificates, and close the connection to such a
+        peer.
+        """
         self._revoked = serials
         if self._holder is not None and self._holder.serial in serials:
             self._leave("peer_tcp.revoked")
@@ -189,15 +196,16 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def address(self) -> Address | None:
-        """The address for datagrams: where the peer was last reached, or else its best known
-        address. None while that is an unresolved host name."""
+        """The address for datagrams: where the peer was last reached, or else the best known
+        address. None while that address is an unresolved host name.
+        """
         if self._reached is not None:
             return self._reached
         best = next(iter(self._where()), None)
         return best if best is not None and is_address(best[0]) else None
 
     def move(self) -> None:
-        """Reconnect if the peer's best address is now one that has not been tried."""
+        """Reconnect if the peer's best address has not been tried yet."""
         if not set(self._where()[:1]) <= self._tried:
             self.close()
             self._poked.set()
@@ -231,7 +239,7 @@ class PeerLink(asyncio.Protocol):
                     was_there = True
                     if loop.time() - since_s > BACKOFF_S_MAX:
                         backoff_s = BACKOFF_S_MIN
-                        self._poked.set()  # at once: has the peer ended?
+                        self._poked.set()  # reconnect at once, to see if the peer has ended
                     break
                 refused.append(self._refused)
             else:
@@ -246,7 +254,7 @@ class PeerLink(asyncio.Protocol):
             backoff_s = min(BACKOFF_S_MAX, 2 * backoff_s)
 
     async def _connect(self, place: Address) -> bool:
-        """Try to connect to ``place``. Returns whether the peer is there."""
+        """Try to connect to ``place``. Returns True if the peer is there."""
         self._refused = False
         try:
             address = (await resolved(place[0]), place[1])
@@ -321,9 +329,10 @@ class PeerLink(asyncio.Protocol):
 
 
 class Links:
-    """All links of one voter: the outgoing ones, and the server for incoming ones. ``greeting``
-    returns the first frame of an outgoing connection, given the certificate holder at its other
-    end. ``on_ended`` is called with each voter whose process has exited."""
+    """All links of one voter: the outgoing links, and the server for incoming links. ``greeting``
+    returns the first frame of an outgoing connection, given the certificate holder at the other
+    end. ``on_ended`` is called with each voter whose process has exited.
+    """
 
     def __init__(
         self,
@@ -378,13 +387,17 @@ class Links:
         return tuple((seat.host, seat.peer_port) for seat in self._seats.where(peer))
 
     def _poke(self, peer: int) -> None:
-        """``peer`` has just connected to this voter: connect to it too, if not connected."""
+        """Connect to ``peer``, if not connected, because ``peer`` has just connected to this
+        voter.
+        """
         link = self._links.get(peer)
         if link is not None:
             link.poke()
 
     def moved(self, peer: int) -> None:
-        """``peer`` has announced a new address: move its link, and forward it to the others."""
+        """Handle a new address of ``peer``: move the link, and forward the address to the other
+        peers.
+        """
         for voter, link in self._links.items():
             if voter == peer:
                 link.move()
@@ -418,12 +431,12 @@ class Links:
 
 
 def _unanswered(transport: asyncio.Transport) -> bool:
-    """Whether the kernel keeps retransmitting on this connection without an acknowledgement."""
+    """True if the kernel keeps retransmitting on this connection without an acknowledgement."""
     sock = transport.get_extra_info("socket")
-    if sock is None or not IS_LINUX:  # it is being closed, or the kernel does not tell
+    if sock is None or not IS_LINUX:  # the socket is closing, or the kernel does not tell
         return False
     try:
         info: bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)
-    except (OSError, ValueError):  # it was closed a moment ago; uvloop raises ValueError
+    except (OSError, ValueError):  # the socket has just closed; uvloop raises ValueError
         return False
     return info[2] > RETRANSMITS_MAX  # tcpi_retransmits

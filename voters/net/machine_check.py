@@ -1,16 +1,18 @@
-"""Comparing a voter's state machine with that of its cluster.
+"""Comparing a voter's state machine with the cluster's state machine.
 
-A voter is *settled* once it knows that the machine it runs is the cluster's. Only then does it
-write the name to its disk, so a start with the wrong machine leaves no trace. The rules:
+A voter is *settled* once it knows that it runs the cluster's machine. Only then is the machine's
+name written to disk, so a start with the wrong machine leaves no trace. The rules:
 
-M1  A voter settles if its own data shows its machine, if a settled voter has the same one, or if it
-    takes part in the first election. That needs every voter, so by M2 all have the same machine.
+M1  A voter settles if the voter's own data shows the same machine, if a settled voter runs the same
+    machine, or by taking part in the first election. That election needs every voter, so by M2 all
+    run the same machine.
 M2  A voter ignores each peer with another machine, and copies no data of another machine.
 M3  A voter that is not settled stops if a settled voter has another machine, or a majority of the
-    voters has the same other one. A settled voter stops only for a settled majority.
-M4  A voter answers no query until it is settled, or holds data that does not speak against it.
+    voters agrees on another machine. A settled voter stops only for a settled majority.
+M4  A voter answers no query until the voter is settled, or holds data that does not contradict the
+    voter's machine.
 
-Older voters give no name. The feature levels that they know, and their data, stand in for it.
+Older voters give no name. The feature levels that they know, and their data, stand in for the name.
 """
 
 from __future__ import annotations
@@ -32,13 +34,14 @@ def _nothing() -> None:
 
 @dataclass(slots=True, eq=False)
 class MachineCheck:
-    """The check of voter ``voter``, which runs the machine ``name``. ``keep`` writes that name to
-    the disk. If the voter must stop, :attr:`error` is set and ``stop`` is called."""
+    """The check of voter ``voter``, which runs the machine ``name``. ``keep`` writes ``name`` to
+    the disk. If the voter must stop, :attr:`error` is set and ``stop`` is called.
+    """
 
     voter: int = 0
     name: str = METADATA
     has_levels: bool = True
-    """Whether the machine has feature levels."""
+    """True if the machine has feature levels."""
     is_settled: bool = True
     keep: Callable[[], None] = _nothing
     stop: Callable[[], None] = _nothing
@@ -46,31 +49,34 @@ class MachineCheck:
     error: Exception | None = None
     _voters: Collection[int] = ()
     _is_formed: bool = False
-    """Whether the voter holds the cluster's first slot."""
+    """True if the voter holds the cluster's first slot."""
     _has_old_data: bool = False
-    """Whether it holds data that shows no machine."""
+    """True if the voter holds an older version's data, which does not show the machine."""
     _others: dict[tuple[int, int], tuple[str, bool]] = field(default_factory=dict)
-    """By voter and incarnation: each other machine that a peer runs, and whether it is settled."""
+    """By voter and incarnation, for each peer that runs another machine: the name of that machine,
+    and whether the peer is settled.
+    """
 
     @property
     def name_of_data(self) -> str:
-        """The machine that the voter's archive names with its data; "" if that is not known."""
+        """The machine name that the voter's archive sends with the data; "" if unknown."""
         return self.name if self.is_settled or not self._has_old_data else ""
 
     @property
     def may_answer(self) -> bool:
-        """M4."""
+        """True if the voter may answer queries (M4)."""
         return self.error is None and (self.is_settled or self._is_formed)
 
     def use(self, voters: Collection[int], *, is_formed: bool) -> None:
-        """Take the current voters. Call it before the first slot is written to the journal."""
+        """Set the current voters. Call this before the first slot is written to the journal."""
         self._voters, self._is_formed = voters, is_formed
         if is_formed and not self._has_old_data:
             self._settle()
 
     def take_data(self, name: str, whose: str) -> bool:
-        """Whether the voter may use data of the machine ``name`` ("": of an older version, and it
-        does not show which). ``whose`` names that data in the error."""
+        """True if the voter may use data of the machine ``name``. An empty name stands for data of
+        an older version that does not show the machine. ``whose`` describes the data in the error.
+        """
         if self.error is not None:
             return False
         if self.is_settled:
@@ -86,7 +92,7 @@ class MachineCheck:
         return self.error is None
 
     def hear(self, peer: int, incarnation: int, told: SealTold) -> None:
-        """Take the greeting of a peer."""
+        """Handle the greeting of a peer, which names the peer's machine."""
         name = told.machine or self._name_of_older(told.level_known)
         if name in ("", self.name):
             self._others.pop((peer, incarnation), None)
@@ -97,15 +103,19 @@ class MachineCheck:
             self._judge(peer, name, told.is_settled)
 
     def ignores(self, peer: int, incarnation: int) -> bool:
-        """Whether to drop the messages of that peer (M2)."""
+        """True if the messages of this peer must be dropped (M2)."""
         return self.error is not None or (peer, incarnation) in self._others
 
     def forget(self, peer: int) -> None:
-        """The process of ``peer`` has ended. It may come back with another machine."""
+        """Forget the machine of ``peer``, whose process has ended and may restart with another
+        machine.
+        """
         self._others = {disk: each for disk, each in self._others.items() if disk[0] != peer}
 
     def _name_of_older(self, level_known: int) -> str:
-        """The machine of an older voter, as far as that matters here; "" if it may be this one."""
+        """The machine of an older voter, as far as that matters here; "" if the older voter may run
+        this voter's machine.
+        """
         if level_known == 1:
             return OWN_MACHINE
         if self.name.startswith(SERVICE_PREFIX) or (level_known and not self.has_levels):
@@ -113,7 +123,7 @@ class MachineCheck:
         return ""
 
     def _judge(self, peer: int, name: str, is_settled: bool) -> None:
-        """M3, after ``peer`` has named another machine."""
+        """Apply rule M3, after ``peer`` has named another machine."""
         alike = {
             voter
             for (voter, _), (its, settled) in self._others.items()

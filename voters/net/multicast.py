@@ -109,7 +109,8 @@ address of their interface."""
 
 async def _open_group(cluster: ClusterConfig) -> Group:
     """Open the group's sockets. Raises :class:`StartError`, or :class:`NotYetStartError` if this
-    machine lacks the interface or, in mode "auto", multicast."""
+    machine lacks the interface or, in mode "auto", lacks multicast.
+    """
     stream = cluster.stream
     with ExitStack() as opened:
         try:
@@ -133,7 +134,8 @@ async def _open_group(cluster: ClusterConfig) -> Group:
 
 async def open_group_if_possible(cluster: ClusterConfig) -> tuple[Group | None, str]:
     """Open the group's sockets, or return None and the reason if the voter may start without them.
-    Raises :class:`StartError` if it may not."""
+    Raises :class:`StartError` if the voter needs them.
+    """
     if cluster.stream.mode == "unicast":
         return None, ""
     try:
@@ -175,14 +177,15 @@ class StreamSockets:
         self._repairs_taken = 0
         """Number of listeners' datagrams received on the repair port."""
         self._send_failed = False
-        """Whether sending to the group has failed since the last check."""
+        """True if sending to the group has failed since the last check."""
         self._why_not_joined = ""
         """Why :meth:`open` could not join the group."""
         self._rejoining: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
         """Join the group, if the mode uses multicast. Raises :class:`StartError` if that fails and
-        the voter may not start without it."""
+        the voter may not start without multicast.
+        """
         group, self._why_not_joined = await open_group_if_possible(self._cluster)
         if group is not None:
             self._use_group(group)
@@ -208,15 +211,18 @@ class StreamSockets:
         self._add_reader(self._repairs)
 
     def use_pair(self, pair: ArchiveChannel) -> None:
-        """From now on, pass stream datagrams to the archive process, and receive those of its
-        followers. The channel is closed with these sockets."""
+        """From now on, pass stream datagrams to the archive process, and receive the datagrams of
+        the archive's followers. The channel is closed with these sockets.
+        """
         self._pair = pair
         self._opened.callback(pair.close)
         self._add_reader(pair.socket)
 
     def publish(self, body: bytes) -> None:
         """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
-        group, and to the archive if it has followers. A :class:`Detail` reaches only monitors."""
+        group, and to the archive if the archive has followers. A :class:`Detail` reaches only
+        monitors.
+        """
         assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
         (data,) = self._sealer.datagrams(body)
         is_detail = isinstance(body, Detail)
@@ -289,7 +295,8 @@ class StreamSockets:
     async def _stay_joined(self, why: str) -> None:
         """Rejoin the group whenever the repair port has been silent for a while or sending fails:
         the interface may have been recreated or have a new address. ``why`` is the reason why the
-        first join failed; "" if it succeeded."""
+        first join failed; "" if that join succeeded.
+        """
         logged = ""
         while True:
             if why and why != logged:

@@ -1,4 +1,6 @@
-"""What a voter has recently refused or put off for lack of capacity, and who caused most of it."""
+"""The requests and connections that a voter has recently refused or delayed for lack of capacity,
+and the client that caused most of them.
+"""
 
 from __future__ import annotations
 
@@ -25,15 +27,17 @@ class OverloadRecord:
         self._voter = voter
         self._clock = clock
         self._periods: deque[tuple[float, Counter[tuple[str, str]]]] = deque([(clock(), Counter())])
-        """When each period began, and its counts by kind and source."""
+        """When each period began, and that period's counts by kind and source."""
         self._logged_s = -float("inf")
 
     def note(self, kind: str, source: str) -> None:
-        """Count one case. The arguments are as in :class:`Overload`."""
+        """Count one refusal or delay. The arguments are as in :class:`Overload`."""
         self._periods[-1][1][kind, source] += 1
 
     def sum_up(self) -> None:
-        """Update ``latest``, and log it once in OVERLOAD_S. Call this about once a second."""
+        """Update ``latest``, and log the summary at most once in OVERLOAD_S. Call this about once a
+        second.
+        """
         now_s, periods = self._clock(), self._periods
         if now_s >= periods[-1][0] + OVERLOAD_S / PERIODS:
             periods.append((now_s, Counter()))

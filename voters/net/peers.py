@@ -1,4 +1,4 @@
-"""A voter's transport: messages between voters, and the entry point to its links and its stream.
+"""A voter's transport: messages between voters, and the entry point to the links and the stream.
 
 There are five paths. All are non-blocking, and none needs an ``await`` per datagram:
 
@@ -12,12 +12,12 @@ listeners -> voters       repair requests and reports, by sealed multicast (``mu
 voter <-> its archive     both kinds of stream datagrams, for followers without multicast
 ========================  ===================================================================
 
-A voter drops another voter's datagrams until it has that voter's secret. The secret is new at each
-start, so datagrams recorded earlier are useless. A message that cannot be sent now is dropped and
-counted; the algorithm resends it.
+A voter drops another voter's datagrams until that voter's secret has arrived. The secret is new at
+each start, so datagrams recorded earlier are useless. A message that cannot be sent now is dropped
+and counted; the algorithm resends the message.
 
 The set of peers changes at run time (``address_book``). Messages from a disk without a seat are
-dropped, and so are those of a voter with another state machine (``machine_check``).
+dropped, and so are messages from a voter with another state machine (``machine_check``).
 """
 
 from __future__ import annotations
@@ -79,7 +79,8 @@ from trex_paxos.voters.net.multicast import (
 
 TO_ALL: Final = (Accept, Heartbeat, Poll, Prepare, ChainReport)
 """Messages that are the same for every voter. All others are sealed for one receiver, so an
-attacker cannot replay them to another voter (to make it stop, for example)."""
+attacker cannot replay them to another voter (to make that voter stop, for example).
+"""
 RECEIVE_BYTES: Final = 2048
 """Larger than any datagram that a voter sends."""
 
@@ -118,7 +119,9 @@ async def check_sockets(cluster: ClusterConfig, voter: int) -> None:
 
 
 class Transport:
-    """All sockets of a voter except those for clients. Create it with :meth:`open`."""
+    """All sockets of a voter except the sockets for clients. Create an instance with
+    :meth:`open`.
+    """
 
     def __init__(
         self,
@@ -143,7 +146,7 @@ class Transport:
         self._udp_ready = False
         self._udp_batching = ReadBatching(0.0)  # votes arrive singly, even in bursts
         self.repairs_ready = False
-        """Whether :meth:`drain_repairs` may have something to return."""
+        """True if :meth:`drain_repairs` may have something to return."""
         self._reassembler = Reassembler()
         keys = credentials.keys
         if keys.voter is None or keys.stream is None:
@@ -154,7 +157,7 @@ class Transport:
         """Serials of the certificates whose holders were sent the secret."""
         self._shared_revoked: tuple[str, ...] = ()
         self.revoked_by_peers: Final[set[str]] = set()
-        """The serials that other voters have passed on with :meth:`share_revoked`."""
+        """The revoked serials that other voters have passed on with :meth:`share_revoked`."""
         self._voter_key = keys.voter.first
         self._sealer = Sealer(Channel.PEER, identity, keys.voter.first, self._secret)
         self._opener = PeerOpener(identity.cluster_id, keys.voter)
@@ -194,9 +197,10 @@ class Transport:
     ) -> Transport:
         """Bind all sockets. ``on_input`` is called whenever there is something to drain; for peer
         messages, ``on_messages`` is called instead, if given. ``on_ended`` is called with each
-        voter whose process has exited. Raises :class:`StartError` naming the port and its key in
-        the cluster file, or :class:`NotYetStartError` if a host name, an address or an interface is
-        missing now."""
+        voter whose process has exited. Raises :class:`StartError` naming the port and the port's
+        key in the cluster file, or :class:`NotYetStartError` if a host name, an address or an
+        interface is missing now.
+        """
         on_messages = on_messages or on_input
         self = cls(identity, cluster, seats, credentials, count, on_input, on_ended, on_messages)
         try:
@@ -262,9 +266,10 @@ class Transport:
         return frame(self._identity, Channel.PEER, encode_body(told))
 
     def use(self, keys: Keys) -> None:
-        """Switch to ``keys``: open datagrams with any of them, and seal with the first ones. A new
-        voter key is used for sealing only from the next call on, so that peers learn of it first.
-        Call this about once a second."""
+        """Switch to ``keys``: open datagrams with any of them, and seal with the first key of each
+        kind. A new voter key is used for sealing only from the next call on, so that peers learn of
+        the key first. Call this about once a second.
+        """
         self._sealer.use(self._voter_key)
         if keys is self._keys or keys.voter is None or keys.stream is None:
             return
@@ -277,7 +282,8 @@ class Transport:
 
     def revoke(self, serials: frozenset[str]) -> None:
         """Set the revoked certificates: reject everything from their holders, and replace the
-        secret if one of them knows it. Call this whenever the list changes."""
+        secret if a revoked holder knows the secret. Call this whenever the list changes.
+        """
         self._tls.revoke(serials)
         self._opener.revoke(serials)
         if self._secret_sent_to & serials:
@@ -362,16 +368,18 @@ class Transport:
         return heard
 
     def _on_frame(self, whole: Frame, serial: str) -> bool:
-        """Handle a frame from a link whose certificate is ``serial``. Returns whether it shows that
-        the sender has restarted, so that its older links must be closed. Raises :class:`FrameError`
-        if it is not a peer's message."""
+        """Handle a frame from a link whose certificate is ``serial``. Returns True if the frame
+        shows that the sender has restarted, so that the sender's older links must be closed. Raises
+        :class:`FrameError` if the frame is not a peer's message.
+        """
         if not self._seats.has(whole.sender, whole.incarnation):
             raise FrameError("sender")
         message, machine = decode_link(whole.body), self._seats.machine
         if isinstance(message, SealTold):
             machine.hear(whole.sender, whole.incarnation, message)
         if machine.ignores(whole.sender, whole.incarnation):
-            # Without its secret, its datagrams are dropped too. A closed link would only reconnect.
+            # Without the peer's secret, the peer's datagrams are dropped too. A closed link would
+            # only reconnect.
             self._count("peer.other_machine")
             return False
         if isinstance(message, SealTold):
@@ -383,7 +391,8 @@ class Transport:
             except FrameError as error:
                 if error.reason == "replay":
                     # The sender's disk may have been rolled back. The core notifies any sender with
-                    # an earlier boot number, so pass it an empty Poll. That is harmless otherwise.
+                    # an earlier boot number, so pass the core an empty Poll. That is harmless
+                    # otherwise.
                     self._inbox.append(_received(whole, Poll(0, 0)))
                     self._on_input()
                 raise

@@ -3,8 +3,9 @@
 Most of the cost of a commit is paid once per batch. Without batching, clients that write again as
 soon as they have their reply drift apart into many small batches. Such a client is called a
 *regular*. A regular's command waits until the other regulars have sent theirs. Counted from the
-latest commit, it waits at most that commit's duration plus CLIENT_S for each of its clients. A
-command from any other client ends the wait at once, and a single connection never waits.
+latest commit, the command waits at most that commit's duration plus CLIENT_S for each client in
+that commit. A command from any other client ends the wait at once, and a single connection never
+waits.
 
 Pure: callers pass the time, in seconds.
 """
@@ -23,17 +24,19 @@ _REGULAR: Final = (0b011, 0b101, 0b110, 0b111)
 
 
 class WriteBatcher:
-    """Decides which clients a leader waits for before it proposes, and for how long."""
+    """Decides which clients a leader waits for before proposing, and for how long."""
 
     def __init__(self) -> None:
         self._in_time: dict[Hashable, int] = {}
-        """By client: one bit for each of its last three commands, set if it came in time."""
+        """By client: one bit for each of the last three commands, set if that command came in
+        time.
+        """
         self._due_s: dict[Hashable, float] = {}
-        """By answered client: the time until which its next command counts as in time."""
+        """By answered client: the time until which the client's next command counts as in time."""
         self._here: set[Hashable] = set()
         """Regulars with a queued command."""
         self._away: set[Hashable] = set()
-        """The other regulars."""
+        """Regulars without a queued command, for which the leader waits."""
         self._is_urgent = False
         self._until_s = 0.0
         self._answered = 0
@@ -52,7 +55,9 @@ class WriteBatcher:
             self._is_urgent = True
 
     def is_alone(self, client: Hashable) -> bool:
-        """Whether ``client`` was the only client of the latest commit, and no other is expected."""
+        """True if ``client`` was the only client of the latest commit, and no other client is
+        expected.
+        """
         others = self._answered > 1 or self._away or self._is_urgent
         return not others and self._here == {client}
 

@@ -1,9 +1,10 @@
-"""Restoring: building a new cluster's initial snapshot (its *life*) from the data of an old one.
+"""Restoring: building a new cluster's initial snapshot (its *life*) from the data of an old
+cluster.
 
 The snapshot holds the old cluster's state and sessions, so a retried command is still applied only
-once. Its slot is above every slot that the old cluster can have reported. Its chain is computed
-from the new cluster's id, that slot and the data, so voters that start with different data cannot
-form a cluster.
+once. The snapshot's slot is above every slot that the old cluster can have reported. The chain is
+computed from the new cluster's id, that slot and the data, so voters that start with different data
+cannot form a cluster.
 """
 
 from __future__ import annotations
@@ -57,11 +58,11 @@ from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 AfterCommand: TypeAlias = Callable[[int, Value, bytes], None]
-"""Gets the slot, the value and the result of each command that a replay has run."""
+"""A callback that gets the slot, the value and the result of each command that a replay has run."""
 
 
 class Life(msgspec.Struct, frozen=True):
-    """The snapshot that a new cluster begins with, decoded and as bytes, and its machine's name."""
+    """The snapshot that a new cluster begins with, decoded and as bytes, and the machine's name."""
 
     snapshot: Snapshot
     data: bytes
@@ -69,11 +70,15 @@ class Life(msgspec.Struct, frozen=True):
 
 
 class MachineNeeded(ValueError):  # noqa: N818 - it asks for something
-    """A restore needs the user's class, or another one. The message says how to give it."""
+    """A restore needs the user's class, or a different class than the one given. The message says
+    how to give the class.
+    """
 
 
 class UnopenedMachine:
-    """The state of the machine ``name``, whose class is not at hand. It keeps the bytes."""
+    """A stand-in for the machine ``name``, whose class is not available. Keeps the state as
+    bytes.
+    """
 
     undo = False
 
@@ -94,7 +99,7 @@ class UnopenedMachine:
         return [self._data]
 
     def restore(self, data: bytes) -> None:
-        """Keep ``data``. Raises ``StateError`` if the metadata in it is damaged."""
+        """Keep ``data``. Raises ``StateError`` if the metadata in ``data`` is damaged."""
         if self.name != OWN_MACHINE:
             state_from(split_state(data)[1])  # the metadata of a service must be sound
         self._data = data
@@ -133,7 +138,8 @@ def replayed_life(
     after_command: AfterCommand = lambda *_: None,
 ) -> Replica:
     """A replica of a new ``machine`` with all of ``merged`` applied. ``warn`` gets a message if the
-    replay may have made another state than the first run."""
+    replay may have made a different state than the first run.
+    """
     snapshot, tail = merged.newest.snapshot, merged.newest.tail
     recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
     replica, check = replayed(snapshot, merged.values, machine, recorded, after_command)
@@ -143,8 +149,10 @@ def replayed_life(
 
 
 def check_machine(machine: Machine, recorded: str, judged: str) -> None:
-    """Raise :class:`MachineNeeded` if some data is not for ``machine``. Where no name is
-    ``recorded``, the one ``judged`` by its bytes may be wrong, but never misses a service."""
+    """Raise :class:`MachineNeeded` if the data does not belong to ``machine``. ``recorded`` is the
+    machine name stored with the data, or "". ``judged`` is the name inferred from the data's bytes,
+    which may be wrong but never misses a service.
+    """
     given = name_of(machine)
     name = recorded or (judged if given.startswith(SERVICE_PREFIX) else given)
     if not is_named(given, name):
@@ -152,7 +160,7 @@ def check_machine(machine: Machine, recorded: str, judged: str) -> None:
 
 
 class Replayed(NamedTuple):
-    """A replica, and how the results of its commands compare with those of the first time."""
+    """A replica, and how the results of the replayed commands compare with the original results."""
 
     replica: Replica
     check: ReplayCheck
@@ -165,7 +173,9 @@ def replayed(
     recorded: ResultFiles,
     after_command: AfterCommand = lambda *_: None,
 ) -> Replayed:
-    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it."""
+    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow the
+    snapshot.
+    """
     replica = Replica(machine, snapshot.chain)
     check = replay_check_for(replica, recorded)
     if snapshot.slot:
@@ -229,8 +239,9 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
 
 def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
     """The state ``data``, with ``slot`` as the only revision that etcd's clients may ask for. So a
-    watcher of the old cluster is told to read again: writes that it has seen may be undone.
-    For the same reason, no node of a store counts as a source."""
+    watcher of the old cluster is told to read again: writes that the watcher has seen may be
+    undone. For the same reason, no node of a store counts as a source.
+    """
     head, metadata, service = split_state(data)
     state = state_from(metadata)
     if state.level < ETCD_LEVEL:
@@ -259,8 +270,9 @@ def read_life(path: Path, cluster: ClusterConfig) -> Life:
 
 
 def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | None = None) -> int:
-    """Create the journal of a new voter and its initial snapshot, if any. Returns its incarnation.
-    Raises ``JournalError`` if a journal exists, and ``OSError``."""
+    """Create the journal of a new voter and the initial snapshot, if any. Returns the journal's
+    incarnation. Raises ``JournalError`` if a journal exists, and ``OSError``.
+    """
 
     def begin() -> None:
         snapshots = Snapshots(paths.snapshots)

@@ -1,10 +1,11 @@
 """Salvaging: saving the data in a voter's files as a seed for a new cluster.
 
-The voter must be stopped. Its folders are not changed, so a read-only copy is enough. The seed
-includes the values accepted above the newest fixed slot. ``trex_core.seed`` merges them with those
-that other voters accepted. Without the class of a service or of a user's ``Machine``, it also
-includes the fixed values above the newest snapshot, which the restore then applies. So it does
-with the class, if their state cannot be written.
+The voter must be stopped. The voter's folders are not changed, so a read-only copy is enough. The
+seed includes the values accepted above the newest committed slot. ``trex_core.seed`` merges them
+with the values that other voters accepted. Without the class of a service or of a user's
+``Machine``, the seed also includes the committed values above the newest snapshot, which the
+restore then applies. These values are also included if the class is given, but the resulting state
+cannot be written.
 """
 
 from __future__ import annotations
@@ -50,9 +51,10 @@ CHAINS_MAX: Final = SNAPSHOT_SLOTS
 
 
 class Salvaged(msgspec.Struct, frozen=True):
-    """The result of salvaging: the newest fixed slot, the number of accepted slots above it, and
-    the damage of each newer snapshot that could not be used. ``doubt`` says why the saved state may
-    differ from the voter's; "" if nothing suggests that."""
+    """The result of salvaging: the newest ``fixed`` (committed) slot, the number of accepted slots
+    above that slot, and the damage of each newer snapshot that could not be used. ``doubt`` says
+    why the saved state may differ from the voter's; "" if nothing suggests that.
+    """
 
     fixed: int
     accepted: int
@@ -69,11 +71,12 @@ def salvage(
     *,
     accept_new_results: bool = False,
 ) -> Salvaged:
-    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``, and may
-    be left to the restore. A fenced voter has an outdated copy of its disk, so its seed does not
-    count towards a majority. Raises :class:`JournalError` if the voter is running or its journal is
-    missing or damaged, ``OSError``, ``MachineNeeded``, ``ResultsDifferError`` unless
-    ``accept_new_results``, and whatever the state machine raises."""
+    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``, and may be
+    left to the restore. A fenced voter has an outdated copy of the disk, so such a voter's seed
+    does not count towards a majority. Raises :class:`JournalError` if the voter is running or the
+    journal is missing or damaged, ``OSError``, ``MachineNeeded``, ``ResultsDifferError`` unless
+    ``accept_new_results``, and whatever the state machine raises.
+    """
     state = first_state(cluster.cluster_id_bytes)
     nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")
     fixed: list[bytes] = []
@@ -143,14 +146,18 @@ def salvage(
 
 
 def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:
-    """The machine of a voter that has not recorded it, judged as at its start where possible."""
+    """The machine of a voter that has not recorded a machine name. Where possible, the machine is
+    inferred from the data in the same way as when the voter starts.
+    """
     found = machine_of_state(base) if base.slot else machine_of_log(values)
     return found or machine_of(base, values)
 
 
 @contextmanager
 def _stopped(journal: Path) -> Iterator[None]:
-    """Keep the voter from starting meanwhile. Raises :class:`JournalError` if it runs."""
+    """Keep the voter from starting during the block. Raises :class:`JournalError` if it is
+    running.
+    """
     with ExitStack() as locks:
         for path in (journal, journal / "lock"):  # a running voter has locked both
             try:
@@ -168,7 +175,7 @@ def _stopped(journal: Path) -> Iterator[None]:
 
 
 def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
-    """The newest intact snapshot, and what is wrong with each newer one."""
+    """The newest intact snapshot, and what is wrong with each newer snapshot."""
     damaged: list[str] = []
     names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
     for slot in reversed(snapshot_slots(names)):
@@ -183,7 +190,7 @@ def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
 def _replayed(
     survey: Survey, journal: Path, state: State
 ) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
-    """The state after each record of the journal, and the slots newly fixed."""
+    """The state after each record of the journal, and the slots newly committed."""
 
     def read(number: int) -> bytes:
         return (journal / segment_name(number)).read_bytes()

@@ -9,7 +9,9 @@ from trex_paxos.core.snapshot import read_header
 from trex_paxos.runtime.files import read_file
 
 SEED_BYTES_MAX: Final = 16 << 30
-"""Far above the built-in state, because a custom state machine has no limit of its own."""
+"""Maximum size of a seed. This is far above the size of the built-in state, because a custom state
+machine has no size limit.
+"""
 
 
 def read_seed_file(path: Path) -> bytes:

@@ -2,13 +2,15 @@
 
 A commit waits for the fastest majority. The other followers are *spare*: each Accept costs them a
 sync and costs the leader a vote to read, without making the commit faster. So while Accepts follow
-each other closely, those for spare followers are held until the next tick and sent as one.
+each other closely, the Accepts for spare followers are held until the next tick and sent as one
+message.
 
 The latest commit determines which followers are spare. If a needed follower fails, one commit waits
-for that tick, and the follower whose vote decided it is needed from then on.
+for that tick, and the follower whose vote decided that commit is needed from then on.
 
-Between two ticks, all Accepts for needed followers carry the tip of the first one. These followers
-therefore also learn of fixed slots once a tick, and that work does not delay each vote.
+Between two ticks, all Accepts for needed followers carry the tip of the first Accept. These
+followers therefore also learn of committed slots once a tick, and that work does not delay each
+vote.
 
 This is safe: any network may delay messages, a merged Accept proposes the same values in the same
 slots under the same ballot, and an old tip stays true. The module uses no sockets and no clock:
@@ -32,7 +34,7 @@ from trex_paxos.core.wire.messages import (
 )
 
 BUSY_S: Final = 0.020
-"""An Accept is held only if it follows the previous one within this many seconds."""
+"""An Accept is held only if it follows the previous Accept within this many seconds."""
 
 
 class AcceptBatcher:
@@ -47,17 +49,17 @@ class AcceptBatcher:
         self._newest: Accept | None = None
         self._busy_until_s = 0.0
         self._may_hold = False
-        """Whether the newest Accept may be held."""
+        """True if the newest Accept may be held."""
         self._held: dict[int, list[Accept]] = {}
         self._slots = self._bytes = 0
         """Totals of the Accepts since the last flush."""
         self._tip: Tip | None = None
-        """The tip of the first of those Accepts."""
+        """The tip of the first Accept since the last flush."""
         self._with_old_tip: Accept
-        """The newest Accept with that tip."""
+        """A copy of the newest Accept that carries ``_tip``."""
 
     def decided(self, role: Leader, voter: int) -> None:
-        """Record that the vote of ``voter`` has fixed the oldest flight of ``role``."""
+        """Record that the vote of ``voter`` has committed the oldest flight of ``role``."""
         self._ballot, self._needed = role.ballot, (*role.flights[0].votes, voter)
 
     def send(self, to: int, message: PeerMessage, now_s: float) -> None:
@@ -72,7 +74,7 @@ class AcceptBatcher:
             if self._may_hold and to not in self._needed:
                 self._held.setdefault(to, []).append(message)
                 return
-            if to in self._held:  # it has become needed
+            if to in self._held:  # this follower has become needed
                 message = merged([*self._held.pop(to), message])
             elif self._may_hold:
                 message = self._with_old_tip
@@ -102,7 +104,7 @@ class AcceptBatcher:
             self._with_old_tip = Accept(accept.ballot, accept.first, accept.values, self._tip)
 
     def is_busy(self, now_s: float) -> bool:
-        """Whether Accepts follow each other closely, so that another is expected soon."""
+        """True if Accepts follow each other closely, so that another is expected soon."""
         return self._may_hold and now_s < self._busy_until_s
 
     def flush(self) -> None:
@@ -122,6 +124,6 @@ def _continues(before: Accept, accept: Accept) -> bool:
 
 
 def merged(accepts: list[Accept]) -> Accept:
-    """One Accept for adjacent ones of one ballot, with the newest tip."""
+    """Merge adjacent Accepts of one ballot into one Accept, with the newest tip."""
     values = tuple(chain.from_iterable(each.values for each in accepts))
     return Accept(accepts[0].ballot, accepts[0].first, values, accepts[-1].tip)

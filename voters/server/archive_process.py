@@ -1,6 +1,6 @@
-"""Starting a voter's archive process, and sending it its settings.
+"""Starting a voter's archive process, and sending settings to that process.
 
-A voter keeps working while its archive is down, but other nodes cannot catch up from it.
+A voter keeps working while the archive is down, but other nodes cannot catch up from this voter.
 """
 
 from __future__ import annotations
@@ -20,14 +20,16 @@ from trex_paxos.voters.net.frame_server import port_in_time
 
 async def check_port(entry: VoterEntry) -> None:
     """Raise ``StartError`` if the archive's port cannot be bound. The voter then fails with one
-    clear error, instead of restarting its archive forever."""
+    clear error, instead of restarting the archive forever.
+    """
     key = f"voters: archive_port of voter {entry.id}"
     (await port_in_time(entry.bind_host, entry.archive_port, key)).close()
 
 
 class ArchiveChild(Supervisor):
     """The supervisor of one voter's archive process; ``run`` keeps the process running. The user of
-    ``pair`` must close it."""
+    ``pair`` must close that channel.
+    """
 
     def __init__(self, setup: ArchiveSetup) -> None:
         self.pair: Final = ArchiveChannel()
@@ -35,7 +37,7 @@ class ArchiveChild(Supervisor):
         options = ("--setup", setup.encode(), "--pair", str(end))
         module = "trex_paxos.voters.archive"
         self.monitors: Final = bool(setup.site.fds)
-        """Whether the archive serves metrics and health, and so needs the voter's reports."""
+        """True if the archive serves metrics and health, and so needs the voter's reports."""
         fields = {"voter": setup.voter}
         super().__init__((module, *options), LOG, "voter.archive", fields, (end, *setup.site.fds))
         self._settings = ArchiveSettings()

@@ -1,4 +1,4 @@
-"""The sender of a request, as the parts of a voter that reply to it see it."""
+"""The interfaces through which the parts of a voter reply to the sender of a request."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class Caller(Protocol):
 
     @property
     def open(self) -> bool:
-        """Whether a reply can still reach the caller."""
+        """True if a reply can still reach the caller."""
 
     @property
     def holder(self) -> Holder:

@@ -1,8 +1,8 @@
-"""The certificates of clients and listeners that end soon, as one voter knows them.
+"""The certificates of clients and listeners that expire soon, as one voter knows them.
 
-A client asks for a status when it connects, and then at intervals. Only these requests are looked
-at, so other requests cost nothing. The voters pass the uses on to each other, so that a change of
-leader or a restart loses none.
+A client asks for a status on connecting, and then at intervals. Only these requests are looked at,
+so other requests cost nothing. The voters pass the recorded uses of certificates on to each other,
+so that a change of leader or a restart loses none.
 """
 
 from __future__ import annotations
@@ -26,15 +26,18 @@ class CertificateWatch:
     def __init__(self) -> None:
         self.uses: Final = CertificateUses()
         self.ending: tuple[EndingCertificate, ...] = ()
-        """The certificates in use that end first, as of the last :meth:`sum_up`."""
+        """The certificates in use that expire first, as of the last :meth:`sum_up`."""
         self._connected: dict[ClientConnection, int] = {}
-        """The clients that have reported a certificate which is due, with the certificate's end."""
+        """The clients that have reported a certificate which is due for renewal, with the time of
+        expiry.
+        """
         self._listener_is_due = False
-        """Whether a listener in the roster may have such a certificate."""
+        """True if a listener in the roster may have a certificate that is due for renewal."""
 
     def client_asked(self, client: ClientConnection, request: StatusRequest, now_ms: int) -> None:
         """Record the certificate of a client that asks for a status. The client may have a newer
-        certificate by now than the one with which it has connected."""
+        certificate by now than the connection shows.
+        """
         until_s = request.certificate_until_s or client.holder.not_after_s
         before_s = self._connected.pop(client, 0)
         self.uses.used(client.holder.grant.name, until_s, now_ms, replaces_s=before_s)
@@ -42,7 +45,9 @@ class CertificateWatch:
             self._connected[client] = until_s
 
     def listener_reported(self, report: ListenerReport, now_ms: int) -> None:
-        """Look at a report that goes into the roster."""
+        """Note whether a report that goes into the roster names a certificate that is due for
+        renewal.
+        """
         self._listener_is_due = self._listener_is_due or any(of_listener(report, now_ms))
 
     def sum_up(self, roster: Roster, roster_ms: int, now_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""The checks that a voter runs once a second: its seat, credentials, revocations and disk space."""
+"""The checks that a voter runs once a second: seat, credentials, revocations and disk space."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ from trex_paxos.voters.server.admin.revocations import RevocationFile
 
 TOO_EARLY_MAX: Final = 3
 """If this many clients in a row have a certificate that is not valid yet, the voter assumes that
-its own clock is wrong."""
+the local clock is wrong.
+"""
 
 
 class SeatCheck:
-    """Detects that this voter has no seat, so that it copies the log but does not vote."""
+    """Detects that this voter has no seat, and so copies the log but does not vote."""
 
     def __init__(
         self, config: Config, state: State, seats: AddressBook, clients: ClientServer
@@ -44,13 +45,14 @@ class SeatCheck:
 
     def run(self, state: State) -> None:
         """Log once that the voter has no seat, and what to do. A voter that is far behind logs
-        nothing, because the slots that it lacks may give it a seat."""
+        nothing, because the missing slots may grant a seat.
+        """
         chase = state.chase
         if self._seats.mine:
             self._warned, self._had_seat = False, state.eras is not None
         elif not self._warned and (chase is None or chase.goal - state.fixed <= ERA_SLOTS):
             self._warned = True
-            if self._had_seat:  # make its clients look up the current voters
+            if self._had_seat:  # make the clients look up the current voters
                 for connection in list(self._clients.connections):
                     connection.dismiss("no_seat")
             why = self._advice(state)
@@ -101,8 +103,9 @@ class ChecksCertificates(Protocol):
 
 
 class RevocationCheck:
-    """Passes the list of revoked certificates to ``parts`` whenever it changes. The list is a key
-    of the metadata, or else, with a ``Machine`` of the user's, in ``file``."""
+    """Passes the list of revoked certificates to ``parts`` after each change. The list is a key of
+    the metadata, or else, with a ``Machine`` of the user's, in ``file``.
+    """
 
     def __init__(
         self,
@@ -120,7 +123,7 @@ class RevocationCheck:
 
     @property
     def is_revoked(self) -> bool:
-        """Whether the voter's own certificate is on the list."""
+        """True if the voter's own certificate is on the list."""
         return self._credentials.holder.serial in self._serials
 
     def run(self, machine: Machine) -> None:

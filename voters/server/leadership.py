@@ -1,13 +1,13 @@
-"""The state that a voter keeps only while it leads under one ballot.
+"""The state that a voter keeps only while leading under one ballot.
 
-A :class:`Leadership` is created when the voter becomes leader, and dropped when it stops leading.
-It holds the pending commands, linearizable reads and lease renewals, and the lease clock. It does
-not run the algorithm: it returns proposals and heartbeat rounds as events, and the voter's loop
-applies them.
+A :class:`Leadership` is created when the voter becomes leader, and dropped when the voter stops
+leading. The object holds the pending commands, linearizable reads and lease renewals, and the lease
+clock. The object does not run the algorithm, but returns proposals and heartbeat rounds as events,
+and the voter's loop applies them.
 
 A linearizable read or a lease renewal is answered when three conditions hold: an accept quorum has
 acknowledged a heartbeat round that began after the request arrived, all slots that this leader
-recovered are fixed, and all slots that were fixed when the request arrived are applied.
+recovered are committed, and all slots that were committed when the request arrived are applied.
 
 Renewals have a queue of their own, and their own time in each turn. So reads do not delay them.
 
@@ -65,17 +65,19 @@ from trex_paxos.voters.server.status import percentiles_us, wall_ms
 from trex_paxos.voters.server.watches import Watches
 
 TOO_MANY_READS: Final = "too many reads are waiting"
-"""The detail of the refusal of a read that is shed, or does not fit into its queue."""
+"""The detail of the refusal of a read that is shed, or does not fit into the queue."""
 RECONNECT_S_MAX: Final = 60.0
-"""For at most this many seconds, a new leader ends no lease while a crowd waits to connect. 4,096
-holders need about 22 s of a core."""
+"""For at most this many seconds, a new leader ends no lease while a crowd waits to connect.
+Reconnecting 4,096 lease holders takes about 22 s of one core.
+"""
 ROUNDS_IN_FLIGHT_MAX: Final = 2
 """Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
 """Maximum number of lease expiries proposed at once."""
 READ_TICKS: Final = 2
-"""What was in the sockets this many ticks ago has been read: the event loop polls them between its
-timers. One tick is too few, because a timer that is overdue may run before the next poll."""
+"""What was in the sockets this many ticks ago has been read: the event loop polls them between
+timers. One tick is too few, because a timer that is overdue may run before the next poll.
+"""
 ROOM_ACK_HEARTBEATS: Final = 4
 """A voter counts as having free disk space only if it answered within this many heartbeats."""
 COMMIT_SAMPLES: Final = 512
@@ -83,7 +85,9 @@ COMMIT_SAMPLES: Final = 512
 _SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
 
 Reply: TypeAlias = Callable[[bool, str], None]
-"""Callback for an administrative request. It gets True and the result, or False and the reason."""
+"""Callback for an administrative request. The arguments are True and the result, or False and the
+reason.
+"""
 
 
 def answer_query(
@@ -123,17 +127,19 @@ class Leadership:
         took: Callable[[int, int], None] = lambda _us, _commits: None,
         ring_reads: RingReads | None = None,
     ) -> None:
-        """``took`` is called with a commit time in microseconds and the number of slots it
-        covers."""
+        """``took`` is called with a commit time in microseconds and the number of slots in that
+        commit.
+        """
         self.ballot: Final = role.ballot
         self.barrier: Final = max(role.barrier, role.next_slot - 1)
-        """The last slot that this leader recovered. It must be fixed before any read is
-        answered."""
+        """The last slot that this leader recovered. This slot must be committed before any read is
+        answered.
+        """
         self.pending: Final[dict[int, tuple[Caller, int, bytes]]] = {}
         """Proposed commands by slot: the caller, the request id and the proposed value."""
         self.reads: Final = ReadQueue()
         self.renewals: Final = ReadQueue()
-        """Requests on leases. They also wait for this leader's lease clock to start."""
+        """Requests on leases. These requests also wait for this leader's lease clock to start."""
         self.awaits: Final[Watches[Caller]] = Watches()
         """Pending watch requests."""
         self.leases: LeaseClock | None = None
@@ -152,11 +158,14 @@ class Leadership:
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
         """The times of the latest ticks."""
         self._holders: dict[int, weakref.ref[Caller]] = {}
-        """The caller that last granted or renewed each lease here, and is likely to renew it. The
-        reference is weak, so that a long lease does not keep a closed connection in memory."""
+        """The caller that last granted or renewed each lease here, and is likely to renew the
+        lease. The reference is weak, so that a long lease does not keep a closed connection in
+        memory.
+        """
         self._slots_seen = 0
-        """The slot up to which the clock is reconciled, plus the slots applied since. It is below
-        the applied slot if a snapshot has skipped some."""
+        """The slot up to which the clock is reconciled, plus the slots applied since. This number
+        is below the applied slot if a snapshot has skipped some slots.
+        """
         self._proposed: deque[tuple[int, int, float]] = deque()
         self._commits_us: deque[tuple[int, int]] = deque(maxlen=COMMIT_SAMPLES)
 
@@ -171,7 +180,7 @@ class Leadership:
     # --- commands ---------------------------------------------------------------------------
 
     def quorum_has_room(self, state: State, role: Leader) -> bool:
-        """Whether the voters with free disk space form an accept quorum."""
+        """True if the voters with free disk space form an accept quorum."""
         if state.has_room and all(ack.has_room for ack in role.acks):
             return True
         fresh = state.tick - ROOM_ACK_HEARTBEATS * self._config.heartbeat_ticks
@@ -228,7 +237,8 @@ class Leadership:
                 submit.unanswered,
                 bytes(command),  # msgspec takes no subclass, which a long call is
             )
-            if submit.caller is not None and self._replica.level >= NAMES_LEVEL:  # it is proven
+            # A caller that is named here was proven when the request arrived.
+            if submit.caller is not None and self._replica.level >= NAMES_LEVEL:
                 value = ValueWithCaller(**msgspec.structs.asdict(value), caller=submit.caller.name)
             values.append(encode_value(value))
             self.pending[slot] = (caller, submit.id, values[-1])
@@ -243,7 +253,8 @@ class Leadership:
 
     def applied(self, slot: int, value: bytes, delivered: Delivered | None) -> None:
         """Handle ``value`` having been applied in ``slot``: reply to the caller that waits for the
-        slot, and wake the watches on the rows that it changed."""
+        slot, and wake the watches on the rows that the value changed.
+        """
         if self.awaits:
             self.awaits.changed(self._replica.rows_changed())
         waiting = self.pending.pop(slot, None)
@@ -283,7 +294,7 @@ class Leadership:
                 detail = "this state machine has no leases"
                 self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
                 return
-            # Also if it is refused as busy: that is not the holder's fault.
+            # Renew even if the request is refused as busy: that is not the holder's fault.
             self._holders.update(dict.fromkeys(self._renew(request), weakref.ref(caller)))
         if isinstance(request, Await) and not self._replica.has_rows:
             detail = "this state machine has no rows to wait for"
@@ -295,7 +306,9 @@ class Leadership:
 
     def next_round(self, role: Leader) -> Beat | None:
         """The event for a new heartbeat round, if a read arrived after the latest round began, or
-        if the lease clock needs one: the ticks of a busy leader are late, and so are its rounds."""
+        if the lease clock needs a round: the ticks of a busy leader are late, and so are the
+        rounds.
+        """
         is_counted = role.beat == self._lease_round
         if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
             return Beat()
@@ -310,8 +323,9 @@ class Leadership:
         return counts and self._serve(self.renewals, role, enough)
 
     def answer_reads(self, role: Leader, enough: Callable[[], bool]) -> bool:
-        """Answer the reads that are ready, and call ``enough`` after each. If it returns True, stop
-        and return True: the remaining reads need another turn."""
+        """Answer the reads that are ready, and call ``enough`` after each. If ``enough`` returns
+        True, stop and return True: the remaining reads need another turn.
+        """
         for caller, request in self.awaits.take_woken():
             if caller.open:
                 self._answer(caller, request)
@@ -360,7 +374,7 @@ class Leadership:
         caller.reply(Answer(request.id, self._replica.applied, body))
 
     def _wait(self, caller: Caller, request: Await) -> None:
-        """Register a watch, which waits until its row changes."""
+        """Register a watch, which waits until the watched row changes."""
         if self.awaits.is_full(caller):
             detail = "too many clients wait for changes"
             self._refuse(caller, request.id, RefusalReason.BUSY, detail)
@@ -388,29 +402,31 @@ class Leadership:
             self.leases.reconcile(times_ms, self._now_ms(), changed)
 
     def _renew(self, request: Renew) -> tuple[int, ...]:
-        """Reset leases to their full time to live, and return those that are alive. Called when a
-        renewal arrives and again when it is answered, because slots recovered from an earlier
-        leader may have granted or ended leases in between. If the clock has not started yet, it
-        will give every lease its full time when it does."""
+        """Reset leases to their full time to live, and return the leases that are alive. Called
+        when a renewal arrives and again when the renewal is answered, because slots recovered from
+        an earlier leader may have granted or ended leases in between. A lease clock that has not
+        started yet will give every lease the full time at the start.
+        """
         times_ms = self._replica.lease_times_ms() or {}
         if self.leases is None:
             return tuple(lease for lease in dict.fromkeys(request.leases) if lease in times_ms)
         return self.leases.renew(request.leases, times_ms, self._now_ms())
 
     def _left_ms(self, lease: int) -> int | None:
-        """The time that ``lease`` has left; None if it does not exist. A lease that the clock does
-        not count yet will get its full time."""
+        """The time that ``lease`` has left; None if the lease does not exist. A lease that the
+        clock does not count yet will get the full time.
+        """
         time_ms = (self._replica.lease_times_ms() or {}).get(lease)
         left_ms = None if self.leases is None else self.leases.remaining_ms(lease)
         return time_ms if time_ms is None or left_ms is None else max(0, min(left_ms, time_ms))
 
     def open_lease_session(self, state: State, role: Leader) -> Propose | None:
-        """The proposal that opens this leader's session, if it is due. Each leader needs one before
-        it times or renews leases.
+        """The proposal that opens this leader's session, if due. Each leader needs a session before
+        timing or renewing leases.
 
-        Opening it ends the previous leader's session, and so voids that leader's expiries. Such an
-        expiry may still be accepted but not fixed at a voter that took no part in this election. A
-        later leader could recover it after this one has renewed the lease.
+        Opening the session ends the previous leader's session, and so voids that leader's expiries.
+        Such an expiry may still be accepted but not committed at a voter that took no part in this
+        election. A later leader could recover the expiry after this leader has renewed the lease.
         """
         if (
             self.leases is not None
@@ -432,8 +448,8 @@ class Leadership:
         unread: Callable[[float], Collection[Caller]] = lambda _since_s: (),
         is_crowded: Callable[[], bool] = lambda: False,
     ) -> tuple[int, ...]:
-        """Advance the lease clock and return the leases that are due to expire. Pass those that are
-        not proposed to :meth:`keep_leases`.
+        """Advance the lease clock and return the leases that are due to expire. Pass the leases
+        that are not proposed to :meth:`keep_leases`.
 
         ``inbox`` has the requests that were read, but not yet taken. ``unread`` returns the callers
         whose requests from before the given time may not all have been read. ``is_crowded``
@@ -444,7 +460,7 @@ class Leadership:
         if self.leases is None:
             return ()
         if self._clock() < self._began_s + RECONNECT_S_MAX and is_crowded():
-            return ()  # the holders may be among them
+            return ()  # the lease holders may be in the crowd
         read_ms = self._ticks_ms[0]
         due = self.leases.expire(EXPIRIES_PER_TURN, read_ms)
         if not due:

@@ -3,21 +3,22 @@
 The module is pure: the caller passes in the time, and the heartbeat rounds that an accept quorum
 has acknowledged. Rules (docs/protocol.md, "Leases"):
 
-1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. It then
-   counts the real time since the last advance. But a long round may have been a pause, in which no
-   holder could renew. So for each lease a round counts no more than the longest earlier round since
-   its renewal, and no more than half of its time. The longest pause is thus left out, while the
-   many long rounds of a busy leader count.
-2. A new leader resets every lease to its full time once its own session is open. Opening that
-   session voids every expiry of an earlier leader that is not fixed yet (``sessions.LEADER``).
-   Until then the leader answers no renewal, because such an expiry could be recovered later and end
-   a renewed lease.
-3. A renewal counts from its arrival at the leader, which is after the client sent it. It is
-   answered once a later heartbeat round is acknowledged, so a deposed leader renews nothing.
+1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. The
+   clock then counts the real time since the last advance. But a long round may have been a pause,
+   in which no holder could renew. So for each lease a round counts no more than the longest earlier
+   round since the lease's renewal, and no more than half of the lease's time to live. The longest
+   pause is thus left out, while the many long rounds of a busy leader count.
+2. A new leader resets every lease to the full time once the leader's own session is open. Opening
+   that session voids every expiry of an earlier leader that is not committed yet
+   (``sessions.LEADER``). Until then the leader answers no renewal, because such an expiry could be
+   recovered later and end a renewed lease.
+3. A renewal counts from the arrival at the leader, which is later than the client's sending. The
+   renewal is answered once a later heartbeat round is acknowledged, so a deposed leader renews
+   nothing.
 4. A lease whose expiry was proposed can no longer be renewed, unless the proposal is withdrawn
-   (:meth:`LeaseClock.give_up`) before it was ever sent.
-5. A lease ends only when the leader has read all that arrived within its time, because a renewal
-   may wait behind other work (:meth:`LeaseClock.expire`, :meth:`LeaseClock.postpone`).
+   (:meth:`LeaseClock.give_up`) before ever being sent.
+5. A lease ends only when the leader has read all that arrived within the lease's time, because a
+   renewal may wait behind other work (:meth:`LeaseClock.expire`, :meth:`LeaseClock.postpone`).
 
 No wall clock is read, and nothing here is replicated. A lease ends only through the command that
 the leader proposes.
@@ -34,20 +35,23 @@ SHORT_ROUND_HEARTBEATS: Final = 2
 """A round of up to this many heartbeat intervals is no pause, and always counts in full."""
 LATE_FACTOR: Final = 1.5
 LATE_MS: Final = 1000
-"""A lease is late if it lasts LATE_FACTOR times its time to live, plus this, without a renewal."""
+"""A lease counts as late after lasting LATE_FACTOR times the time to live, plus this, without a
+renewal.
+"""
 QUEUE_SLACK: Final = 1024
-"""The queue may hold this many entries of ended leases, plus one for each live lease, before it is
-rebuilt. Otherwise an ended lease would stay queued for its whole time to live."""
+"""The queue may hold this many entries of ended leases, plus one for each live lease, before being
+rebuilt. Otherwise an ended lease would stay queued for the whole time to live.
+"""
 
 
 @dataclass(slots=True)
 class _Term:
-    """The time of one lease since its last renewal."""
+    """The timing of one lease since the last renewal."""
 
     time_ms: int
     renewed_ms: int
     end_ms: int
-    """When it runs out, if all time from the last advance on counts."""
+    """When the lease runs out, if all time from the last advance on counts."""
     longest_round_ms: int
     is_late: bool = False
 
@@ -72,8 +76,10 @@ class LeaseClock:
     def reconcile(
         self, leases: Mapping[int, int], now_ms: int, changed: Iterable[int] | None = None
     ) -> None:
-        """Update to the current set of leases. New ones get their full time; ended ones are
-        dropped. Only ``changed`` are looked at, which must include all of both; None: all are."""
+        """Update to the current set of leases. New leases get their full time, and ended leases are
+        dropped. Only the leases in ``changed`` are looked at, so ``changed`` must include every new
+        and every ended lease. With None, all leases are looked at.
+        """
         for lease in {*self._terms, *leases} if changed is None else changed:
             if lease not in leases:
                 self._terms.pop(lease, None)
@@ -95,7 +101,7 @@ class LeaseClock:
         self._terms[lease] = _Term(time_ms, now_ms, end_ms, self._short_round_ms)
 
     def needs_round(self, now_ms: int) -> bool:
-        """Whether there are leases, and the next round is overdue."""
+        """True if there are leases, and the next round is overdue."""
         return bool(self._terms) and now_ms - self._advanced_ms > self._short_round_ms
 
     def advance(self, now_ms: int, acked_round: int) -> None:
@@ -110,7 +116,7 @@ class LeaseClock:
         uncounted_ms = 0
         for term in self._terms.values():
             if term.end_ms <= began_ms:
-                continue  # it had run out before this round
+                continue  # the lease had run out before this round
             round_ms = now_ms - max(began_ms, term.renewed_ms)
             share_ms = max(self._short_round_ms, term.time_ms // 2)
             counts_ms = min(term.longest_round_ms, share_ms)
@@ -125,7 +131,8 @@ class LeaseClock:
         self, leases: Iterable[int], times_ms: Mapping[int, int], now_ms: int
     ) -> tuple[int, ...]:
         """Reset ``leases`` to their full time to live, which ``times_ms`` gives for each lease.
-        Returns those that are alive, without duplicates, in the order requested."""
+        Returns the leases that are alive, without duplicates, in the order requested.
+        """
         alive = []
         for lease in dict.fromkeys(leases):
             time_ms = times_ms.get(lease)
@@ -146,7 +153,7 @@ class LeaseClock:
             term = self._terms.get(lease)
             if term is None or lease in self._expiring:
                 continue
-            if term.end_ms != queued:  # put off since: requeue, so that it has only one entry
+            if term.end_ms != queued:  # the end has moved: requeue, keeping one entry per lease
                 heapq.heappush(queue, (term.end_ms, lease))
                 continue
             self._expiring.add(lease)
@@ -156,7 +163,8 @@ class LeaseClock:
 
     def postpone(self, lease: int) -> None:
         """Take back ``lease``, which :meth:`expire` has just returned, until the next round. A
-        renewal of it may be waiting (rule 5)."""
+        renewal of the lease may be waiting (rule 5).
+        """
         term = self._terms[lease]
         self._note_uncounted(term.end_ms)
         term.end_ms = self._advanced_ms + 1

@@ -3,7 +3,7 @@
 A voter learns the listeners' progress from their reports. Many clients often wait for the same
 thing: after a plan of the ring, every node that lost ranges does. Identical requests form a group,
 which is indexed under one listener that is behind. Only when that listener catches up is the next
-one looked for. No work is done per tick or per slot.
+listener looked for. No work is done per tick or per slot.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trex_paxos.core.wire.messages import Answer, AppliedWait, LeaseHolder, List
 from trex_paxos.voters.server.callers import Caller
 
 WAITS_MAX: Final = 1024
-"""Maximum number of waiting requests at one voter. Further ones are answered at once."""
+"""Maximum number of waiting requests at one voter. Further requests are answered at once."""
 WAIT_MS_MAX: Final = 10_000
 """Maximum time that one request waits, in milliseconds."""
 KNOWN_S: Final = 1.0
@@ -38,7 +38,7 @@ class _Group:
     behind: list[tuple[str, LeaseHolder]]
     """The listeners that may still be behind."""
     last: str = ""
-    """One of them that is known to be behind."""
+    """The name of one listener in ``behind`` that is known to be behind."""
     waits: dict[tuple[Caller, int], asyncio.TimerHandle] = field(default_factory=dict)
 
 
@@ -64,7 +64,7 @@ class ListenerWaits:
         return self._count
 
     def take(self, caller: Caller, request: AppliedWait) -> None:
-        """Answer a request now, or queue it."""
+        """Answer a request now, or queue the request."""
         asked = (request.slot, request.names, request.holders)
         group = self._groups.get(asked)
         if group is None:
@@ -84,7 +84,7 @@ class ListenerWaits:
         )
 
     def heard(self, report: ListenerReport) -> None:
-        """Process a listener's report, and answer the requests that it completes."""
+        """Process a listener's report, and answer the requests that the report completes."""
         if not self._groups and self._applied is None:
             return
         self._known().heard(report)
@@ -123,7 +123,9 @@ class ListenerWaits:
         self._bodies.clear()
 
     def _drop_caught_up(self, group: _Group) -> None:
-        """Remove listeners from the end of ``behind`` until one has not applied the slot yet."""
+        """Remove listeners from the end of ``behind`` until the last listener has not applied the
+        slot yet.
+        """
         applied, slot, behind = self._known(), group.asked[0], group.behind
         while behind and applied.of(*behind[-1]) >= slot:
             behind.pop()

@@ -1,16 +1,16 @@
-"""Publishing the multicast stream: fixed slots, tips and repairs.
+"""Publishing the multicast stream: committed slots, tips and repairs.
 
-Fixed runs are split into datagrams, each with the chain value before its first slot. A value that
-is too large for a datagram is sent in parts (``stream.parts``). If it is too large for that, or the
-stream is far behind, it is left out, and the next tip names its slot.
+Committed runs are split into datagrams, each with the chain value before the datagram's first slot.
+A value that is too large for a datagram is sent in parts (``stream.parts``). If the value is too
+large for that, or the stream is far behind, the value is left out, and the next tip names the slot.
 
-Recent fixed slots stay in a ``RepairCache``, so repair requests need no disk access. A request
+Recent committed slots stay in a ``RepairCache``, so repair requests need no disk access. A request
 costs the loop only reading one datagram and recording the range. Repairs have a limit in bytes per
-second, which newly fixed slots do not count against.
+second, which newly committed slots do not count against.
 
 :class:`Publisher` builds the datagrams, and uses no sockets and no clock: ``send`` takes an encoded
-datagram body, and callers pass in the time. :class:`StreamScheduler` connects it to the voter's
-sockets and event loop.
+datagram body, and callers pass in the time. :class:`StreamScheduler` connects the publisher to the
+voter's sockets and event loop.
 """
 
 from __future__ import annotations
@@ -57,34 +57,41 @@ from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.status import StatusReporter, wall_ms
 
 RECENT_BYTES_MAX: Final = 32 << 20
-"""Maximum bytes of fixed values kept for repair."""
+"""Maximum bytes of committed values kept for repair."""
 RECENT_SLOTS_MAX: Final = 4096
-"""Maximum number of fixed slots kept for repair. A listener that lacks half as many uses
-catch-up."""
+"""Maximum number of committed slots kept for repair. A listener that lacks half as many uses
+catch-up.
+"""
 BACKLOG_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
-"""A burst continues while more slots than this wait to be sent. They wait in the repair cache, and
-would be evicted if slots were fixed faster than bursts send them."""
+"""A burst continues while more slots than this wait to be sent. The slots wait in the repair cache,
+and would be evicted if slots were committed faster than bursts send them.
+"""
 BACKLOG_BYTES_MAX: Final = 4 << 20
 """A value that needs parts is left out if more bytes than this, or BACKLOG_SLOTS_MAX slots, wait
-behind it. Catch-up carries such amounts faster, and outside the voting loop."""
+behind the value. Catch-up carries such amounts faster, and outside the voting loop.
+"""
 EARLY_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
 """A repair request may wait for slots that are at most this far ahead of this voter."""
 EARLY_S_MAX: Final = 0.1
-"""It waits at most this many seconds. By then its listener has asked another node."""
+"""A repair request waits at most this many seconds. By then the listener has asked another node."""
 SIGNATURES_MAX: Final = 8
-"""Maximum number of cached signatures of one tip. The ballot can change while no slot is fixed."""
+"""Maximum number of cached signatures of one tip. The ballot can change while no slot is
+committed.
+"""
 REPAIRS_PER_TURN: Final = 16
 """Maximum number of datagrams from listeners that are read in one turn."""
 REPORTS_PER_TURN: Final = 8
-"""Maximum number of reports among them. Repair requests have priority."""
+"""Maximum number of reports among the datagrams read in one turn. Repair requests have priority."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX + NODE_REPORTS_PER_S
-"""Maximum number of listeners' reports processed in one second. Further ones are dropped."""
+"""Maximum number of listeners' reports processed in one second. Further reports are dropped."""
 NAMED_MAX: Final = 16
 """Maximum number of listeners that a status names for one kind of trouble."""
 ELECTION_TRANSITIONS: Final = 3
-"""The role changes of a voter that wins an election: it polls, stands and leads."""
+"""The number of role changes of a voter that wins an election: polling, standing and leading."""
 LISTENER_ROW_BYTES: Final = 160
-"""The space in a tip for a usual listener's report. Older role changes give way to it."""
+"""The space in a tip for a usual listener's report. Older role changes are dropped to keep this
+space.
+"""
 QUIET_TICKS: Final = 2
 """After this many ticks without new slots the leader sends an extra tip, so that a listener soon
 notices if the last datagram was lost."""
@@ -93,7 +100,7 @@ PUMP_AGAIN_S: Final = 0.001
 
 
 def _shortened(digest: VoterDigest, free_bytes: int) -> VoterDigest | None:
-    """``digest`` without its least important part, if ``free_bytes`` in its tip are too few."""
+    """``digest`` without the least important part, if the tip's ``free_bytes`` are too few."""
     if free_bytes < LISTENER_ROW_BYTES and len(digest.transitions) > ELECTION_TRANSITIONS:
         return replace(digest, transitions=digest.transitions[1:])
     if free_bytes >= 0:
@@ -136,17 +143,18 @@ class Publisher:
         self._queue: deque[tuple[int, int]] = deque()
         """Slot ranges that wait to be sent. Adjacent ranges are merged."""
         self._part: PartPiece | None = None
-        """The next part of the value that is being sent. It comes before the queue."""
+        """The next part of the value that is being sent. This part is sent before the queue."""
         self._left_out = 0
         """The newest slot that was left out of the stream."""
         self._early: dict[RepairRequest, float] = {}
-        """Requests for slots that are not fixed here yet, each with its deadline."""
+        """Requests for slots that are not committed here yet, each with a deadline."""
         self._ballot = NO_BALLOT
         self.announce = False
-        """Whether the tip should be multicast now: a value was left out of the stream, or was sent
-        in many parts, which listeners of older versions drop."""
+        """True if the tip should be multicast now: a value was left out of the stream, or was sent
+        in many parts, which listeners of older versions drop.
+        """
 
-    # --- fixed slots ------------------------------------------------------------------------
+    # --- committed slots --------------------------------------------------------------------
 
     def reset(self, fixed: int, chain: bytes) -> None:
         """Start after slot ``fixed``: at boot, or after a snapshot was installed."""
@@ -156,7 +164,7 @@ class Publisher:
         self._early.clear()
 
     def fixed(self, run: FixedRun, ballot: Ballot, leading: bool) -> None:
-        """Cache a newly fixed run. A leader also queues it for the stream."""
+        """Cache a newly ``fixed`` (committed) run. A leader also queues the run for the stream."""
         self._cache.add(run)
         self._ballot = ballot
         if self._early:
@@ -178,8 +186,9 @@ class Publisher:
         return encode_body(piece.message(tip, repair=repair))
 
     def _tip_signature(self, ballot: Ballot, slot: int) -> bytes:
-        """The signature of the tip at ``slot``. It is computed once for all datagrams of a
-        burst."""
+        """The signature of the tip at ``slot``. The signature is computed once for all datagrams of
+        a burst.
+        """
         tip = (slot, self._cache.chain_at(slot))
         if tip != self._signed or len(self._signatures) > SIGNATURES_MAX:
             self._signed = tip
@@ -206,7 +215,8 @@ class Publisher:
         listeners: Callable[[int], ListenerDigest] | None = None,
     ) -> None:
         """Multicast the tip, the stream's heartbeat, in one datagram. ``listeners(bytes_max)``
-        fills the space that ``digest`` leaves, which is shortened if necessary."""
+        fills the space that ``digest`` leaves. ``digest`` is shortened if necessary.
+        """
         self.announce = False
         mark = self._signer.mark
         last = self.tip_slot
@@ -240,7 +250,8 @@ class Publisher:
 
     def request(self, request: RepairRequest, now_s: float) -> None:
         """Queue a repair request addressed to this voter for :meth:`pump`. Listeners can learn of a
-        commit before followers do, so a request may have to wait for its slots."""
+        commit before followers do, so a request may have to wait for the requested slots.
+        """
         self._request(request, now_s + EARLY_S_MAX)
 
     def _request(self, request: RepairRequest, until_s: float) -> None:
@@ -266,12 +277,12 @@ class Publisher:
 
     @property
     def awaits_slots(self) -> bool:
-        """Whether a repair request waits for slots that :meth:`fixed` has not received yet."""
+        """True if a repair request waits for slots that :meth:`fixed` has not received yet."""
         return bool(self._early)
 
     @property
     def waiting(self) -> bool:
-        """Whether :meth:`pump` has something to send."""
+        """True if :meth:`pump` has something to send."""
         return bool(self._queue) or self._part is not None or self._cache.waiting
 
     def pump(self, now_s: float) -> bool:
@@ -311,8 +322,9 @@ class Publisher:
             self._leave_out(slot, "stream.too_large")
 
     def _send_part(self, part: PartPiece) -> None:
-        """Send a part with the tip at its own slot, so that listeners can prove the value without
-        the slots that still wait behind it."""
+        """Send a part with the tip at the part's own slot, so that listeners can prove the value
+        without the slots that still wait behind that value.
+        """
         self._part = None
         if part.slot < self._cache.first:
             self._leave_out(part.slot, "stream.skipped")
@@ -338,8 +350,9 @@ class Publisher:
 
 
 class StreamScheduler:
-    """Runs a :class:`Publisher` from the voter's loop: it reads the listeners' repair requests and
-    reports, and decides when to send. ``wake`` schedules another turn of the loop."""
+    """Runs a :class:`Publisher` from the voter's loop: reads the listeners' repair requests and
+    reports, and decides when to send. ``wake`` schedules another turn of the loop.
+    """
 
     def __init__(
         self,
@@ -352,8 +365,9 @@ class StreamScheduler:
         wake: Callable[[], None],
     ) -> None:
         self.streamed_tick: int | None = None
-        """The tick at which the leader last queued slots for the stream. The voter sets it, and
-        sending a tip clears it."""
+        """The tick at which the leader last queued slots for the stream. The voter sets this
+        attribute, and sending a tip clears it.
+        """
         self._config = config
         self._publisher = publisher
         self._transport = transport
@@ -366,9 +380,9 @@ class StreamScheduler:
         self._tips = TipSchedule()
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._may_differ = False
-        """Whether a listener in the roster may differ from the voters."""
+        """True if a listener in the roster may differ from the voters."""
         self._may_have_down_port = False
-        """Whether a listener in the roster may have a port whose process is down."""
+        """True if a listener in the roster may have a port whose process is down."""
 
     def publish(
         self, state: State, leadership: Leadership | None, now_s: float, level: int
@@ -406,7 +420,7 @@ class StreamScheduler:
         )
 
     def note_differing(self, now_s: float) -> None:
-        """Name the running listeners that differ from the voters in the status."""
+        """Put into the status the names of the running listeners that differ from the voters."""
         if not self._may_differ:
             return
         differing = self._roster.differing(int(now_s * 1000))
@@ -414,7 +428,9 @@ class StreamScheduler:
         self._may_differ = bool(differing)
 
     def note_down_ports(self, now_s: float) -> None:
-        """Name the running listeners with a port whose process is down in the status."""
+        """Put into the status the names of the running listeners with a port whose process is
+        down.
+        """
         if not self._may_have_down_port:
             return
         down = self._roster.ports_in_state(EtcdState.SILENT, int(now_s * 1000))

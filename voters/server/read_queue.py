@@ -1,8 +1,9 @@
 """A leader's queue of linearizable requests: first confirmed in order, then answered fairly.
 
-A request is *unconfirmed* until a later heartbeat round is acknowledged and its slot is applied.
-Then it is *ready*. Ready requests are served round-robin between certificates, and between the
-connections of each, so a client with many reads delays only itself. Pure: callers pass the time.
+A request is *unconfirmed* until a later heartbeat round is acknowledged and the request's slot is
+applied. Then the request is *ready*. Ready requests are served round-robin between certificates,
+and between the connections of each certificate, so a client with many reads delays only itself.
+Pure: callers pass the time.
 """
 
 from __future__ import annotations
@@ -19,15 +20,18 @@ from trex_paxos.voters.server.callers import Caller
 
 READS_MAX: Final = 8192
 """Maximum number of requests in one queue. As many again are a reserve for small requests of
-callers that have few, so that a flood does not keep the others out."""
+callers that have few requests queued, so that a flood does not keep other callers out.
+"""
 READS_BYTES_MAX: Final = 16 << 20
-"""The same limit in bytes of those requests."""
+"""Maximum bytes of the requests in one queue, not counting the reserve."""
 FEW_READS: Final = 256
 """A certificate with fewer ready requests may use the reserve, and so may a connection with
 none."""
 READY_S_MAX: Final = 1.0
-"""A query is shed if it has been ready for this long behind others of its connection. Its client
-then learns that the leader is busy, and the leader does not work for callers that have given up."""
+"""A query is shed after being ready for this long behind other requests of the same connection. The
+client then learns that the leader is busy, and the leader does not work for callers that have given
+up.
+"""
 
 Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd
 """A request that is answered only after a later heartbeat round has been acknowledged."""
@@ -81,11 +85,13 @@ class ReadQueue:
         return self._ready_counts[serial] < FEW_READS or caller not in self._ready[serial]
 
     def needs_round(self, beat: int) -> bool:
-        """Whether a request has arrived since the round ``beat`` began."""
+        """True if a request has arrived since the round ``beat`` began."""
         return bool(self.unconfirmed) and self.unconfirmed[-1].after_beat == beat
 
     def confirm(self, beat_acked: int, applied: int, now_s: float) -> None:
-        """Make the requests ready that waited for at most this round and this slot."""
+        """Mark as ready the requests that need no more than round ``beat_acked`` and slot
+        ``applied``.
+        """
         waiting = self.unconfirmed
         while waiting and waiting[0].after_beat < beat_acked and waiting[0].applied <= applied:
             read = waiting.popleft()
@@ -96,12 +102,14 @@ class ReadQueue:
 
     @property
     def has_ready(self) -> bool:
-        """Whether :meth:`take` may be called."""
+        """True if :meth:`take` may be called."""
         return bool(self._ready)
 
     def take(self, now_s: float) -> tuple[QueuedRead, list[QueuedRead]]:
-        """Remove the next ready request. Returns it, and the queries of its connection that are
-        shed. So each connection gets an answer in its turn, however long that took."""
+        """Remove the next ready request. Returns that request, and the queries of the same
+        connection that are shed. So each connection gets one answer per turn, however long the wait
+        was.
+        """
         serial = next(iter(self._ready))
         callers = self._ready.pop(serial)
         caller = next(iter(callers))

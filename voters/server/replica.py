@@ -90,7 +90,7 @@ class Replica(MachineReplica[Machine]):
         """As ``BaseServiceMachine.replies``."""
         self.interface: Final = service.interface if service else frozenset()
         self.lacking: Callable[[], Mapping[int, frozenset[int]]] = dict
-        """What the classes of other voters lack of ``interface``, by voter."""
+        """By voter, the parts of ``interface`` that the other voter's class lacks."""
         self._leases: object = None
 
     @property
@@ -100,9 +100,9 @@ class Replica(MachineReplica[Machine]):
 
     @property
     def is_level_pending(self) -> bool:
-        """Whether the metadata has yet to reach the level that the first slot names."""
+        """True if the metadata has yet to reach the level that the first slot names."""
         if not isinstance(self.machine, MetadataMachine):
-            return False  # a user's machine may never get there, and no client should wait for it
+            return False  # a user's machine may never reach that level, so no client should wait
         return self.genesis is None or self.level < self.level_first
 
     @property
@@ -117,7 +117,7 @@ class Replica(MachineReplica[Machine]):
 
     @property
     def service_warnings(self) -> tuple[str, ...]:
-        """The warnings about the service's class that stand."""
+        """The current warnings about the service's class."""
         return self.service.warnings if self.service else ()
 
     @property
@@ -131,8 +131,10 @@ class Replica(MachineReplica[Machine]):
         return self._leveled.level_command(level)
 
     def why_inadmissible(self, command: bytes) -> str:
-        """The reason why ``command`` must not be proposed; "" if it may be. A command of a feature
-        level that some replica does not know would stop that replica, and again at each restart."""
+        """The reason why ``command`` must not be proposed; "" for an admissible command. A command
+        of a feature level that some replica does not know would stop that replica, and again at
+        each restart.
+        """
         if level_of(command) <= 1 or not isinstance(self.machine, MetadataMachine):
             return ""
         if is_service(command):
@@ -163,11 +165,11 @@ class Replica(MachineReplica[Machine]):
 
     @property
     def has_rows(self) -> bool:
-        """Whether the machine has rows with versions, as the metadata service does."""
+        """True if the machine has rows with versions, as the metadata service does."""
         return isinstance(self.machine, MetadataMachine)
 
     def why_not_answer(self, grant: Grant, query: bytes) -> str:
-        """Why the state now forbids ``grant`` this query; "" if it does not."""
+        """Why the current state forbids this query to ``grant``; "" if the query is allowed."""
         if not grant.read_prefixes or not isinstance(self.machine, MetadataMachine):
             return ""
         return why_not_answer(grant, self.machine.state, query)
@@ -202,7 +204,9 @@ class Replica(MachineReplica[Machine]):
         return changes
 
     def next_sequence(self, session: int) -> bytes:
-        """The sequence number that ``session`` expects next, encoded; 0 if it is not open."""
+        """The sequence number that ``session`` expects next, encoded; 0 if the session is not
+        open.
+        """
         return _encoder.encode(next_sequence(self.sessions, session))
 
     def lease_times_ms(self) -> Mapping[int, int] | None:
@@ -211,8 +215,9 @@ class Replica(MachineReplica[Machine]):
         return _LeaseTimes(machine.leases) if isinstance(machine, MetadataMachine) else None
 
     def leases_changed(self) -> list[int]:
-        """The leases that the newest slot granted or ended, if this was called after the slot
-        before too. It may name others."""
+        """The leases that the newest slot granted or ended. The list is complete only if this
+        method was also called after the previous slot. The list may name other leases too.
+        """
         machine = self.machine
         if not isinstance(machine, MetadataMachine) or machine.leases is self._leases:
             return []

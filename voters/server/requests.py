@@ -50,19 +50,22 @@ ANSWERS_S_PER_TURN: Final = 0.005
 """Time, in seconds, that one turn may spend on each queue of requests. The rest
 waits for the next turn, so that a series of large replies cannot delay votes."""
 ANSWERS_BYTES_PER_TURN: Final = 4 << 20
-"""The same limit in bytes of replies. All replies of one turn are in memory at the same time."""
+"""Bytes of replies that one turn may produce for each queue of requests. All replies of one turn
+are in memory at the same time.
+"""
 
 
 def answer_budget(clients: ClientServer) -> Callable[[], bool]:
     """Start a budget of time and bytes for replies. Call the returned function after each reply:
-    it returns True once the budget is used up."""
+    the function returns True once the budget is used up.
+    """
     until_s = time.monotonic() + ANSWERS_S_PER_TURN
     bytes_max = clients.reply_bytes + ANSWERS_BYTES_PER_TURN
     return lambda: time.monotonic() >= until_s or clients.reply_bytes >= bytes_max
 
 
 class RequestDispatcher:
-    """Answers the requests of ``clients``, or passes them to the object that will.
+    """Answers the requests of ``clients``, or passes them to the object that will answer.
 
     ``fold`` runs an event through the algorithm at once and returns the new state.
     """
@@ -84,7 +87,9 @@ class RequestDispatcher:
         self.deferred_reads: deque[tuple[Caller, Read]] = deque()
         """Reads that arrived during an election, or were left over when a leadership ended."""
         self.snapshot_requests: list[Reply] = []
-        """The callbacks of requests for a snapshot, until the turn has applied what is fixed."""
+        """The callbacks of requests for a snapshot, until the turn has applied what is
+        committed.
+        """
         self.ring_reads: Final = RingReads(replica, refuse)
         self._clients = clients
         self._snapshots_due: tuple[int, int] | None = None
@@ -102,8 +107,9 @@ class RequestDispatcher:
     def dispatch(
         self, inbox: Inbox[ClientRequest], state: State, leadership: Leadership | None
     ) -> bool:
-        """Handle the requests in ``inbox``. Returns True if its budget for this turn was used up,
-        so that another turn is needed."""
+        """Handle the requests in ``inbox``. Returns True if the inbox's budget for this turn was
+        used up, so that another turn is needed.
+        """
         used_up = answer_budget(self._clients)
         while inbox:
             client, request = inbox.take()
@@ -148,8 +154,10 @@ class RequestDispatcher:
         return False
 
     def take_snapshot_requests(self, fixed: int) -> list[Reply]:
-        """Remove and return the ``snapshot_requests`` whose time has come: all that was ``fixed``
-        at the first call after their arrival is applied."""
+        """Remove and return the ``snapshot_requests`` that are due. A request is due once the
+        replica has applied all slots that were ``fixed`` (committed) at the first call after the
+        request's arrival.
+        """
         count, slot = self._snapshots_due or (len(self.snapshot_requests), fixed)
         if self._replica.applied < slot:
             self._snapshots_due = count, slot
@@ -174,7 +182,7 @@ class RequestDispatcher:
             leadership.take_read(state, role, caller, request)
 
     def _hand_over(self, state: State, caller: Caller, request: HandOverRequest) -> State:
-        """Start a hand-over, or refuse it. Returns the state afterwards."""
+        """Start or refuse a hand-over. Returns the state afterwards."""
         if not isinstance(state.role, Leader):
             self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
             return state

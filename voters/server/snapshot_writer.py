@@ -23,7 +23,7 @@ from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
 
-if TYPE_CHECKING:  # the archive process does without them
+if TYPE_CHECKING:  # the archive process does not need these imports
     from trex_paxos.core.cluster import JournalConfig
     from trex_paxos.core.replica import Capture
     from trex_paxos.voters.server.replica import Replica
@@ -35,20 +35,24 @@ CAPTURES_MAX: Final = 4
 SMALL_S: Final = 0.005
 """A snapshot that needs less processor time than this, in seconds, causes no pause and no rest."""
 SMALL_TRIAL_S: Final = 0.25
-"""So many seconds of a trial in other processes cause no rest: a busy machine may need them for
-any state."""
+"""Up to this many seconds of a snapshot's verification in other processes cause no rest: a busy
+machine may need that long for any state.
+"""
 SLICE_S: Final = 0.001
 PAUSE_RATIO: Final = 10.0
-"""After each SLICE_S of work the writer pauses for this multiple of it, unless a client or another
-snapshot is waiting. All voters write at the same slot, so without pauses every majority would be
-slow at the same time."""
+"""After each SLICE_S of work the writer pauses for this multiple of SLICE_S, unless a client or
+another snapshot is waiting. All voters write at the same slot, so without pauses every majority
+would be slow at the same time.
+"""
 REST_RATIO: Final = 100.0
-"""After a snapshot the writer rests for this multiple of the time that it worked. Of the states
-captured meanwhile, only the newest is written. Otherwise a large state under full load would be
-written continuously."""
+"""After a snapshot the writer rests for this multiple of the working time. Of the states captured
+meanwhile, only the newest is written. Otherwise a large state under full load would be written
+continuously.
+"""
 LONG_REST_S: Final = 2.0
-"""With more of a rest left, in seconds, a service's state is not even captured: its fork would hold
-memory for a snapshot that is likely to be skipped."""
+"""If more seconds of a rest than this are left, a service's state is not even captured: the
+capture's fork would hold memory for a snapshot that is likely to be skipped.
+"""
 SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
 STEP_BYTES_MIN: Final = 4 << 20
@@ -56,7 +60,7 @@ STEP_BYTES_MIN: Final = 4 << 20
 WHY_BYTES_MAX: Final = 2000
 """Maximum length of the reason why a snapshot failed, in bytes."""
 LATE: Final = "it took too long"
-"""The reason why a stopping voter has given up its snapshot."""
+"""The reason why a stopping voter has given up the last snapshot."""
 _GOLDEN: Final = 0x9E3779B97F4A7C15
 """The fractional part of the golden ratio, times 2 ** 64."""
 
@@ -84,11 +88,11 @@ class SnapshotSchedule:
     """The slots after which a voter writes a snapshot: every ``snapshot_slots``, and more often
     while values are large, so that the journal stays near ``retain_bytes``.
 
-    The decision depends only on the slot and the size of its value. A count of bytes would not
-    survive a restart or an installed snapshot, and the voters would then disagree. Instead a value
-    of 1/n of ``step_bytes`` triggers a snapshot in one of n slots: those whose multiple of the
-    golden ratio has a fractional part below 1/n. These are evenly spread, and unlike every n-th
-    slot they are not avoided by a regular pattern of large and small values.
+    The decision depends only on the slot and the size of the slot's value. A count of bytes would
+    not survive a restart or an installed snapshot, and the voters would then disagree. Instead a
+    value of 1/n of ``step_bytes`` triggers a snapshot in one of n slots: the slots whose multiple
+    of the golden ratio has a fractional part below 1/n. These slots are evenly spread, and unlike
+    every n-th slot they are not avoided by a regular pattern of large and small values.
     """
 
     def __init__(self, journal: JournalConfig) -> None:
@@ -100,7 +104,9 @@ class SnapshotSchedule:
         """Values up to this size need no more snapshots than their slots trigger."""
 
     def due(self, slot: int, size_bytes: int) -> Due | None:
-        """Whether a snapshot is due after ``slot``, whose value has ``size_bytes``."""
+        """How urgently a snapshot is due after ``slot``, whose value has ``size_bytes``; None if no
+        snapshot is due.
+        """
         firm = SKIPPED_MAX + 1
         spot = (slot * _GOLDEN % (1 << 64)) * self.step_bytes >> 64
         large = size_bytes if size_bytes > self.small_bytes else 0
@@ -110,13 +116,14 @@ class SnapshotSchedule:
 
 
 class OneReader:
-    """Lets one thread at a time read a captured state. The trial of a service's snapshot makes a
-    copy of the state, and memory is planned for one."""
+    """Lets one thread at a time read a captured state. The verification of a service's snapshot
+    makes a copy of the state, and memory is planned for only one copy.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.is_wanted = False
-        """Whether another thread waits, so that the reader should not pause."""
+        """True if another thread waits, so that the reader should not pause."""
 
     def __enter__(self) -> None:
         if not self._lock.acquire(blocking=False):
@@ -130,10 +137,11 @@ class OneReader:
 
 class SnapshotWriter:
     """Writes a running voter's captured states as snapshots, one at a time, in a thread. After each
-    it deletes all but the newest ``kept`` snapshots and the journal segments that are no longer
-    needed. It passes the slot and the hash of each state to ``on_hashed``, and calls ``on_done``
-    after each attempt. A failed snapshot leaves no file, and the journal stays whole. Call all
-    methods from the event loop."""
+    snapshot, the writer deletes all but the newest ``kept`` snapshots and the journal segments that
+    are no longer needed. The writer passes the slot and the hash of each state to ``on_hashed``,
+    and calls ``on_done`` after each attempt. A failed snapshot leaves no file, and the journal
+    stays whole. Call all methods from the event loop.
+    """
 
     def __init__(
         self,
@@ -155,7 +163,7 @@ class SnapshotWriter:
         self._captures: deque[tuple[Capture, Waiting]] = deque()
         self._task: asyncio.Task[None] | None = None
         self._is_late = False
-        """Whether a stopping voter has given up waiting for the thread."""
+        """True if a stopping voter has given up waiting for the thread."""
         self.reader: Final = OneReader()
         self._may_pause = self._is_service = False
         self._rest_until_s = 0.0
@@ -164,8 +172,10 @@ class SnapshotWriter:
         self._until_s = math.inf
 
     def add(self, replica: Replica, due: Due) -> None:
-        """Queue the current state, because the schedule asks for it. During a rest a newer state
-        may replace it, unless it is FIRM. So all voters have the firm snapshots."""
+        """Queue the current state, because the schedule asks for a snapshot. During a rest, a newer
+        state may replace the queued state, unless ``due`` is FIRM. So all voters have the firm
+        snapshots.
+        """
         rest_s = self._rest_until_s - time.monotonic()
         if replica.is_service and rest_s > LONG_REST_S and due is not Due.FIRM:
             self._report.count("snapshot.skipped")
@@ -181,7 +191,9 @@ class SnapshotWriter:
         self._captures.append((capture, []))
 
     def add_now(self, replica: Replica, waiting: Waiting) -> None:
-        """Queue a snapshot of the current state, unless one exists. ``waiting`` get the result."""
+        """Queue a snapshot of the current state, unless that snapshot exists. The callbacks in
+        ``waiting`` get the result.
+        """
         if replica.genesis is None:
             for reply in waiting:
                 reply(False, "there is nothing to write yet")
@@ -217,7 +229,8 @@ class SnapshotWriter:
         """Start writing if a state is queued and no write is running. Returns the new task or
         None."""
         if self._deferred is not None and time.monotonic() >= self._rest_until_s:
-            if self._deferred.slot > self._report.snapshot_slot:  # else a newer one was installed
+            # Drop the deferred state if a newer snapshot was installed meanwhile.
+            if self._deferred.slot > self._report.snapshot_slot:
                 self._captures.append((self._deferred, []))
             self._deferred = None
         while len(self._captures) > CAPTURES_MAX:
@@ -230,8 +243,9 @@ class SnapshotWriter:
         return self._task
 
     async def write_last(self, replica: Replica, until_s: float) -> str:
-        """Write the state of a voter that stops, without pauses. At the time ``until_s`` it gives
-        up, and leaves no file. Returns why there is no snapshot of that state; "" if there is."""
+        """Write the state of a voter that stops, without pauses. At the time ``until_s`` the writer
+        gives up, and leaves no file. Returns why there is no snapshot of that state; "" on success.
+        """
         self._captures.clear()
         self._deferred, self._may_pause, self._until_s = None, False, until_s
         if await self._ends(until_s):
@@ -252,13 +266,15 @@ class SnapshotWriter:
         return "" if is_written else self._report.snapshot_error
 
     async def _ends(self, until_s: float) -> bool:
-        """Wait until nothing is being written. Returns False if that is not so at ``until_s``."""
+        """Wait until nothing is being written. Returns False if a write still runs at
+        ``until_s``.
+        """
         if self._task is not None:
             await asyncio.wait([self._task], timeout=until_s - time.monotonic())
         return self._task is None
 
     async def aclose(self) -> None:
-        """Stop waiting for the thread, which gives up its snapshot."""
+        """Stop waiting for the thread, which gives up the snapshot."""
         if self._task is not None:
             self._is_late = True
             self._task.cancel()
@@ -302,12 +318,14 @@ class SnapshotWriter:
             self._task, self._may_pause = None, False  # a voter that stops waits for the thread
 
     def _save(self, capture: Capture) -> tuple[int, BaseException | None]:
-        """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept, and why
-        it failed."""
+        """Write and sync a snapshot, in a thread. Returns the slot of the oldest snapshot kept, and
+        the exception if the write failed.
+        """
         try:
             with self.reader:
                 pieces = self._paced(capture.encode())
-                # A service's trial takes long. A voter that is killed meanwhile leaves no draft.
+                # A service's verification takes long. A voter that is killed meanwhile leaves no
+                # draft.
                 self._snapshots.save(capture.slot, list(pieces) if self._is_service else pieces)
             return self._snapshots.keep(self._kept), None
         except BaseException as error:  # noqa: BLE001 - the disk, or whatever a user's code raises

@@ -1,10 +1,11 @@
-"""Stalls: for how long a voter has waited for a commit, for its disk, and for the others' votes.
+"""Stalls: for how long a voter has waited for a commit, for the disk, and for other voters' votes.
 
 Heartbeats are small and need no disk, so they can pass while no proposal does. A follower that
-misses proposals does not even fall behind, because it fetches the slots once the others have fixed
-them. So a leader keeps the largest proposal that a follower has not answered, and repeats it until
-the follower does. This is safe: any network may repeat a message. A follower that has fixed these
-slots meanwhile answers with a refusal, which shows just as well that the proposal has arrived.
+misses proposals does not even fall behind, because that follower fetches the slots once the others
+have committed them. So a leader keeps the largest proposal that a follower has not answered, and
+repeats that proposal until the follower answers. This is safe: any network may repeat a message. A
+follower that has committed these slots meanwhile answers with a refusal, which shows just as well
+that the proposal has arrived.
 
 Times are counted in ticks, so that a pause of this voter is not blamed on another.
 """
@@ -28,12 +29,12 @@ from trex_paxos.core.wire.messages import (
 REPEAT_MS: Final = STALL_MS // 5
 """Interval between the repeats of a proposal. A few lost packets must not look like a stall."""
 ANSWERS_MS: Final = 500
-"""A follower answers heartbeats if it has answered one within this time."""
+"""A follower counts as answering heartbeats if the last answer came within this time."""
 
 
 @dataclass(slots=True)
 class _Unanswered:
-    """A proposal, and the ticks for which its receiver has answered only heartbeats."""
+    """A proposal, and the ticks for which the receiver has answered only heartbeats."""
 
     accept: Accept
     size_bytes: int
@@ -87,7 +88,8 @@ class StallWatch:
 
     def tick(self, state: State, batch: int) -> list[tuple[int, Accept]]:
         """Count a tick. ``batch`` is the oldest batch of the journal for which a vote waits (0:
-        none). Returns the proposals to send again, each with its receiver."""
+        none). Returns the proposals to send again, each with the receiver.
+        """
         role = state.role
         self._sync.tick(batch)
         if not isinstance(role, Leader):
@@ -95,7 +97,7 @@ class StallWatch:
             self._unanswered.clear()
             return []
         self._commit.tick(role.flights[0].first if role.flights else 0)
-        # A voter that is down, cut off or without free space is reported as that.
+        # A voter that is down, cut off or without free space is reported for that reason instead.
         able = {
             ack.voter
             for ack in role.acks

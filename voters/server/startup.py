@@ -1,6 +1,7 @@
 """Starting a voter: recovery from disk, opening the ports, and running inside a context manager.
 
-A voter that must stop permanently leaves a marker file in its directory, which prevents a restart.
+A voter that must stop permanently leaves a marker file in the data directory, which prevents a
+restart.
 """
 
 from __future__ import annotations
@@ -61,7 +62,9 @@ from trex_paxos.voters.storage.segments import JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 FENCED_FILE: Final = "FENCED"
-"""The marker file in a voter's directory. It holds the reason why the voter must not run again."""
+"""The marker file in a voter's directory, which holds the reason why the voter must not run
+again.
+"""
 RECOVERY_PAUSE_S: Final = 0.05
 """Interval, in seconds, at which recovery yields to other tasks of the event loop."""
 
@@ -74,10 +77,11 @@ async def recover(
     *,
     accept_new_results: bool,
 ) -> tuple[State, Replica, ReplayCheck | None, int]:
-    """Load the newest intact snapshot, replay the journal on it, and start the journal. Returns the
-    recovered state, the replica, the check of a user's code, and the snapshot's slot (0: none).
+    """Load the newest intact snapshot, replay the journal on top, and start the journal. Returns
+    the recovered state, the replica, the check of a user's code, and the snapshot's slot (0: none).
     Raises :class:`JournalError`, ``StartError`` if the data belongs to another machine or results
-    differ, or whatever the state machine raises."""
+    differ, or whatever the state machine raises.
+    """
     state = first_state(journal.identity.cluster_id)
     replica = Replica(machine, state.chain)
     snapshot, damaged = snapshots.newest()
@@ -136,8 +140,9 @@ async def recover(
 
 
 def _machine_of_data(journal: Journal, state: State, snapshot: Snapshot | None) -> str | None:
-    """The machine that a voter's data belongs to; "" if it does not show that, None if there is no
-    data yet. ``state`` is the one before the first slot."""
+    """The machine that a voter's data belongs to; "" if the data does not show the machine, None if
+    there is no data yet. ``state`` is the state before the first slot.
+    """
     if snapshot is not None:
         return machine_of_state(snapshot)
 
@@ -147,7 +152,7 @@ def _machine_of_data(journal: Journal, state: State, snapshot: Snapshot | None) 
             state = recovered
             for run in runs:
                 yield from run.values
-        for accepted in state.accepted:  # a crash loses the newest records of fixed slots
+        for accepted in state.accepted:  # a crash loses the newest records of committed slots
             yield from accepted.values
 
     found = machine_of_log(values())
@@ -158,7 +163,8 @@ def _machine_check(
     machine: Machine, directory: Path, journal: Journal, stop: Callable[[], None]
 ) -> MachineCheck:
     """The check of a voter that is started with ``machine``. Raises ``StartError`` if the file in
-    ``directory`` names another one."""
+    ``directory`` names another machine.
+    """
     name, who = name_of(machine), journal.identity
     kept = read_machine(directory, who.incarnation)
     check = MachineCheck(
@@ -174,7 +180,7 @@ def _machine_check(
 
 
 def _require_machine(check: MachineCheck, found: str | None, directory: Path) -> None:
-    """Raise the error of ``check`` if it refuses data of the machine ``found``."""
+    """Raise the error of ``check`` if the check refuses data of the machine ``found``."""
     if found is not None:
         check.take_data(found, f"its data in {directory}")
     if check.error is not None:
@@ -195,9 +201,11 @@ def format_voter(
     *,
     journal_directory: Path | str | None = None,
 ) -> int:
-    """Create the journal of a new voter and return its incarnation. The arguments are those of
-    :func:`open_voter`. Call it once for each voter, and never at every start: a voter that has lost
-    its disk is not new. Raises ``JournalError`` if a journal exists, and ``ConfigError``."""
+    """Create the journal of a new voter and return the journal's incarnation. The arguments are
+    those of :func:`open_voter`. Call this once for each voter, and never at every start: a voter
+    that has lost a disk is not new. Raises ``JournalError`` if a journal exists, and
+    ``ConfigError``.
+    """
     base = Path()
     if not isinstance(cluster, ClusterConfig):
         cluster, base = read_cluster(cluster)
@@ -215,12 +223,13 @@ def format_voter(
 
 
 def fence(directory: Path, why: str) -> None:
-    """Write the marker file that keeps this voter from running again, because its journal is not
-    the one that the cluster knows. Each start raises the boot number, so without the marker a voter
-    with a rolled-back disk could rejoin by restarting often enough."""
+    """Write the marker file that keeps this voter from running again, because the voter's journal
+    is not the journal that the cluster knows. Each start raises the boot number, so without the
+    marker a voter with a rolled-back disk could rejoin by restarting often enough.
+    """
     try:
         mark = directory / FENCED_FILE
-        mark.touch()  # an empty marker works too, and a full disk may have no room for its text
+        mark.touch()  # an empty marker works too, and a full disk may have no room for the text
         sync_path(directory)
         write_whole(mark, [f"{why}\n".encode()])
     except OSError as error:
@@ -266,14 +275,15 @@ async def open_voter(
     """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
 
     ``cluster`` is the result of ``read_cluster``, a configuration, the path of a cluster file, or
-    None for the file named by TREX_CONFIG. ``directory`` and ``journal_directory`` default to those
-    in the cluster file. If only ``directory`` is given, the journal is in ``directory/journal``.
-    The journal must have been created by :func:`format_voter`.
+    None for the file named by TREX_CONFIG. ``directory`` and ``journal_directory`` default to the
+    directories in the cluster file. If only ``directory`` is given, the journal is in
+    ``directory/journal``. The journal must have been created by :func:`format_voter`.
 
-    The voter replicates the metadata, and beside it the class ``service`` if one is given (see
-    ``trex_paxos.service``). Or it replicates only ``machine``, a deterministic state machine on
-    bytes (see :class:`Machine`). It must be the cluster's, or ``StartError`` says which one is
-    needed: on entry, or, for a new disk, as soon as the other voters have named theirs.
+    The voter replicates the metadata, and also the class ``service`` if given (see
+    ``trex_paxos.service``). Or the voter replicates only ``machine``, a deterministic state machine
+    on bytes (see :class:`Machine`). The state machine must be the same as the cluster's, or
+    ``StartError`` says which machine is needed: on entry, or, for a new disk, as soon as the other
+    voters have named theirs.
 
     ``credentials`` is the folder with this voter's certificate and keys; the default is the folder
     named by TREX_CREDENTIALS, or else ``credentials/voter-N`` beside the cluster file. ``web``
@@ -282,20 +292,22 @@ async def open_voter(
     If a service or ``machine`` replays commands with other results than the first time, the start
     is refused. With ``accept_new_results`` those results count from now on.
 
-    On entry the voter has recovered, is listening and takes part in the cluster, and its archive
+    On entry the voter has recovered, is listening and takes part in the cluster, and the archive
     process is starting. On exit a leader first hands over leadership, for up to HAND_OVER_S
     seconds. A service or ``machine`` then gets up to STOP_SNAPSHOT_S seconds for a snapshot, so
     that nothing is left to replay. A cancelled block does neither. Then the journal is closed
-    cleanly. If that snapshot has failed, the exit raises ``VoterFailedError``, but no data is
-    lost. Needs an asyncio event loop.
+    cleanly. If that snapshot has failed, the exit raises ``VoterFailedError``, but no data is lost.
+    Needs an asyncio event loop.
 
     Raises ``ConfigError`` (no such voter, or unusable credentials), ``ServiceError`` (the class
     cannot work), ``StartError`` (a port is in use, or results differ) or ``JournalError`` (the
     journal is missing, foreign, in use or damaged). If the voter has to stop itself, the body of
     the context is cancelled and ``VoterFailedError`` is raised.
 
-    The voter and its archive process log to ``trex.voter``. Each record has ``trex_event`` and
-    ``trex_fields``. Set the level before you open the voter: the archive takes it at its start."""
+    The voter and the archive process log to ``trex.voter``. Each record has ``trex_event`` and
+    ``trex_fields``. Set the level before you open the voter: the archive takes over the level when
+    starting.
+    """
     if sys.flags.optimize:
         raise StartError("a voter does not run under python -O: its assertions are part of it")
     machine = _machine(machine, service)

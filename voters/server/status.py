@@ -1,7 +1,7 @@
 """A voter's status: the reply to status requests, the digest in the stream's tips, and the reasons
 for role changes.
 
-:class:`StatusReporter` only counts and measures. It makes no decisions and sends no messages.
+:class:`StatusReporter` only counts and measures, and makes no decisions and sends no messages.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from trex_paxos.voters.storage.journal import Journal
 TRANSITIONS_PER_TIP: Final = 8
 """Number of recent role changes in each tip."""
 WHY_CHARS_MAX: Final = 96
-"""Maximum length of the reason for each, in ASCII characters."""
+"""Maximum length of the reason for each role change, in ASCII characters."""
 ERROR_BYTES_MAX: Final = 128
 """Maximum length in a tip of the reason why a snapshot failed, in bytes."""
 LATE_LEASES_S: Final = 300.0
@@ -73,8 +73,9 @@ def _own_ballot(role: Role) -> Ballot:
 
 
 class RoleChange(msgspec.Struct, frozen=True):
-    """A change of role or of leader, as shown to an operator. ``ballot`` is the voter's own as a
-    candidate or leader, and otherwise the one that it follows."""
+    """A change of role or of leader, as shown to an operator. ``ballot`` is the voter's own ballot
+    as a candidate or leader, and otherwise the ballot that the voter follows.
+    """
 
     role: str
     was: str
@@ -85,7 +86,7 @@ class RoleChange(msgspec.Struct, frozen=True):
 
 
 def difference(before: State, after: State) -> RoleChange | None:
-    """The change of role or leader between two states, with its reason; None if there is none."""
+    """The change of role or leader between two states, with the reason; None if there is none."""
     role, was = after.role, before.role
     same_role = type(role) is type(was) and _own_ballot(role) == _own_ballot(was)
     if same_role and after.leader == before.leader:
@@ -149,7 +150,7 @@ class StatusReporter:
         self.snapshot_slot = snapshot_slot
         """The slot of the newest durable snapshot; 0: none."""
         self.state_size = (0, 0)
-        """The bytes of the encoded state when it was last hashed, and that slot."""
+        """The size in bytes of the encoded state at the last hash, and the slot of that hash."""
         self._service = replica.service
         self.divergence: Divergence | None = None
         self.compared: ComparedSoFar | None = None
@@ -160,7 +161,7 @@ class StatusReporter:
         self.is_archive_down = False
         self.certificates: Final = CertificateWatch()
         self._write_error = self._read_error = ""
-        """Why the last snapshot failed, and why the last hash of the state did."""
+        """Why the last snapshot failed, and why the last hash of the state failed."""
         self._tick_ms = cluster.timing.tick_ms
         self._config = config
         self._journal = journal
@@ -210,7 +211,7 @@ class StatusReporter:
         if not late:
             return
         counters["lease.late"] = counters.get("lease.late", 0) + late
-        self._recent_late_leases(now_s)  # forget the old ones, also if nobody asks for a status
+        self._recent_late_leases(now_s)  # forget old entries, even if nobody asks for a status
         self._late_leases.append((now_s, late))
         if now_s >= self._late_logged_s + LATE_LEASES_S:
             self._late_logged_s = now_s
@@ -221,18 +222,19 @@ class StatusReporter:
             )
 
     def _recent_late_leases(self, now_s: float) -> int:
-        """How many leases became late within LATE_LEASES_S. Forgets the earlier ones."""
+        """How many leases became late within LATE_LEASES_S. Forgets the earlier entries."""
         while self._late_leases and self._late_leases[0][0] < now_s - LATE_LEASES_S:
             self._late_leases.popleft()
         return sum(late for _, late in self._late_leases)
 
     def snapshot_ended(self, why: str) -> None:
-        """Record why a snapshot failed, or with "" that it was written."""
+        """Record why a snapshot failed; "" means that the snapshot was written."""
         self._write_error, self._read_error = why, ""
 
     def state_read(self, why: str) -> None:
-        """Record why the state could not be hashed, or with "" that it was. A snapshot would fail
-        for the same reason."""
+        """Record why the state could not be hashed; "" means that hashing succeeded. A snapshot
+        would fail for the same reason.
+        """
         if why and not self.snapshot_error:
             voter = self._config.voter
             advice = SNAPSHOT_ADVICE.format(voter)
@@ -241,7 +243,7 @@ class StatusReporter:
 
     @property
     def snapshot_error(self) -> str:
-        """Why this voter cannot write a snapshot; "" if it can, as far as it knows."""
+        """Why this voter cannot write a snapshot; "" if no obstacle is known."""
         return self._read_error or self._write_error
 
     def measure(self) -> None:

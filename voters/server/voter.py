@@ -1,19 +1,20 @@
-"""The voter's main loop. It owns the :class:`State` and carries out the effects of ``paxos.step``.
+"""The voter's main loop. The loop owns the :class:`State` and carries out the effects of
+``paxos.step``.
 
-A *turn* is one synchronous pass of the loop. It runs whenever there is input: datagrams, a finished
-sync, client requests or a tick. It reads a bounded amount of input and *folds* it: each event goes
-through ``step``, and ``invariants.check_step`` checks the result before any effect is carried out.
-Then, in this order:
+A *turn* is one synchronous pass of the loop. A turn runs whenever there is input: datagrams, a
+finished sync, client requests or a tick. The turn reads a bounded amount of input and *folds* that
+input: each event goes through ``step``, and ``invariants.check_step`` checks the result before any
+effect is carried out. Then, in this order:
 
 1. Messages that do not depend on the disk are sent at once (but see ``accept_batching``).
 2. Records are passed to the journal, whose thread syncs them while the loop continues. A follower
    with a fast disk syncs them within the turn. Votes wait for the sync. A voter's vote for itself
    becomes an event in the turn that sees the sync completed.
-3. Fixed runs are applied, waiting clients get their replies, and the runs are published to the
-   stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to its next
+3. Committed runs are applied, waiting clients get their replies, and the runs are published to the
+   stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to the next
    request. What would take too long is left to later turns (see ``sliced``).
 
-This module has the order of these steps. The state of each job is in a part of its own: ``loop``
+This module has the order of these steps. The state of each job is in a separate part: ``loop``
 (when to take a turn, votes that wait for the disk, applying), ``leadership`` (state that exists
 only while this voter leads), ``requests`` (requests other than commands), ``admin``, ``publisher``
 (the stream) and ``checks``.
@@ -120,18 +121,19 @@ from trex_paxos.voters.storage.journal import Journal, JournalFailedError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 APPLY_S: Final = 0.05
-"""A busy follower applies fixed slots at its first tick after this many seconds."""
+"""A busy follower applies committed slots at the first tick after this many seconds."""
 APPLY_SLOTS: Final = 256
-"""It applies them at its next tick if this many are waiting."""
+"""A busy follower applies committed slots at the next tick if this many are waiting."""
 DATAGRAMS_PER_TURN: Final = 512
 """Maximum number of datagrams from other voters that are read in one turn."""
 PERIOD_S: Final = 1.0
 """Interval of the greetings and periodic checks, in seconds."""
 HAND_OVER_S: Final = 2.0
-"""How long a stopping leader waits for its successor, in seconds."""
+"""How long a stopping leader waits for a successor, in seconds."""
 STOP_SNAPSHOT_S: Final = 20.0
-"""How long a stopping voter works on its last snapshot, in seconds. With the hand-over, this fits
-into the 30 s that the files of ``deploy/`` allow."""
+"""How long a stopping voter works on the last snapshot, in seconds. With the hand-over, this fits
+into the 30 s that the files of ``deploy/`` allow.
+"""
 NO_QUORUM_TIMEOUTS: Final = 2
 """After this many maximum election timeouts without a leader, a voter refuses commands with "no
 quorum" instead of "not the leader"."""
@@ -142,7 +144,7 @@ class HaltedError(BaseTrexError):
 
 
 class Voter(OwnClients):
-    """A running voter, created by :func:`open_voter`. All its work runs on one event loop."""
+    """A running voter, created by :func:`open_voter`. All work runs on one event loop."""
 
     def __init__(
         self,
@@ -221,12 +223,14 @@ class Voter(OwnClients):
         self._waiters = TurnWaiters()
         self._tasks: list[asyncio.Task[None]] = []
         self._ports = AsyncExitStack()
-        """Closes the ports that :meth:`bind` has opened, also if it failed at a later one."""
+        """Closes the ports that :meth:`bind` has opened, even if binding a later port failed."""
 
     # --- start and stop ---------------------------------------------------------------------
 
     async def bind(self) -> None:
-        """Bind all ports. Raises ``StartError``, which names the port and its configuration key."""
+        """Bind all ports. Raises ``StartError``, which names the port and the port's configuration
+        key.
+        """
         await self._bind_peers()
         self._prepare_stream()
         await self._bind_clients()
@@ -309,10 +313,11 @@ class Voter(OwnClients):
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
         """Start taking part in the cluster, and run ``archive`` alongside. If the voter has to stop
-        itself, it sets ``failure`` and calls ``on_failure``."""
+        itself, ``failure`` is set and ``on_failure`` is called.
+        """
         self._on_failure = on_failure
         if self._applying.results is not None:
-            self._applying.results.files.flush()  # those of the replay
+            self._applying.results.files.flush()  # the results of the replay
         self._transport.use_pair(archive.pair)
         self._archive = archive
         me, credentials, clients = self._me, self._credentials, self._clients
@@ -329,12 +334,13 @@ class Voter(OwnClients):
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
         self._run_aside(self._catchup.run())
         self._running = True
-        self._turns.start()  # the first turn is the event loop's, too
+        self._turns.start()  # the event loop runs the first turn, too
         self._on_tick()
 
     def _run_aside(self, work: Coroutine[None, None, None]) -> None:
-        """Run ``work`` until the voter stops. If ``work`` raises, the voter fails, so that its
-        service manager restarts it whole."""
+        """Run ``work`` until the voter stops. If ``work`` raises, the voter fails, so that the
+        service manager restarts the whole process.
+        """
 
         def check(task: asyncio.Task[None]) -> None:
             if not task.cancelled():
@@ -345,8 +351,9 @@ class Voter(OwnClients):
 
     async def aclose(self, *, is_clean: bool = False) -> None:
         """Stop the voter: flush replies, close all sockets, and write the journal's stop record.
-        With ``is_clean``, a user's machine also gets a snapshot of all fixed slots, or else
-        ``failure`` says why not."""
+        With ``is_clean``, a user's machine also gets a snapshot of all committed slots, or else
+        ``failure`` says why not.
+        """
         until_s = time.monotonic() + STOP_SNAPSHOT_S
         self._running = False
         self._turns.stop()
@@ -381,7 +388,7 @@ class Voter(OwnClients):
             )
 
     async def _apply_rest(self, until_s: float) -> None:
-        """Apply the fixed slots that a stopping voter has left, until the time ``until_s``."""
+        """Apply the committed slots that a stopping voter has left, until the time ``until_s``."""
         while self.failure is None and time.monotonic() < until_s:
             self._guarded(self._apply, while_stopping=True)
             if not self._applying.applier.runs:
@@ -403,9 +410,10 @@ class Voter(OwnClients):
     # --- what wakes the loop ----------------------------------------------------------------
 
     def _turn_now(self) -> None:
-        """Run a turn at once, unless one is already scheduled, so that votes and ticks do not wait
-        for another pass of the event loop. Call it only from callbacks of that loop: turns must not
-        nest."""
+        """Run a turn at once, unless a turn is already scheduled, so that votes and ticks do not
+        wait for another pass of the event loop. Call this only from callbacks of that loop: turns
+        must not nest.
+        """
         if not self._turns.is_scheduled:
             self._guarded(self._turn)
 
@@ -430,7 +438,7 @@ class Voter(OwnClients):
         self._turn_now()
 
     def _may_apply_later(self, now_s: float) -> bool:
-        """Whether this is a busy follower that applied recently and has few slots to apply."""
+        """True if this is a busy follower that applied recently and has few slots to apply."""
         state = self.state
         return (
             type(state.role) is Follower
@@ -440,24 +448,24 @@ class Voter(OwnClients):
         )
 
     def inject(self, event: Event) -> None:
-        """Queue an event for the next turn. Call it from the voter's event loop."""
+        """Queue an event for the next turn. Call this from the voter's event loop."""
         self._events.append(event)
         self._turns.schedule()
 
     def install(self, snapshot: Snapshot) -> None:
-        """Queue a snapshot for installation. It must be verified and durable on disk."""
+        """Queue a snapshot for installation. The snapshot must be verified and durable on disk."""
         self._applying.downloaded.append(snapshot)
         self._turns.schedule()
 
     # --- the turn ---------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Run one turn: read the input, run the algorithm, and carry out its effects."""
+        """Run one turn: read the input, run the algorithm, and carry out the effects."""
         self._turns.is_scheduled = False
         self._guarded(self._turn)
 
     def _guarded(self, work: Callable[[], None], *, while_stopping: bool = False) -> None:
-        """Call ``work``, and stop the voter if it raises."""
+        """Call ``work``, and stop the voter if ``work`` raises."""
         if not (self._running or while_stopping):
             return
         try:
@@ -496,8 +504,8 @@ class Voter(OwnClients):
         self._serve_waiting_requests()
         self._answer_commits()  # before publishing to the stream
         self._publish(now_s)
-        # A leader with fixed slots has written already. Otherwise write last: the sync thread then
-        # wakes just as this loop releases the GIL.
+        # A leader with committed slots has written already. Otherwise write last: the sync thread
+        # then wakes just as this loop releases the GIL.
         self._write()
         if turns.checks.begins(now_s):
             self._each_second()
@@ -507,8 +515,9 @@ class Voter(OwnClients):
             turns.schedule()
 
     def _read_input(self, now_s: float) -> bool:
-        """Queue the events of a finished sync, of the datagrams and of a tick. Returns whether this
-        turn is only about Accepts and their votes, so that it may end early."""
+        """Queue the events of a finished sync, of the datagrams and of a tick. Returns True if this
+        turn is only about Accepts and their votes, and so may end early.
+        """
         turns = self._turns
         only_votes, turns.is_for_votes = turns.is_for_votes, True
         if turns.is_sync_done:
@@ -520,7 +529,7 @@ class Voter(OwnClients):
             heard_s[event.sender] = now_s
             stalls.heard(event.sender, event.message)
             if is_full and type(event.message) is Accept:
-                self.count("accept.backlog_full")  # like a lost datagram: the leader resends it
+                self.count("accept.backlog_full")  # like a lost datagram: the leader resends
                 continue
             if type(event.message) is ChainReport:
                 self._applying.divergence.hear(self.state, event, event.message)
@@ -538,8 +547,9 @@ class Voter(OwnClients):
         return only_votes
 
     def _do_urgent_work(self, *, only_votes: bool) -> bool:
-        """Do first what a commit waits for: a follower's votes, or a leader's replies. Returns
-        whether the rest of the turn is needed."""
+        """Do first what a commit waits for: a follower's votes, or a leader's replies. Returns True
+        if the rest of the turn is needed.
+        """
         if self._leadership is None and type(self.state.role) is Follower:
             self._write()  # the leader waits for the votes
             if only_votes and not (self._events or self._publisher.awaits_slots):
@@ -547,13 +557,13 @@ class Voter(OwnClients):
             self._apply()  # before any request is answered
         elif only_votes:
             if not (self._applying.fixed or self._gate.votes or self._publisher.waiting):
-                return False  # the votes fixed nothing: most of a leader's turns
+                return False  # the votes committed nothing: most of a leader's turns
             if not self._clients.submits:  # nothing to propose: reply first
                 self._apply(answer=True)
         return True
 
     def _take_requests(self) -> None:
-        """Take up the requests other than commands. What is too much for this turn gets another."""
+        """Handle the requests other than commands. If they are too many, schedule another turn."""
         requests = self._requests
         retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
         if retries and requests.retry_reads(self.state, self._leadership):
@@ -593,7 +603,7 @@ class Voter(OwnClients):
         applying.writer.start()
 
     def _publish(self, now_s: float) -> None:
-        """Tell the log, the listeners and the archive process what is new."""
+        """Log the role changes, publish the stream, and send the vitals to the archive process."""
         if self._roles.changes:
             self._roles.flush(self.state)
             self._stream.role_changed()  # so that a tip goes out soon
@@ -602,8 +612,9 @@ class Voter(OwnClients):
             self._report_vitals(now_s)
 
     async def until(self, holds: Callable[[], bool], deadline_s: float) -> None:
-        """Wait until ``holds()`` is true. It is called now and after each turn. Raises
-        ``TimeoutError`` after ``deadline_s`` seconds, or ``failure`` if the voter fails first."""
+        """Wait until ``holds()`` is true. ``holds`` is called now and after each turn. Raises
+        ``TimeoutError`` after ``deadline_s`` seconds, or ``failure`` if the voter fails first.
+        """
         if self.failure is not None:
             raise self.failure
         if holds():
@@ -623,7 +634,7 @@ class Voter(OwnClients):
         return self.state
 
     def _fold(self, event: Event) -> None:
-        """Give ``event`` to the algorithm, check the step, and send or queue its effects."""
+        """Give ``event`` to the algorithm, check the step, and send or queue the effects."""
         before = self.state
         if before.genesis is None and isinstance(event, Receive):
             self._roles.compare_data(before, event)
@@ -660,8 +671,9 @@ class Voter(OwnClients):
             self._gate.hurry()  # sync now: new voters read the change from the journal
 
     def _ask_catchup(self, voter: int, first: int) -> None:
-        """Start a catch-up. While there is a backlog to apply, it waits, so that the log is not
-        downloaded faster than it is applied."""
+        """Start a catch-up. While there is a backlog to apply, the catch-up waits, so that
+        downloading does not outrun applying.
+        """
         self._catchup_due = (voter, first) if self._applying.applier.runs else None
         if self._catchup_due is None:
             self._catchup.ask(voter, first)
@@ -675,8 +687,8 @@ class Voter(OwnClients):
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)
 
     def _write(self) -> None:
-        # A follower may block on its disk, because it cannot vote without it. A leader must not: it
-        # can commit with the disks of the others.
+        # A follower may block on the disk, because a follower cannot vote without a sync. A leader
+        # must not block: a leader can commit with the disks of the other voters.
         self._gate.write(self.state, may_wait=self._leadership is None)
 
     def _send_vote(self, send: Send) -> None:
@@ -685,12 +697,13 @@ class Voter(OwnClients):
         else:
             self._transport.send(send.to, send.message)
 
-    # --- fixed slots ------------------------------------------------------------------------
+    # --- committed slots --------------------------------------------------------------------
 
     def _apply(self, *, answer: bool = False) -> None:
-        """Apply the fixed runs, as far as one slice allows, and pass all of them to the publisher.
-        Replies are queued. With ``answer`` they are also sent, before the publisher gets the
-        runs."""
+        """Apply the committed runs, as far as one slice allows, and pass all of them to the
+        publisher. Replies are queued. With ``answer`` the replies are also sent, before the
+        publisher gets the runs.
+        """
         applying = self._applying
         if not (applying.fixed or applying.applier.runs):
             return
@@ -711,7 +724,7 @@ class Voter(OwnClients):
         self._clients.flush(proposed_s)
 
     def _install_all(self) -> None:
-        """Replace the applied state by a downloaded snapshot, if it is still ahead."""
+        """Replace the applied state by a downloaded snapshot, if the snapshot is still ahead."""
         self._apply()
         while self._applying.downloaded:
             snapshot = self._applying.downloaded.popleft()
@@ -730,7 +743,7 @@ class Voter(OwnClients):
     # --- leadership -------------------------------------------------------------------------
 
     def _note_leadership(self) -> None:
-        """Create or drop the :class:`Leadership`, so that it matches the current role."""
+        """Create or drop the :class:`Leadership`, to match the current role."""
         role, leadership = self.state.role, self._leadership
         ballot = role.ballot if isinstance(role, Leader) else None
         if ballot == (leadership.ballot if leadership is not None else None):
@@ -768,7 +781,7 @@ class Voter(OwnClients):
         """Propose what clients submitted, and the expiry of leases, as the window allows."""
         role, leadership, clients = self.state.role, self._leadership, self._clients
         if type(role) is Candidate:
-            return  # keep requests queued until the election ends; this voter usually wins it
+            return  # keep requests queued until the election ends; this voter usually wins
         if leadership is None or not isinstance(role, Leader):
             if clients.submits:
                 self._refuse_as_follower()
@@ -788,7 +801,7 @@ class Voter(OwnClients):
         if slots == 0:
             return
         expired = expired[:slots]
-        # Commands wait in the inbox, which is fair to all clients, until the earlier are applied.
+        # Commands wait in the inbox, which is fair to all clients, until earlier slots are applied.
         submits = (
             [] if self._applying.applier.runs else clients.take_submits(slots - len(expired), size)
         )
@@ -876,7 +889,9 @@ class Voter(OwnClients):
     # --- periodic work ----------------------------------------------------------------------
 
     def _report_vitals(self, now_s: float) -> None:
-        """Send the voter's vitals to the archive process, if that serves metrics and health."""
+        """Send the voter's vitals to the archive process, if that process serves metrics and
+        health.
+        """
         if self._archive.monitors:
             vitals = self._report.vitals(
                 self.state,
@@ -896,7 +911,7 @@ class Voter(OwnClients):
             self._transport.send(voter, message)
 
     def _hashed(self, slot: int, hashed: StateHash) -> None:
-        """Take the hash of the state after ``slot``, and tell the other voters."""
+        """Record the hash of the state after ``slot``, and tell the other voters."""
         self.replica.hashes.add_state(slot, hashed.value, hashed.basis)
         self._guarded(lambda: self._applying.divergence.tell(self.state))
 
@@ -929,8 +944,9 @@ class Voter(OwnClients):
             self._fold_now(yielding)
 
     def _check_credentials(self) -> None:
-        """Take up renewed and revoked certificates. A leader to which no new client can connect
-        resigns, because all writes must go through the leader."""
+        """Load renewed and revoked certificates. A leader to which no new client can connect
+        resigns, because all writes must go through the leader.
+        """
         self._checks.credentials.reload()
         why = self._checks.credentials.why_unreachable()
         handovers = self._admin.handovers

@@ -1,7 +1,7 @@
 """Pending watch requests, indexed by row.
 
-A leader has one :class:`Watches`. Applying a slot looks up only the rows that it changed. A watch
-costs nothing per tick, and nothing for slots that change other rows.
+A leader has one :class:`Watches`. Applying a slot looks up only the rows that the slot changed. A
+watch costs nothing per tick, and nothing for slots that change other rows.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final, Generic, TypeAlias, TypeVar
 from trex_paxos.core.wire.messages import Await
 
 AWAITS_MAX: Final = 65_536
-"""Maximum number of watches at one leader. Further ones are refused as busy."""
+"""Maximum number of watches at one leader. Further watches are refused as busy."""
 AWAITS_OF_CALLER_MAX: Final = 16_384
-"""The same limit for one connection."""
+"""Maximum number of watches of one connection."""
 
 Row: TypeAlias = tuple[str, str]
 """A table name and a key in that table."""
@@ -38,7 +38,7 @@ class Watches(Generic[C]):
         return self._count
 
     def is_full(self, caller: C) -> bool:
-        """Whether another watch of ``caller`` would exceed a limit."""
+        """True if another watch of ``caller`` would exceed a limit."""
         return self._count >= AWAITS_MAX or (
             len(self._callers.get(caller, ())) >= AWAITS_OF_CALLER_MAX
         )
@@ -52,8 +52,9 @@ class Watches(Generic[C]):
         self._count += 1
 
     def changed(self, rows: Iterable[Row] | None) -> None:
-        """Wake the watches on ``rows``, which have changed (None: any row may have). They stay
-        registered until they are taken, so the cost does not depend on their number."""
+        """Wake the watches on ``rows``, which have changed (None: any row may have). The watches
+        stay registered until they are taken, so the cost does not depend on their number.
+        """
         for row in tuple(self._rows) if rows is None else rows:
             if group := self._rows.pop(row, None):
                 self.woken.append(group)
@@ -89,7 +90,7 @@ class Watches(Generic[C]):
             self.end(caller, number)
 
     def all(self) -> list[tuple[C, Await]]:
-        """All watches, each with its caller."""
+        """All watches, each with the caller."""
         return [
             (caller, request)
             for group in (*self.woken, *self._rows.values())

@@ -1,1 +1,5 @@
-"""The files of a voter: its journal and its snapshots."""
+"""The files of a voter: the journal and the snapshots.
+
+Start with ``segments``, which has the journal's format and the rules of recovery, and then
+``journal``, which writes the files.
+"""

@@ -21,7 +21,9 @@ class Disk:
     """
 
     def lock(self, path: Path, flags: int) -> int:
-        """Open a file or directory, and lock it for this process until the descriptor is closed."""
+        """Open a file or directory, and lock that path for this process until the descriptor is
+        closed.
+        """
         fd = os.open(path, flags, 0o600)
         try:
             keep_from_children(fd)  # else a forked child would hold the lock after this process
@@ -40,7 +42,7 @@ class Disk:
         return path.read_bytes()
 
     def create(self, path: Path) -> int:
-        """Create a file that must not exist yet, for reading and writing by its owner."""
+        """Create a file that must not exist yet, for reading and writing by the owner only."""
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
 
     def reserve(self, fd: int, size_bytes: int) -> None:
@@ -48,9 +50,10 @@ class Disk:
         reserve(fd, size_bytes)
 
     def cache_in_pages(self, fd: int, offset: int, size_bytes: int) -> None:
-        """Make the kernel cache this part of a file in single pages. For a large write it would
-        otherwise use one large unit (a folio), and scan all its blocks at every later write and
-        sync."""
+        """Make the kernel cache this part of a file in single pages. For a large write the kernel
+        would otherwise use one large unit (a folio), and scan all the unit's blocks at every later
+        write and sync.
+        """
         if IS_LINUX:
             with suppress(OSError):  # only advice
                 os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_WILLNEED)
@@ -64,7 +67,7 @@ class Disk:
         sync_data(fd)
 
     def fsync(self, fd: int) -> None:
-        """Wait until the file is on the disk with all its metadata."""
+        """Wait until the file is on the disk with all metadata."""
         sync_file(fd)
 
     def sync_directory(self, directory: Path) -> None:
@@ -81,7 +84,7 @@ class Disk:
             os.close(fd)
 
     def overwrite(self, path: Path, data: bytes, offset: int) -> None:
-        """Write into a file that exists and wait until all of it is on the disk."""
+        """Write into an existing file, and wait until the whole file is on the disk."""
         fd = os.open(path, os.O_RDWR)
         try:
             write_all(self, fd, data, offset)
@@ -116,8 +119,9 @@ def write_all(disk: Disk, fd: int, data: bytes, offset: int) -> None:
 
 @contextmanager
 def naming(path: Path) -> Iterator[None]:
-    """Add ``path`` to any ``OSError`` that has no file name, as those of reads, writes and
-    syncs."""
+    """Add ``path`` to any ``OSError`` that has no file name, such as the errors of reads, writes
+    and syncs.
+    """
     try:
         yield
     except OSError as error:

@@ -1,24 +1,26 @@
-"""The journal of a running voter, and the threads that write it. See ``segments`` for the format.
+"""The journal of a running voter, and the threads that write the journal. See ``segments`` for the
+format.
 
-The journal makes promises, accepts and fixed slots survive a crash.
+The journal makes promises, accepts and committed slots survive a crash.
 
 Readable data may not be on the disk
 ====================================
 When a sync fails, Linux marks the pages as written and keeps their content in memory. A restarted
 voter then reads records that are not on the disk, and a later sync writes nothing (Rebello et al.,
-USENIX ATC 2020). So ``open`` rewrites everything that it read from the last segment and syncs it,
-before any vote depends on it. A crash during this loses nothing: the bytes are the same, and a disk
-writes a sector atomically. Only the last segment needs this. Each earlier one was fully synced
-before the next was used. A prepared segment is recreated by ``start``, which also syncs the
-directory. :mod:`voters.storage.snapshots` rewrites the snapshot that it reads in the same way.
+USENIX ATC 2020). So ``open`` rewrites everything that was read from the last segment and syncs the
+segment, before any vote depends on that data. A crash during this loses nothing: the bytes are the
+same, and a disk writes a sector atomically. Only the last segment needs this. Each earlier segment
+was fully synced before the next was used. A prepared segment is recreated by ``start``, which also
+syncs the directory. :mod:`voters.storage.snapshots` rewrites the snapshot that was read in the same
+way.
 
 Threads
 =======
 One event loop calls ``append`` and ``submit``. The sync thread writes the batches, and wakes the
-loop through a Wakeup. While that thread is idle and the disk is fast, a follower's loop writes
-them itself. The keeper thread prepares the next segment and deletes old ones. A failed or short
-write or sync is never retried, because the content of the disk is unknown after it. The journal has
-then failed permanently, and the voter must stop.
+loop through a Wakeup. While that thread is idle and the disk is fast, a follower's loop writes them
+itself. The keeper thread prepares the next segment and deletes old segments. A failed or short
+write or sync is never retried, because the content of the disk is unknown after such a failure. The
+journal has then failed permanently, and the voter must stop.
 """
 
 from __future__ import annotations
@@ -81,10 +83,13 @@ more than one piece."""
 SYNC_SAMPLES: Final = 1024
 """The 99th percentile is taken over this many of the newest syncs."""
 SYNC_MEDIAN_SAMPLES: Final = 20
-"""The median is taken over this many, so that a disk that becomes slow is noticed within
-seconds."""
+"""The median is taken over this many of the newest syncs, so that a disk that becomes slow is
+noticed within seconds.
+"""
 SYNC_SAMPLES_MIN: Final = 100
-"""With fewer syncs than this the 99th percentile is not reported: it would be their maximum."""
+"""With fewer syncs than this the 99th percentile is not reported: the figure would be their
+maximum.
+"""
 QUICK_US: Final = 10_000
 """A disk counts as fast while each sync takes less than this, in microseconds."""
 QUICK_SYNCS: Final = 20
@@ -101,9 +106,10 @@ class JournalFailedError(BaseTrexError):
 
 
 def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
-    """Lock the directory, or the lock file in it. A running voter holds both locks. On a network
-    file system a directory lock covers only one machine, while the lock of a file that is open for
-    writing covers all. Older versions of TRex take and check only the directory lock."""
+    """Lock the directory, or the lock file in the directory. A running voter holds both locks. On a
+    network file system a directory lock covers only one machine, while the lock of a file that is
+    open for writing covers all. Older versions of TRex take and check only the directory lock.
+    """
     try:
         if file:
             return disk.lock(directory / _LOCK_NAME, os.O_RDWR | os.O_CREAT)
@@ -142,11 +148,12 @@ def format_journal(
     after: tuple[int, bytes] | None = None,
     prepare: Callable[[], None] = lambda: None,
 ) -> int:
-    """Create the journal of a new voter and return its incarnation, which is random unless given.
-    Raises :class:`JournalError` if the directory is not empty. See DESIGN §4, amnesia.
+    """Create the journal of a new voter and return the journal's incarnation, which is random
+    unless given. Raises :class:`JournalError` if the directory is not empty. See DESIGN §4,
+    amnesia.
 
-    ``after`` is the slot and chain of the voter's initial snapshot, if it has one. ``prepare``
-    writes that snapshot. It is called once it is certain that the voter is new.
+    ``after`` is the slot and chain of the voter's initial snapshot, if there is one. ``prepare``
+    writes that snapshot, and is called only once the voter is known to be new.
     """
     if len(cluster_id) != CLUSTER_ID_BYTES:
         raise ValueError(f"a cluster id has {CLUSTER_ID_BYTES} bytes, not {len(cluster_id)}")
@@ -169,7 +176,7 @@ def format_journal(
         identity = Identity(cluster_id, voter, incarnation, 0)
         slot, chain = after or (0, chain_start(cluster_id))
         nothing = State(NO_BALLOT, slot, chain, (), None)
-        # The file is longer than its content, like every segment until the next one exists.
+        # The file is longer than the content, like every segment until the next segment exists.
         write, tail = open_segment(identity, 1, nothing, slot, 0, SECTOR_BYTES)
         stop = encode_entry(identity, 1, tail.offset, Stop(0))
         data = (write.data + stop).ljust(SECTOR_BYTES, b"\0")
@@ -191,7 +198,7 @@ def format_journal(
 
 
 class _Kept(msgspec.Struct, frozen=True):
-    """A segment on the disk; ``last_slot_before`` is its header's ``last_slot``."""
+    """A segment on the disk; ``last_slot_before`` is the header's ``last_slot``."""
 
     number: int
     size_bytes: int
@@ -244,7 +251,7 @@ class Journal:
         self._failure: JournalFailedError | None = None
         self._jobs: SimpleQueue[_SyncJob | None] = SimpleQueue()
         self._sync_us: deque[tuple[float, int]] = deque(maxlen=SYNC_SAMPLES)
-        """When each of the newest syncs ended, and how long it took."""
+        """When each of the newest syncs ended, and how long that sync took."""
         self._quick_syncs_needed = QUICK_SYNCS
         """The number of fast syncs still needed before the disk counts as fast."""
         self.sync_times: Final = Histogram()
@@ -292,9 +299,10 @@ class Journal:
 
     def replay(self, state: State) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
         """Replay the journal on ``state``, which is ``first_state`` or has the slot, chain and
-        genesis of a snapshot. Each step yields the state so far and the newly fixed runs, which the
-        caller applies. Raises :class:`JournalError` if the records contradict each other or the
-        snapshot."""
+        genesis of a snapshot. Each step yields the state so far and the newly committed runs, which
+        the caller applies. Raises :class:`JournalError` if the records contradict each other or the
+        snapshot.
+        """
         read = _reader(self._disk, self.directory)
         genesis = self.survey.last.header.genesis
         for number, offset, record in records_of(self.survey, read, state.fixed, self.directory):
@@ -369,7 +377,7 @@ class Journal:
     def submit(self, after: State, *, may_wait: bool = False) -> int:
         """Pass all appended records to the sync thread, now or as soon as the current batch is
         done. ``after`` is the state after those records. Returns a batch number: once ``synced``
-        reaches it, all records appended so far are durable.
+        reaches that number, all records appended so far are durable.
 
         If ``may_wait`` is set and the disk is fast, the batch is written and synced in this call,
         because waking two threads takes longer than such a sync. Raises
@@ -412,8 +420,9 @@ class Journal:
 
     def completed(self) -> int:
         """Consume the wakeup, pass the next batch to the sync thread, and return the newest durable
-        batch. Call it whenever ``wakeup_fd`` is readable. After a failed write or sync, this and
-        every later call raise :class:`JournalFailedError`, and the voter must stop."""
+        batch. Call this whenever ``wakeup_fd`` is readable. After a failed write or sync, this and
+        every later call raise :class:`JournalFailedError`, and the voter must stop.
+        """
         self._wakeup.clear()
         if self._failure is not None:
             raise self._failure
@@ -433,7 +442,7 @@ class Journal:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all segments on the disk, without the prepared one."""
+        """Bytes of all segments on the disk, without the prepared segment."""
         return sum(kept.size_bytes for kept in self._kept)
 
     @property
@@ -465,8 +474,9 @@ class Journal:
 
     def free_bytes(self) -> int:
         """Free bytes on the journal's disk, not counting the prepared next segment, which is
-        reserved for promises. Returns 0 if that segment could not be prepared, and retries
-        preparing it once there is space."""
+        reserved for promises. Returns 0 if that segment could not be prepared, and retries the
+        preparation once there is space.
+        """
         free = self._disk.free_bytes(self.directory)
         with self._changed:
             if self._next_error is None:
@@ -606,8 +616,9 @@ class Journal:
             self._changed.notify_all()
 
     def _allocate(self, number: int, *, paced: bool) -> int:
-        """Create segment ``number``, filled with zeros, and make its name durable. With ``paced``,
-        sync piece by piece, so that batches need not wait for the whole file."""
+        """Create segment ``number``, filled with zeros, and make the file's name durable. With
+        ``paced``, sync piece by piece, so that batches need not wait for the whole file.
+        """
         disk, path = self._disk, self.directory / segment_name(number)
         fd = disk.create(path)
         try:
@@ -656,8 +667,9 @@ def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
 
 
 def verify(directory: Path, cluster_id: bytes, voter: int) -> Survey:
-    """Read and validate a journal without locking or changing it (``trex-voter verify``). Raises
-    :class:`JournalError`."""
+    """Read and validate a journal without locks or changes (``trex-voter verify``). Raises
+    :class:`JournalError`.
+    """
     disk = Disk()
     numbers = segment_numbers(disk.names(directory)) if directory.is_dir() else []
     return survey(numbers, _reader(disk, directory), cluster_id, voter, directory)

@@ -1,8 +1,8 @@
-"""The state machine that a voter's data belongs to: the file that names it, and what the data shows
-if there is no such file.
+"""The state machine that a voter's data belongs to: the file that names the machine, and how to
+infer the machine from the data if there is no such file.
 
-The file has the name (``core.machine``) on its first line. A second line, if there is one, has the
-incarnation of the journal, so that the file does not outlast a new format.
+The file has the name (``core.machine``) on the first line. An optional second line has the
+incarnation of the journal, so that the file no longer counts after the journal is formatted again.
 """
 
 from __future__ import annotations
@@ -23,12 +23,14 @@ from trex_paxos.voters.machines import is_command_of_metadata
 MACHINE_FILE: Final = "MACHINE"
 STRAY_SHARE: Final = 0.1
 """Older clients sent commands to any machine. If no more than this share of the commands in a log
-is not for the metadata, those may be such mistakes."""
+is not for the metadata, those commands may be such mistakes.
+"""
 
 
 def read_machine(directory: Path, incarnation: int | None = None) -> str:
-    """The name in the file of ``directory``; "" if it has none, or one for another journal than
-    that of ``incarnation``. Raises ``OSError``."""
+    """The machine name in the file of ``directory``; "" if there is no valid name, or if the file
+    was written for a journal with another ``incarnation``. Raises ``OSError``.
+    """
     try:
         text = (directory / MACHINE_FILE).read_text("utf-8", errors="replace")
     except FileNotFoundError:
@@ -45,8 +47,9 @@ def write_machine(directory: Path, name: str, incarnation: int) -> None:
 
 
 def machine_of_state(snapshot: Snapshot) -> str:
-    """The machine that wrote ``snapshot``; "" if a newer version may have. It decodes the whole
-    state, because the bytes of a user's machine may begin like any other's."""
+    """The machine that wrote ``snapshot``; "" if a newer version may have written it. Decodes the
+    whole state, because the bytes of a user's machine may begin like any other machine's.
+    """
     try:
         head, metadata, _ = split_state(snapshot.machine)
         if head is not None:
@@ -61,8 +64,9 @@ def machine_of_state(snapshot: Snapshot) -> str:
 
 def machine_of_log(values: Iterable[bytes]) -> str:
     """The machine that the commands in ``values`` are for; SERVICE_PREFIX for some service, and ""
-    if they do not show it. The leader's own commands are proof: any cluster of the built-in machine
-    that began with feature levels has one."""
+    if the commands do not show the machine. The leader's own commands are proof: any cluster of the
+    built-in machine that began with feature levels has such a command.
+    """
     is_built_in = has_calls = False
     commands = foreign = 0
     for value in map(decode_value, values):

@@ -1,13 +1,13 @@
-"""Reading fixed slots from the journal and snapshot files of a voter, which may be running.
+"""Reading committed slots from the journal and snapshot files of a voter, which may be running.
 
 To find a slot, the reader keeps no values in memory, only *bases*: positions in the journal at
-which ``state.replay`` can start. A base is a (fixed slot, chain, segment, offset) such that every
-value above that slot is at or after that position. Segment headers and snapshots give bases, and
-more are recorded while reading, BASE_SLOTS apart. A :class:`Cursor` replays from a base, which
-verifies the hash chain of everything that it reads.
+which ``state.replay`` can start. A base is a (committed slot, chain, segment, offset) such that
+every value above that slot is at or after that position. Segment headers and snapshots give bases,
+and more are recorded while reading, BASE_SLOTS apart. A :class:`Cursor` replays from a base, which
+verifies the hash chain of everything that is read.
 
-The data may be unsynced or half written, and both are harmless. A slot is fixed whether or not this
-disk keeps it, and a partial entry fails its checksum and counts as "not there yet".
+The data may be unsynced or half written, and both are harmless. A slot is committed whether or not
+this disk keeps the slot, and a partial entry fails the checksum and counts as "not there yet".
 """
 
 from __future__ import annotations
@@ -53,18 +53,22 @@ from trex_paxos.voters.storage.snapshots import snapshot_name, snapshot_slots
 BASE_SLOTS: Final = 256
 BASE_BYTES: Final = 1 << 20
 """While reading, a base is recorded after this many slots or bytes. This bounds how much a seek
-reads before it reaches its slot."""
+reads before reaching the wanted slot.
+"""
 READ_BYTES: Final = 1 << 17
 """Minimum number of bytes read from a segment at a time."""
 
 
 class DamagedError(BaseTrexError):
-    """A part of the journal that must be readable is not. The voter reports it when it next
-    starts."""
+    """A part of the journal that must be readable cannot be read. The voter reports the damage at
+    the next start.
+    """
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The start of a segment: its writer, its header, and the offset of its first batch."""
+    """The start of a segment: the writer's identity, the header, and the offset of the first
+    batch.
+    """
 
     number: int
     identity: Identity
@@ -74,7 +78,8 @@ class Head(msgspec.Struct, frozen=True):
 
 class Base(msgspec.Struct, frozen=True):
     """A position at which replay can start: ``offset`` of segment ``number``. All values above slot
-    ``fixed``, whose chain value is ``chain``, are at or after it."""
+    ``fixed``, whose chain value is ``chain``, are at or after this position.
+    """
 
     fixed: int
     chain: bytes
@@ -139,22 +144,22 @@ class Files:
         return None
 
     def read(self, number: int, offset: int, size_bytes: int) -> bytes:
-        """Read from a segment. Returns fewer bytes at its end."""
+        """Read from a segment. Returns fewer bytes at the end of the file."""
         return _read(f"{self.paths.journal}/{segment_name(number)}", offset, size_bytes)
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
-        """Read from a snapshot. Returns fewer bytes at its end."""
+        """Read from a snapshot. Returns fewer bytes at the end of the file."""
         return _read(self.paths.snapshots / snapshot_name(slot), offset, size_bytes)
 
     def head(self, number: int) -> Head | None:
-        """The start of a segment; None when it is not (or no longer) there."""
+        """The start of a segment; None when the segment is not (or no longer) there."""
         index = number - self.heads[0].number if self.heads else -1
         if not 0 <= index < len(self.heads) or self.heads[index].number != number:
             return None
         return self.heads[index]
 
     def note(self, base: Base) -> None:
-        """Record a base, unless there is already one near it."""
+        """Record a base, unless a nearby base is already recorded."""
         index = bisect_right(self._noted, base.fixed, key=lambda held: held.fixed)
         if index:
             before = self._noted[index - 1]
@@ -204,7 +209,7 @@ def _read(path: Path | str, offset: int, size_bytes: int) -> bytes:
 
 
 class Cursor:
-    """Replays the journal from a base, entry by entry. ``take`` returns the fixed slots."""
+    """Replays the journal from a base, entry by entry. ``take`` returns the committed slots."""
 
     def __init__(self, files: Files, base: Base) -> None:
         self._files = files
@@ -212,7 +217,9 @@ class Cursor:
         self._offset = base.offset
         self._state = State(NO_BALLOT, base.fixed, base.chain, (), None)
         self._window: deque[tuple[int, int, int]] = deque()
-        """(last slot, segment, offset) of the accepts that may hold slots above the fixed one"""
+        """(last slot, segment, offset) of the accepts that may hold slots above the committed
+        slot.
+        """
         self._data = b""
         self._data_at = 0
         self._entry_at = 0
@@ -221,16 +228,16 @@ class Cursor:
         self.ready_bytes = 0
         """The slots and bytes that ``take`` can return."""
         self.keeps_runs = True
-        """Whether fixed runs are kept for ``take``; the cursor at the tip keeps none."""
+        """True if committed runs are kept for ``take``; the cursor at the tip keeps none."""
 
     @property
     def tip(self) -> tuple[int, bytes]:
-        """The newest fixed slot read so far, and the chain there."""
+        """The newest committed slot read so far, and the chain there."""
         return self._state.fixed, self._state.chain
 
     @property
     def last_accepted(self) -> int:
-        """The highest slot read so far that is accepted or fixed."""
+        """The highest slot read so far that is accepted or committed."""
         return self._state.last_accepted
 
     @property
@@ -239,8 +246,9 @@ class Cursor:
         return self._ready[0].first if self._ready else self._state.fixed + 1
 
     def is_at_the_end(self) -> bool:
-        """Whether it is certain that all entries written so far were read: the two places at which
-        the next one can start are still zero. It needs no :meth:`Files.refresh`."""
+        """True if all entries written so far were certainly read: the two places at which the next
+        entry can start are still zero. Needs no :meth:`Files.refresh`.
+        """
         read, zeros = self._files.read, bytes(8)
         try:
             return read(self._number, self._offset, 8) == zeros == read(self._number + 1, 0, 8)
@@ -248,15 +256,16 @@ class Cursor:
             return False
 
     def skip_below(self, first: int) -> None:
-        """Forget the fixed slots below ``first``."""
+        """Forget the committed slots below ``first``."""
         while self._ready and self._ready[0].first < first:
             run = self._pop()
             if run.last >= first:
                 self._push(_from(run, first))
 
     def advance(self) -> bool:
-        """Read one entry; False when there is no further one yet. Raises :class:`DamagedError`,
-        and ``FileNotFoundError`` when the segment was deleted."""
+        """Read one entry; False when there is no further entry yet. Raises :class:`DamagedError`,
+        and ``FileNotFoundError`` when the segment was deleted.
+        """
         entry = self._next_entry()
         if entry is None:
             return False
@@ -315,7 +324,8 @@ class Cursor:
             if following is None:
                 return None
             if self._offset < following.header.previous_end:
-                # It was written before the next segment was, so now it must be readable.
+                # The entry was written before the next segment, so the entry must be readable by
+                # now.
                 self._data = b""
                 found = self._read_entry(head.identity)
                 if found is None:
@@ -327,7 +337,9 @@ class Cursor:
             return following.header
 
     def _read_entry(self, identity: Identity) -> tuple[Entry, int] | None:
-        """The entry at the offset and where it ends; None when it cannot be read (yet)."""
+        """The entry at the offset, and the entry's end; None if no entry can be read there
+        (yet).
+        """
         size_bytes = 0
         while True:
             at = self._offset - self._data_at
@@ -352,9 +364,10 @@ class Cursor:
                 return entry, self._data_at + end
 
     def take(self, bytes_max: int) -> tuple[int, bytes, tuple[bytes, ...], bytes] | None:
-        """Remove and return a run of fixed slots that were read, as (first slot, chain before it,
-        values, chain at the last slot); None if there is none. The run has 1 to RUN_SLOTS_MAX
-        values, and exceeds ``bytes_max`` only if its first value does."""
+        """Remove and return a run of committed slots that were read, as (first slot, chain before
+        the run, values, chain at the last slot); None if there is none. The run has 1 to
+        RUN_SLOTS_MAX values, and exceeds ``bytes_max`` only if the first value does.
+        """
         if not self._ready:
             return None
         first, chain_before = self._ready[0].first, self._ready[0].chain_before

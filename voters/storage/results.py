@@ -10,8 +10,8 @@ The files are never synced. They survive the end of the process, but a power fai
 tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
 So a failed read or write is only logged.
 
-Three *notes* lie beside them: ``meaning`` describes the class of the last run, ``versions`` its
-Python and libraries, and ``code`` the code that ran each slot. See ``service.calls``.
+Three *notes* lie beside these files: ``meaning`` describes the class of the last run, ``versions``
+that run's Python and libraries, and ``code`` the code that ran each slot. See ``service.calls``.
 """
 
 from __future__ import annotations
@@ -41,8 +41,9 @@ _BODY: Final = struct.Struct(">8sI")
 
 class ResultFiles:
     """The recorded results of the voter in ``directory``. Files are deleted once all their slots
-    are below ``oldest_snapshot()``. Making one changes no file. With a ``copy`` from
-    :meth:`copy`, it reads that instead of the files."""
+    are below ``oldest_snapshot()``. The constructor changes no file. A ``copy`` from :meth:`copy`,
+    if given, is read instead of the files.
+    """
 
     def __init__(
         self,
@@ -67,7 +68,7 @@ class ResultFiles:
         self._unwritten: dict[str, bytes] = {}
         ends = (first + len(data) // ENTRY_BYTES for first, data in self._earlier.items())
         self.earlier_end: Final = max(ends, default=0)
-        """Earlier runs recorded nothing for this slot or a later one."""
+        """Earlier runs recorded nothing for this slot or a later slot."""
 
     def copy(self) -> dict[str, bytes]:
         """The files that can be read, by name."""
@@ -81,7 +82,7 @@ class ResultFiles:
         return found
 
     def earlier(self, slot: int, chain: bytes) -> int | None:
-        """The checksum that an earlier run recorded for ``slot``; None if it is unknown."""
+        """The checksum that an earlier run recorded for ``slot``; None if unknown."""
         index = slot % FILE_SLOTS
         data = self._earlier.get(slot - index, b"")
         entry = data[index * ENTRY_BYTES : (index + 1) * ENTRY_BYTES]
@@ -116,8 +117,9 @@ class ResultFiles:
             self._failed(error)
 
     def keep_notes(self, notes: Mapping[str, bytes]) -> None:
-        """Write the notes of this run durably. If that fails, as on a full disk, the old ones are
-        right until this run applies a new slot. So each :meth:`flush` of one tries again."""
+        """Write the notes of this run durably. If that fails, as on a full disk, the old notes stay
+        right until this run applies a new slot. So each :meth:`flush` of a new slot tries again.
+        """
         self._unwritten = {name: data for name, data in notes.items() if data != self.notes[name]}
         self._write_notes()
 

@@ -3,9 +3,9 @@
 Format
 ======
 A journal is a directory of segment files ``<10 digits>.journal``, numbered without a gap, and a
-file ``lock``. A segment is filled with zeros before its first use (so that a sync writes data only,
-no metadata) and is never used twice. It is a sequence of frames of :mod:`trex_core.wire.frames`
-(channel JOURNAL, salt = segment number, counter = offset of the frame in its segment,
+file ``lock``. A segment is filled with zeros before first use (so that a sync writes data only, no
+metadata) and is never used twice. A segment is a sequence of frames of :mod:`trex_core.wire.frames`
+(channel JOURNAL, salt = segment number, counter = offset of the frame in the segment,
 sender/incarnation/boot = the voter's), without padding between them, then zeros. A frame's body is
 ::
 
@@ -17,38 +17,38 @@ sender/incarnation/boot = the voter's), without padding between them, then zeros
 
 An entry is one of
 
-* :class:`SegmentHeader`, only as the first entry of each segment. It holds the promise, fixed slot,
-  chain and genesis from *before* the batch that follows it, the highest slot in any earlier
-  segment, the end of the previous segment, and the size to which this file was filled. Each header
-  repeats what is still valid, so deleting an old segment loses no promise.
+* :class:`SegmentHeader`, only as the first entry of each segment. The header holds the promise,
+  ``fixed`` (committed) slot, chain and genesis from *before* the batch that follows, the highest
+  slot in any earlier segment, the end of the previous segment, and the size to which this file was
+  filled. Each header repeats what is still valid, so deleting an old segment loses no promise.
 * :class:`Batch`: records, and the offset up to which this segment was synced before the batch was
   written (all earlier segments were fully synced). One write is one or more Batch frames, preceded
-  by the header if it opens a segment, and followed by one ``fdatasync``.
+  by the header if the write opens a segment, and followed by one ``fdatasync``.
 * :class:`Stop`: the voter shut down cleanly. Nothing follows in this segment.
 
 Reading
 =======
-Only the last write can be unfinished, since the next waits for its sync. So at the first
-unreadable frame, at offset o of segment n, the reader decides:
+Only the last write can be unfinished, since each write waits for the previous write's sync. So at
+the first unreadable frame, at offset o of segment n, the reader decides:
 
 1. Everything from o on is zero, or the file ends at o: this is the end of the journal.
 2. n is not the last segment, or a readable frame after o has a synced offset above o, or a Stop
    precedes o: synced data was lost. The journal is refused.
-3. The frame is cut off by the end of the file, or one of its 512-byte sectors is still zero: this
-   is a torn write. It was never synced, so no vote depends on it (etcd's rule). It is discarded and
-   reported.
+3. The frame is cut off by the end of the file, or one of the frame's 512-byte sectors is still
+   zero: this is a torn write. The frame was never synced, so no vote depends on it (etcd's rule).
+   The torn write is discarded and reported.
 4. Anything else is damage. The journal is refused.
 
-Missing or short files are damage too. A file is filled, and its name and size are durable, before
-its first use. A start truncates it only after the next segment's header is durable. So the last
-segment must have the size given in its header, and only a batch that extends beyond that size can
-be cut off by the end of the file. If the file is shorter, its end or all later segments are lost.
-Also, a prepared segment proves that the previous one exists and has a header.
+Missing or short files are damage too. A file is filled, and the file's name and size are durable,
+before first use. A start truncates the file only after the next segment's header is durable. So the
+last segment must have the size given in the header, and only a batch that extends beyond that size
+can be cut off by the end of the file. If the file is shorter, the file's end or all later segments
+are lost. Also, a prepared segment proves that the previous segment exists and has a header.
 
 Some damage cannot be detected. In the very last write, two kinds look like a torn write: a sector
 that was turned to zeros, and any damage to a frame whose values contain an aligned sector of zeros.
 And if the last segment is zero from the start of some entry on, or is missing together with the
-prepared segment after it, the journal seems to end there.
+prepared segment that follows, the journal seems to end there.
 """
 
 from __future__ import annotations
@@ -125,7 +125,8 @@ class JournalError(BaseTrexError):
 class SegmentHeader(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The first entry of a segment. ``last_slot`` is the highest slot in any record of an earlier
     segment. ``previous_end`` is the end offset of the previous segment. ``size_bytes`` is the size
-    to which this file was filled before its first use (0: it was not filled)."""
+    to which this file was filled before first use (0: not filled).
+    """
 
     promised: Ballot
     fixed: int
@@ -176,7 +177,8 @@ def segment_numbers(names: Sequence[str]) -> list[int]:
 
 class Tail(msgspec.Struct, frozen=True):
     """The position of the next batch: ``offset`` in segment ``number``. ``last_slot`` is the
-    highest slot in the journal. ``fresh`` means that the segment holds only its header."""
+    highest slot in the journal. ``fresh`` means that the segment holds only the header.
+    """
 
     number: int
     offset: int
@@ -220,7 +222,8 @@ def encode_batch(
     identity: Identity, number: int, offset: int, synced: int, records: tuple[Record, ...]
 ) -> bytes:
     """Encode a batch for ``offset`` of segment ``number``, which is on disk up to ``synced``. The
-    result is one frame, or several if one would exceed TCP_BODY_BYTES_MAX."""
+    result is one frame, or several if a single frame would exceed TCP_BODY_BYTES_MAX.
+    """
     data = encode_entry(identity, number, offset, Batch(synced, records))
     if len(data) - HEADER_BYTES <= TCP_BODY_BYTES_MAX:
         return data
@@ -239,8 +242,9 @@ def open_segment(
     previous_end: int,
     size_bytes: int = 0,
 ) -> tuple[Write, Tail]:
-    """The write that opens a segment with a header from ``state``, and the tail after it. All
-    records of ``state`` must be synced."""
+    """The write that opens a segment with a header from ``state``, and the tail after that write.
+    All records of ``state`` must be synced.
+    """
     header = SegmentHeader(
         state.promised, state.fixed, state.chain, state.genesis, last_slot, previous_end, size_bytes
     )
@@ -251,10 +255,10 @@ def open_segment(
 def place(
     identity: Identity, tail: Tail, records: tuple[Record, ...], before: State, segment_bytes: int
 ) -> tuple[Write, Tail]:
-    """The single write that appends a batch at ``tail``, and the tail after it.
+    """The single write that appends a batch at ``tail``, and the tail after that write.
 
-    A batch that does not fit opens the next segment. Its header is built from ``before``, the state
-    before these records. A batch that is larger than a segment makes that segment larger.
+    A batch that does not fit opens the next segment. The new header is built from ``before``, the
+    state before these records. A batch that is larger than a segment makes that segment larger.
     """
     last_slot = highest_slot(records, tail.last_slot)
     data = encode_batch(identity, tail.number, tail.offset, tail.offset, records)
@@ -273,8 +277,9 @@ def place(
 
 
 class UnreadableError(BaseTrexError):
-    """No entry can be read at this offset. ``end_at`` is the frame's end, if its length is
-    certain."""
+    """No entry can be read at this offset. ``end_at`` is the frame's end, if the frame's length is
+    certain.
+    """
 
     def __init__(self, why: str, end_at: int | None = None) -> None:
         super().__init__(why)
@@ -282,8 +287,9 @@ class UnreadableError(BaseTrexError):
 
 
 def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]:
-    """Decode the start of a segment. Returns the writer's identity, the header and its end offset.
-    Raises :class:`UnreadableError`, or :class:`FrameError` for an unknown format version."""
+    """Decode the start of a segment. Returns the writer's identity, the header and the header's end
+    offset. Raises :class:`UnreadableError`, or :class:`FrameError` for an unknown format version.
+    """
     cluster_id = data[4:_SAME_BYTES]
     try:
         length = body_bytes(data[:HEADER_BYTES], cluster_id)
@@ -301,8 +307,9 @@ def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]
 
 
 def unframed_version(data: bytes) -> bool:
-    """Whether ``data`` starts with a journal frame of another format version and a valid
-    checksum."""
+    """True if ``data`` starts with a journal frame of another format version and a valid
+    checksum.
+    """
     length = int.from_bytes(data[_LENGTH_AT : _LENGTH_AT + 4], "big")
     whole = data[: HEADER_BYTES + length]
     crc = zlib.crc32(whole[64:], zlib.crc32(bytes(4), zlib.crc32(whole[:60])))
@@ -312,9 +319,10 @@ def unframed_version(data: bytes) -> bool:
 def read_entry(
     data: bytes, at: int, number: int, identity: Identity, base: int = 0
 ) -> tuple[Entry, int]:
-    """Decode the entry at ``data[at:]``, and return it with its end in ``data``. ``data`` starts at
-    byte ``base`` of segment ``number``, which ``identity`` wrote. Raises
-    :class:`UnreadableError`."""
+    """Decode the entry at ``data[at:]``, and return the entry and its end in ``data``. ``data``
+    starts at byte ``base`` of segment ``number``, which ``identity`` wrote. Raises
+    :class:`UnreadableError`.
+    """
     expected = frame(identity, Channel.JOURNAL, b"", salt=number, counter=base + at)
     if data[at : at + _LENGTH_AT] != expected[:_LENGTH_AT]:
         raise UnreadableError("not the header of a frame")
@@ -349,8 +357,9 @@ def _is_zero(data: bytes, start: int, end: int) -> bool:
 
 
 def _is_torn(data: bytes, at: int, end: int | None) -> bool:
-    """Whether the frame at ``at`` is cut off by the end of the file or has a sector that is still
-    zero. ``end``: its end, None when its header cannot be trusted."""
+    """True if the frame at ``at`` is cut off by the end of the file or has a sector that is still
+    zero. ``end`` is the frame's end, or None if the frame's header cannot be trusted.
+    """
     if end is None:
         end = at + HEADER_BYTES + _OVERHEAD_BYTES
     if end > len(data):
@@ -366,7 +375,9 @@ def _is_torn(data: bytes, at: int, end: int | None) -> bool:
 
 def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int | None:
     """The offset of a readable frame after ``at`` which proves that ``at`` was synced. Any boot
-    number is accepted, because the segment header that holds it may be the damaged part."""
+    number is accepted, because the segment header that holds the boot number may be the damaged
+    part.
+    """
     same = frame(Identity(cluster_id), Channel.JOURNAL, b"")[:_SAME_BYTES]
     found = data.find(same, at + 1)
     while found >= 0:
@@ -384,8 +395,9 @@ def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int 
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """A segment as found on disk: its writer, its header, the end of its last entry, its file size,
-    the highest slot in it or in earlier segments, and whether it ends with a Stop."""
+    """A segment as found on disk: the writer's identity, the header, the end of the last entry, the
+    file size, the highest slot in this or an earlier segment, and whether the last entry is a Stop.
+    """
 
     number: int
     identity: Identity
@@ -406,8 +418,9 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """The result of reading a journal: its segments, the torn write to discard (None: none), and
-    the number of the segment that was prepared but not used (0: none)."""
+    """The result of reading a journal: the segments, the torn write to discard (None: none), and
+    the number of the segment that was prepared but not used (0: none).
+    """
 
     segments: tuple[Segment, ...]
     cut: Cut | None
@@ -627,7 +640,8 @@ def records_of(
     found: Survey, read: Callable[[int], bytes], base_slot: int, directory: str | Path = "journal"
 ) -> Iterator[tuple[int, int, Record]]:
     """Yield the records to replay with ``state.replay`` on the state at ``base_slot``, each with
-    its segment and offset. A segment's header counts as a promise and a fixed slot."""
+    the record's segment and offset. A segment's header counts as a promise and a committed slot.
+    """
     for segment in found.segments[first_needed(found, base_slot, directory) :]:
         data = read(segment.number)[: segment.end]
         for offset, entry, _, _ in entries(segment.number, data, segment.identity.cluster_id, True):

@@ -1,12 +1,12 @@
 """Snapshot files of one voter.
 
 A snapshot is a file ``<16 digits of the slot>.snapshot`` in the format of
-:mod:`trex_core.snapshot`. A file with such a name is always complete: it is written under another
-name (``.writing``, ``.download``), synced and renamed, and then its directory is synced. The next
-start deletes files that a crash left unfinished. A corrupted file is renamed to ``.damaged`` and
-never deleted. The previous snapshot is used instead, and the journal still has every slot after
-that one. An older version of TRex treats an unknown format as damage, so each start checks the
-renamed files again and restores the names of intact ones.
+:mod:`trex_core.snapshot`. A file with such a name is always complete: the data is written under
+another name (``.writing``, ``.download``), synced and renamed, and then the directory is synced.
+The next start deletes files that a crash left unfinished. A corrupted file is renamed to
+``.damaged`` and never deleted. The previous snapshot is used instead, and the journal still has
+every slot after that snapshot. An older version of TRex treats an unknown format as damage, so each
+start checks the renamed files again and restores the names of intact files.
 
 The methods here block on the disk. While an event loop is running, call them in a thread.
 """
@@ -44,8 +44,9 @@ def snapshot_slots(names: Iterable[str]) -> list[int]:
 
 
 def decode_named(data: bytes, slot: int) -> Snapshot:
-    """Decode a snapshot and check that it has ``slot``, the slot in its file name. Raises
-    :class:`SnapshotError`."""
+    """Decode a snapshot, and check that the snapshot is at ``slot``, the slot in the file name.
+    Raises :class:`SnapshotError`.
+    """
     snapshot = decode_snapshot(data)
     if snapshot.slot != slot:
         raise SnapshotError(f"holds slot {snapshot.slot}")
@@ -53,14 +54,15 @@ def decode_named(data: bytes, slot: int) -> Snapshot:
 
 
 class Snapshots:
-    """The snapshot directory of a running voter, which must be its only writer. The constructor
-    creates the directory if needed and deletes files that a crash left unfinished. Methods raise
-    ``OSError`` if the disk fails."""
+    """The snapshot directory of a running voter, which must be the directory's only writer. The
+    constructor creates the directory if needed and deletes files that a crash left unfinished.
+    Methods raise ``OSError`` if the disk fails.
+    """
 
     def __init__(self, directory: Path, disk: Disk | None = None) -> None:
         self.directory = directory
         self.on_downloaded: Callable[[Snapshot], None] = lambda _snapshot: None
-        """Called with each verified download, in the thread that finishes it."""
+        """Called with each verified download, in the thread that finishes the download."""
         self._disk = disk or Disk()
         directory.mkdir(parents=True, exist_ok=True)
         for name in self._disk.names(directory):
@@ -73,8 +75,9 @@ class Snapshots:
         return tuple(snapshot_slots(self._disk.names(self.directory)))
 
     def newest(self) -> tuple[Snapshot | None, tuple[str, ...]]:
-        """Return the newest intact snapshot (None if there is none), after making it durable. Newer
-        damaged ones are renamed, and the second result describes the damage of each."""
+        """Return the newest intact snapshot (None if there is none), after making the file durable.
+        Newer damaged snapshots are renamed, and the second result describes the damage of each.
+        """
         damaged = []
         self._restore_names()
         for slot in reversed(self.slots):
@@ -88,9 +91,9 @@ class Snapshots:
                 self._disk.sync_directory(self.directory)
                 damaged.append(f"{path}: {error}. Renamed to {path.stem}{_DAMAGED}")
                 continue
-            # After a crash its name may not be on the disk, nor its bytes if it was copied here.
-            # The journal's next header will depend on it, so rewrite the same bytes, as journal.py
-            # does.
+            # After a crash the file's name may not be on the disk, nor the bytes if the file was
+            # copied here. The journal's next header will depend on the snapshot, so rewrite the
+            # same bytes, as journal.py does.
             with naming(path):
                 self._disk.overwrite(path, data, 0)
                 self._disk.sync_directory(self.directory)
@@ -108,8 +111,9 @@ class Snapshots:
                     self._disk.rename(path, named)
 
     def save(self, slot: int, pieces: Iterable[bytes]) -> int:
-        """Write the snapshot at ``slot``, and return its size in bytes once it is durable. If this
-        raises, no partial file is left."""
+        """Write the snapshot at ``slot``, and return the size in bytes once the file is durable. If
+        this raises, no partial file is left.
+        """
         path = self.directory / f"{slot:016d}{DRAFT_SUFFIX}"
         with naming(path), _Writing(path, self._disk) as writing:
             for piece in pieces:
@@ -118,8 +122,9 @@ class Snapshots:
         return writing.size_bytes
 
     def keep(self, count: int) -> int:
-        """Delete all but the newest ``count`` (at least one). Returns the oldest slot kept, 0 for
-        none: journal segments may be deleted below it."""
+        """Delete all but the newest ``count`` snapshots (at least one). Returns the oldest slot
+        kept, 0 for none: journal segments may be deleted below that slot.
+        """
         slots = self.slots
         kept = slots[-max(1, count) :]
         for slot in slots[: -len(kept)] if kept else ():
@@ -155,7 +160,7 @@ class Download:
         return self._writing.size_bytes
 
     def add(self, data: bytes) -> None:
-        """Append the chunk at ``offset``. Raises :class:`SnapshotError` if it is too long."""
+        """Append the chunk at ``offset``. Raises :class:`SnapshotError` beyond the offered size."""
         if self.offset + len(data) > self.offer.size_bytes:
             self.abort()
             raise SnapshotError("more bytes than were offered")
@@ -163,8 +168,9 @@ class Download:
         self._digest.update(data)
 
     def finish(self) -> Snapshot:
-        """Verify the download, make it durable under its final name, and return it. If it does not
-        match the offer, delete it and raise :class:`SnapshotError`."""
+        """Verify the download, make the file durable under the final name, and return the snapshot.
+        If the download does not match the offer, delete the file and raise :class:`SnapshotError`.
+        """
         try:
             if self._digest.digest() != self.offer.digest:
                 raise SnapshotError("the bytes received are not those that were offered")
@@ -178,7 +184,7 @@ class Download:
         return snapshot
 
     def abort(self) -> None:
-        """Delete the partial download. It is safe to call this at any time, and repeatedly."""
+        """Delete the partial download. Safe to call at any time, and repeatedly."""
         self._writing.close()
 
 

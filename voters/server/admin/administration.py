@@ -1,4 +1,6 @@
-"""The changes that an operator can ask a voter for: of the voters, the level and the leader."""
+"""The changes that an operator can request: of the voters, of the feature level, and of the
+leader.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,9 @@ from trex_paxos.voters.server.status import StatusReporter
 
 
 class Administration:
-    """The three kinds of change. Each needs other voters, so each asks which of them are heard."""
+    """The handlers of the three kinds of change. Each change needs other voters, so each handler
+    asks which voters were heard from recently.
+    """
 
     def __init__(
         self,
@@ -49,5 +53,5 @@ class Administration:
         return self._report.heard_ms(voter, self._loop.time())
 
     def is_heard(self, voter: int) -> bool:
-        """Whether ``voter`` has been heard from within the shortest election timeout."""
+        """True if ``voter`` has been heard from within the shortest election timeout."""
         return 0 <= self._heard_ms(voter) <= self._timeout_ms

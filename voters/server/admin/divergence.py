@@ -1,7 +1,7 @@
-"""Noticing that this voter's results or state differ from those of the others.
+"""Noticing that this voter's results or state differ from the other voters'.
 
-``core.monitoring.comparison`` decides. This module sends and receives its messages, logs the alarm,
-and gives the findings to the status.
+``core.monitoring.comparison`` decides. This module sends and receives the comparison's messages,
+logs the alarm, and gives the findings to the status.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from trex_paxos.voters.server.status import StatusReporter
 
 
 class DivergenceWatch:
-    """One voter's comparison with the others. ``send_to_all`` sends a message to each of them."""
+    """One voter's comparison with the other voters. ``send_to_all`` sends a message to each of
+    them.
+    """
 
     def __init__(
         self,
@@ -46,8 +48,9 @@ class DivergenceWatch:
 
     def tell(self, state: State) -> None:
         """Send the other voters the newest chain mark, hashes and findings. Call this whenever
-        there is a new hash, and once a second: messages may be lost, and between elections it is
-        the only one by which followers know that they reach each other."""
+        there is a new hash, and once a second: messages may be lost, and between elections this is
+        the only message by which followers know that they reach each other.
+        """
         self._use_voters(state)
         self._update()
         marks = state.chain_marks
@@ -56,7 +59,7 @@ class DivergenceWatch:
         self._send_to_all(ChainReport(slot, chain, fingerprints, self._comparison.compared()))
 
     def hear(self, state: State, event: Receive, report: ChainReport) -> None:
-        """Take another voter's report. Those of older versions have no hashes."""
+        """Handle another voter's report. Reports of older versions have no hashes."""
         if report.fingerprints is not None:
             self._use_voters(state)
             sender = event.sender, event.incarnation

@@ -1,17 +1,17 @@
 """Raising the cluster's feature level, on the leader's side.
 
 A command of a new feature level stops every node that does not know that level. So the leader
-raises the level with a command of its own, and only in two cases:
+raises the level with a special command, and only in two cases:
 
-- An admin requests it, and every voter and every known listener supports the level. Otherwise the
-  refusal names the nodes that do not, and what to do.
+- An admin requests the raise, and every voter and every known listener supports the level.
+  Otherwise the refusal names the nodes that do not, and what to do.
 - The cluster is new. The first election needs every voter, so the first leader knows the level that
-  all support, and records it in the first slot (``Config.level``). Any leader raises the cluster to
-  that level before doing anything else, so a crash in between does no harm. The first slot of an
-  older cluster has no level, so an admin has to raise that cluster.
+  all support, and records that level in the first slot (``Config.level``). Any leader raises the
+  cluster to that level before doing anything else, so a crash in between does no harm. The first
+  slot of an older cluster has no level, so an admin has to raise that cluster.
 
-The level of a service is raised only on request, when all voters and read replicas know it. If a
-request names both levels and one of them is refused, neither is raised.
+The level of a service is raised only on request, when all voters and read replicas know that level.
+If a request names both levels and one of them is refused, neither is raised.
 
 Proposals are returned as events, and the voter's loop applies them.
 """
@@ -48,7 +48,9 @@ from trex_paxos.voters.server.status import wall_ms
 NAMES_MAX: Final = 5
 """A refusal lists this many listeners by name, and counts the rest."""
 SILENT_MS: Final = 2000
-"""How long a request waits for an unreachable voter. In an upgrade it has just been restarted."""
+"""How long a request waits for an unreachable voter. In an upgrade, that voter has just been
+restarted.
+"""
 UPGRADE: Final = "Upgrade {} first"
 UPGRADE_OR_STOP: Final = "Upgrade {} first, or stop {} and wait a minute"
 LEFT_OUT: Final = (
@@ -57,12 +59,13 @@ LEFT_OUT: Final = (
     f"than that run, and wait {math.ceil(LEFT_OUT_MS / 60_000)} minutes"
 )
 VIEW_MS: Final = 1000
-"""How long a view is reused that has too many listeners to list them all."""
+"""How long a view of the levels is reused, if there are too many listeners to list them all."""
 
 
 class LevelRaiser:
-    """Handles one voter's requests to raise the feature level. ``is_heard(voter)`` is whether that
-    voter was heard from recently. ``now_ms`` is the clock that ``roster`` uses."""
+    """Handles one voter's requests to raise the feature level. ``is_heard(voter)`` is true if that
+    voter was heard from recently. ``now_ms`` is the clock that ``roster`` uses.
+    """
 
     def __init__(
         self,
@@ -83,13 +86,15 @@ class LevelRaiser:
         self._refuse = refuse
         self._since_ms = now_ms()
         self._asked: list[tuple[Caller, LevelRequest, int]] = []
-        """Pending requests, each with the time until which it waits for an unreachable voter."""
+        """Pending requests, each with the time until which the request waits for an unreachable
+        voter.
+        """
         self._proposed = (NO_BALLOT, 0, 0)
         """The ballot, level and slot of the newest proposal."""
         self._proposed_service = (NO_BALLOT, 0)
         """The ballot and level of the newest proposal for the service."""
         self._view = (0, Levels(0, 0, ()))
-        """The latest view, and until when it may be reused."""
+        """The time until which the latest view may be reused, and that view."""
         seats.levels[config.voter] = replica.level_known
         seats.service_levels[config.voter] = replica.service_level_known
         seats.interface = replica.interface
@@ -169,7 +174,9 @@ class LevelRaiser:
         return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
 
     def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
-        """Answer a request or queue it again. Returns whether to raise the level for it now."""
+        """Answer a request or queue the request again. Returns True if the level should be raised
+        now.
+        """
         role, replica = state.role, self._replica
         if not isinstance(role, Leader | Candidate):
             self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
@@ -189,12 +196,14 @@ class LevelRaiser:
         return isinstance(role, Leader) and not waits and self._knows_listeners()
 
     def _knows_listeners(self) -> bool:
-        """Whether this voter has run long enough to have had a report from every listener."""
+        """True if this voter has run long enough to have had a report from every listener."""
         now_ms = self._now_ms()
         return now_ms - self._since_ms >= self._roster.heard_all_ms(now_ms)
 
     def _why_not(self, role: Leader, level: int) -> str:
-        """Why the cluster cannot be raised to ``level``, and what to do; "" if it can."""
+        """Why the cluster cannot be raised to ``level``, and what to do; "" if the raise is
+        possible.
+        """
         replica, me = self._replica, self._config.voter
         if level <= replica.level:
             return ""
@@ -218,7 +227,9 @@ class LevelRaiser:
         return self._why_not_listeners("Listener", stop, lambda known, _: known < level)
 
     def _why_not_service(self, level: int) -> str:
-        """The same for the level of the service. A listener without the class does not count."""
+        """Why the service cannot be raised to ``level``; "" if the raise is possible. A listener
+        without the class does not count.
+        """
         if level <= self._replica.service_level:
             return ""
         if why := self._who_is_silent():
@@ -231,8 +242,9 @@ class LevelRaiser:
 
     def _why_not_listeners(self, kind: str, harm: str, is_old: Callable[[int, int], bool]) -> str:
         """The refusal because of listeners; "" if there is none. ``is_old`` judges the feature
-        level and the level of the service that one knows. A waiting request asks this in every
-        turn of the loop, so only a refusal goes through the roster."""
+        level and the level of the service that a listener knows. A waiting request asks this in
+        every turn of the loop, so only a refusal goes through the roster.
+        """
         now_ms = self._now_ms()
         if any(is_old(*levels) for levels in self._roster.levels(now_ms)):
             reports = (seen.report for seen in self._roster.entries(now_ms))
@@ -243,7 +255,7 @@ class LevelRaiser:
         return LEFT_OUT if self._roster.leaves_out(now_ms) else ""
 
     def _who_is_silent(self) -> str:
-        """The refusal that names the voters that do not answer; "" if all do."""
+        """The refusal that names the voters that do not answer; "" if all answer."""
         silent = [str(voter) for voter in sorted(self._seats.peers) if not self._is_heard(voter)]
         if not silent:
             return ""

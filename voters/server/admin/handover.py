@@ -1,8 +1,8 @@
 """Leadership hand-over: on request, when a voter stops, or when a leader resigns.
 
-A leader resigns when new clients cannot connect to it, or when it differs from a majority. This
-module does not run the algorithm: it returns the event that starts a hand-over, and the voter's
-loop applies it.
+A leader resigns when new clients cannot connect, or when the leader's results or state differ from
+a majority's. This module does not run the algorithm, but returns the event that starts a hand-over,
+and the voter's loop applies that event.
 """
 
 from __future__ import annotations
@@ -20,15 +20,16 @@ RESIGN_ROUND_S: Final = 3600.0
 """A resigning leader offers leadership to each other voter at most once in this many seconds,
 because the others may have the same problem."""
 OUTVOTED_AGAIN_S: Final = 10.0
-"""An outvoted leader whose hand-over failed tries again after this many seconds. It proposes
-nothing during an attempt, so it must not try all the time."""
+"""An outvoted leader whose hand-over failed tries again after this many seconds. A leader proposes
+nothing during an attempt, and so must not try all the time.
+"""
 
 
 class HandOvers:
     """The hand-overs that one voter has started, and the callers that wait for the result.
 
     ``heard_ms(voter)`` is the time since that voter's last message (-1: there was none), and
-    ``is_heard(voter)`` is whether that message is recent.
+    ``is_heard(voter)`` is true if that message is recent.
     """
 
     def __init__(
@@ -52,10 +53,12 @@ class HandOvers:
         """The voters that have not been offered leadership in this round of resigning."""
         self._next_round_s = 0.0
         self._outvoted = (NO_BALLOT, 0.0, 0)
-        """The last attempt of an outvoted leader: its ballot, when, and the successor."""
+        """The last attempt of an outvoted leader: the ballot, the time, and the successor."""
 
     def why_invalid(self, state: State, to: int) -> str:
-        """Why ``to`` cannot be the target of a hand-over; "" if it can. 0 means any voter."""
+        """Why ``to`` cannot be the target of a hand-over; "" for a valid target. 0 means any
+        voter.
+        """
         me = self._config.voter
         if to and (to == me or to not in voters_now(self._config, state)):
             problem = "leads already" if to == me else "is not in this cluster"
@@ -63,8 +66,9 @@ class HandOvers:
         return ""
 
     def start(self, state: State, to: int, reply: Reply) -> StartHandOver:
-        """Return the event that starts a hand-over to voter ``to`` (0: the most up to date one).
-        ``reply`` is called later, with True and the new leader's id, or False and the reason."""
+        """Return the event that starts a hand-over to voter ``to`` (0: the most up to date voter).
+        ``reply`` is called later, with True and the new leader's id, or False and the reason.
+        """
         self._until_tick = state.tick + 2 * self._config.election_ticks_max
         self._successor = to
         self.waiting.append(reply)
@@ -73,8 +77,9 @@ class HandOvers:
     def resign(self, state: State, now_s: float, why: str) -> StartHandOver | None:
         """Offer leadership to the next voter that is reachable, so that new clients have a leader.
 
-        If that voter has the same problem it resigns too, so leadership reaches any voter that can
-        serve. If it does not take over, this voter keeps leading."""
+        A successor with the same problem resigns too, so leadership reaches any voter that can
+        serve. If the successor does not take over, this voter keeps leading.
+        """
         if not isinstance(state.role, Leader) or self.waiting:
             return None
         me = self._config.voter
@@ -94,7 +99,8 @@ class HandOvers:
         self, state: State, now_s: float, majority: tuple[int, ...]
     ) -> StartHandOver | None:
         """Offer leadership to the next reachable voter of a ``majority`` that agrees against this
-        one. Those voters agree, so none of them hands it on for the same reason."""
+        voter. Those voters agree, so none of them hands leadership on for the same reason.
+        """
         role = state.role
         ballot, tried_s, tried = self._outvoted
         if not isinstance(role, Leader) or self.waiting:

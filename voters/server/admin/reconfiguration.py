@@ -1,13 +1,13 @@
 """Reconfiguration: changing the set of voters at an admin's request.
 
 The leader receives a :class:`VoterRequest`. If the change would endanger the cluster's availability
-(E8), it refuses and explains what to do first. Otherwise it proposes the change, and replies once
-the new voters have fixed a slot. Requests are idempotent: a client that lost the reply can repeat
-its request to any leader.
+(E8), the leader refuses and explains what to do first. Otherwise the leader proposes the change,
+and replies once the new voters have committed a slot. Requests are idempotent: a client that lost
+the reply can repeat the request to any leader.
 
-The leader also records a voter's address in the log when it has changed permanently.
+The leader also records a voter's address in the log when the address has changed permanently.
 
-This module does not run the algorithm: it returns proposals and hand-overs as events, and the
+This module does not run the algorithm, but returns proposals and hand-overs as events, and the
 voter's loop applies them. Safety depends only on ``trex_core.eras``, not on anything here.
 """
 
@@ -51,16 +51,16 @@ from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.status import wall_ms
 
 MOVED_S: Final = 10.0
-"""A changed address is written to the log once it has lasted this many seconds."""
+"""A changed address is written to the log once the change has lasted this many seconds."""
 
 
 class _PendingChange(msgspec.Struct):
-    """A pending request and its progress."""
+    """A pending request to change the voters, and how far the change has come."""
 
     caller: Caller
     request: VoterRequest
     handed: bool = False
-    """Whether leadership was offered to a voter that stays."""
+    """True if leadership was offered to a voter that stays."""
     ballot: Ballot = NO_BALLOT
     slot: int = 0
     """The ballot and slot in which the change was proposed."""
@@ -68,8 +68,9 @@ class _PendingChange(msgspec.Struct):
 
 class Reconfiguration:
     """Handles one voter's requests to change the set of voters. ``public`` returns the voters'
-    public keys from its credentials. ``is_heard(voter)`` is whether that voter was heard from
-    recently."""
+    public keys from this voter's credentials. ``is_heard(voter)`` is true if that voter was heard
+    from recently.
+    """
 
     def __init__(
         self,
@@ -88,11 +89,11 @@ class Reconfiguration:
         self._refuse = refuse
         self._asked: list[_PendingChange] = []
         self._moved_s: float | None = None
-        """Since when some voter's address has differed from the one in the log."""
+        """Since when some voter's address has differed from the address in the log."""
 
     @property
     def waiting(self) -> bool:
-        """Whether any request is pending."""
+        """True if any request is pending."""
         return bool(self._asked)
 
     def take(self, caller: Caller, request: VoterRequest) -> None:
@@ -222,7 +223,7 @@ class Reconfiguration:
         needed = len(seats) // 2 + 1
         if len(able) >= needed:
             return ""
-        # A voter without a seat answers no heartbeats, but it does send other messages.
+        # A voter without a seat answers no heartbeats, but does send other messages.
         running = [v for v in seats if v not in able and (v in fixed or self._is_heard(v))]
         late = [v for v in running if v not in fixed and any(v == ack.voter for ack in role.acks)]
         behind = [v for v in running if v not in late]
@@ -245,17 +246,17 @@ class Reconfiguration:
         return f"{why}{without}, {must}. {todo}"
 
     def _heard_all(self, state: State, role: Leader, era: Era) -> bool:
-        """Whether a new leader has heard from all voters, or has waited long enough."""
+        """True if a new leader has heard from all voters, or has waited long enough."""
         heard = {ack.voter for ack in role.acks} | {self._config.voter}
         led = state.tick - role.since_tick
         return heard >= set(era.voters) or led >= self._config.election_ticks_max
 
     def _is_fresh(self, state: State, ack: Ack) -> bool:
-        """Whether a voter answered one of the last two heartbeats."""
+        """True if a voter answered one of the last two heartbeats."""
         return state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
 
     def _successor(self, state: State, role: Leader, seats: tuple[Seat, ...]) -> int:
-        """The most up to date voter that is reachable and keeps its seat; 0 if there is none."""
+        """The most up to date voter that is reachable and keeps a seat; 0 if there is none."""
         assert state.eras is not None
         stay = {seat.id for seat in seats if state.eras.now.has(seat.id, seat.incarnation)}
         able = [
@@ -272,9 +273,10 @@ class Reconfiguration:
         clients may have no other way to find the leader. To be called about once a second.
 
         The log of a new cluster holds no addresses. From feature ``level`` 2 on the leader writes
-        them soon. At level 1 it waits until another voter has moved, because older programs stop
-        at such a slot. There, a leader that has moved itself does not notice it: the others pass
-        its address on."""
+        them soon. At level 1 the leader waits until another voter has moved, because older programs
+        stop at such a slot. At that level, a leader does not notice that it has moved itself: the
+        other voters pass the leader's address on.
+        """
         role, eras = state.role, state.eras
         if (
             not isinstance(role, Leader)
@@ -316,7 +318,7 @@ def _same(one: Seat, other: Seat) -> bool:
 
 
 def _is_done(request: VoterRequest, era: Era) -> bool:
-    """Whether ``era`` already has the requested voters."""
+    """True if ``era`` already has the requested voters."""
     added = {seat.id for seat in request.add}
     return all(era.has(seat.id, seat.incarnation) for seat in request.add) and not any(
         voter in era.voters for voter in request.remove if voter not in added

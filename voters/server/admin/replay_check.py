@@ -1,4 +1,4 @@
-"""Checking that a command gives the same result when it is applied again after a restart.
+"""Checking that a command gives the same result when applied again after a restart.
 
 Only results that come from a user's code are compared, and without the texts of exceptions. Equal
 results do not prove an equal state, so a replay under changed code gives a warning in any case.
@@ -41,16 +41,18 @@ _FAILED: Final = OutcomeStatus.FAILED
 
 
 def has_user_code(machine: Machine) -> bool:
-    """Whether ``machine`` may be edited between two runs. Feature levels keep the results of the
-    built-in one the same."""
+    """True if ``machine`` may be edited between two runs. Feature levels keep the results of the
+    built-in machine the same.
+    """
     return name_of(machine) != METADATA
 
 
 def lost_record(state: State, files: ResultFiles) -> FixedRecord | None:
-    """The record of fixed slots that a crash kept out of the journal, if there is one.
+    """The record of committed slots that a crash kept out of the journal, if there is one.
 
-    A voter applies slots before its journal marks them as fixed. Only fixed slots are applied,
-    so a result that is recorded with the chain of accepted values proves that they are fixed.
+    A voter applies slots before the journal marks them as committed. Only committed slots are
+    applied, so a result that is recorded with the chain of accepted values proves that these values
+    are committed.
     """
     first = state.fixed + 1
     values = contiguous(state.accepted, first, state.last_accepted)
@@ -62,7 +64,7 @@ def lost_record(state: State, files: ResultFiles) -> FixedRecord | None:
 
 
 def has_run(slot: int, delivered: Delivered | None) -> bool:
-    """Whether the machine was given the value of ``slot``, whose outcome is ``delivered``."""
+    """True if the machine was given the value of ``slot``, whose outcome is ``delivered``."""
     return delivered is not None and delivered.slot == slot and delivered.status <= _FAILED
 
 
@@ -75,8 +77,9 @@ def replay_check_for(replica: Replica, files: ResultFiles) -> ReplayCheck:
 
 
 class ReplayCheck:
-    """Records the results of ``replica`` in ``files``, and compares them with those of earlier
-    runs."""
+    """Records the results of ``replica`` in ``files``, and compares them with the results of
+    earlier runs.
+    """
 
     def __init__(self, replica: Replica, files: ResultFiles) -> None:
         self.files: Final = files
@@ -85,19 +88,23 @@ class ReplayCheck:
         self._counts: Counter[str] = Counter()
         """The number of results that differ, by method."""
         self._slots: dict[str, list[int]] = {}
-        """The first slots of those."""
+        """The first slots whose results differ, by method."""
         self._changes: list[str] = []
-        """How the class gives the replayed calls another meaning."""
+        """The ways in which the service's class now gives the replayed calls a different
+        meaning.
+        """
         cls = replica.service.cls if replica.service else type(replica.machine)
         self._code = CodeHistory(cls, files.notes[CODE_FILE])
 
     def applied(self, slot: int, delivered: Delivered | None) -> bool:
-        """Take the slot that the replica has just applied. Returns False if its result differs."""
+        """Record the result of the slot that the replica has just applied. Returns False if the
+        result differs from an earlier run's.
+        """
         chain, command = self._replica.chain, self._replica.value.command
         checksum = 0  # if no command has run
         if delivered is not None and has_run(slot, delivered):
             body = delivered.body
-            if delivered.status:  # the message of the exception follows its class name
+            if delivered.status:  # the message of the exception follows the class name
                 body = body.partition(b"\n")[0]
             elif self._has_metadata:
                 body = without_texts(body) if is_service(command) else b""
@@ -136,7 +143,9 @@ class ReplayCheck:
 
     @property
     def doubt(self) -> str:
-        """Why the replay may have made another state than the first run; "" if nothing says so."""
+        """Why the replay may have made a different state than the first run; "" if nothing says
+        so.
+        """
         found = []
         if changes := self._code.changes:
             found.append(f"under changed code ({parts_in_words(changes)})")
@@ -150,7 +159,7 @@ class ReplayCheck:
         )
 
     def warn_of_changed_code(self) -> None:
-        """Tell the operator of a voter that starts, if it has replayed calls under changed code."""
+        """Warn the operator if the starting voter has replayed calls under changed code."""
         if self._code.changes:
             self._warn(f"{self.doubt}. {CHANGED_CODE_ADVICE}")
 
@@ -160,7 +169,7 @@ class ReplayCheck:
             raise ResultsDifferError(self._differences())
 
     def accept(self) -> None:
-        """Let the new results replace all earlier ones. Raises ``OSError``."""
+        """Let the new results replace all earlier results. Raises ``OSError``."""
         self.files.forget()
         if self._counts or self._changes:
             log(logging.WARNING, "voter.results.accepted", changed=self._differences())
@@ -177,7 +186,7 @@ class ReplayCheck:
             parts.append(f"`{method}` in slot{'s' if slots[1:] else ''} {named}")
         return "; ".join(parts + self._likely_causes())
 
-    # --- what the check of a service does otherwise -----------------------------------------
+    # --- hooks that the check of a service overrides ----------------------------------------
 
     def _ran_again(self, slot: int, command: bytes) -> None:  # noqa: ARG002
         if not self._has_metadata:

@@ -1,8 +1,8 @@
 """The list of revoked certificates of a voter that runs a ``Machine`` of the user's.
 
 The log of such a cluster belongs to that machine, so each voter keeps the list in a file. A list
-only grows, so voters need not agree on an order: each adds what an admin sends it, and what the
-other voters have. A serial is in force only once it is on disk.
+only grows, so voters need not agree on an order: each adds what an admin sends, and what the other
+voters have. A serial is in force only after being written to disk.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ class RevocationFile:
         self._peers = peers
         self._logged = ""
         self.serials = _read(self._path)
-        """What is on disk."""
+        """The revoked serials that are on disk."""
         if self.serials:
             peers.share_revoked(self.serials)
 
     def add(self, serials: AbstractSet[str]) -> str:
-        """Add what an admin sent. Returns why that was not done; "" if it was."""
+        """Add the serials that an admin sent. Returns why they were not added; "" on success."""
         if len(self.serials | serials) > max(REVOKED_MAX, len(self.serials)):
             return (
                 f"at most {REVOKED_MAX:,} certificates can be revoked. Restore a backup: the new "
@@ -65,7 +65,9 @@ class RevocationFile:
         return self._store(serials)
 
     def follow_peers(self) -> None:
-        """Add what the other voters have. After a failure, the next call tries again."""
+        """Add the serials that the other voters have. After a failure, the next call tries
+        again.
+        """
         self._store(self._peers.revoked_by_peers)
 
     def _store(self, serials: AbstractSet[str]) -> str:

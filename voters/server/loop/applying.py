@@ -1,4 +1,4 @@
-"""From fixed slots to the applied state, and the snapshots and hashes of that state."""
+"""Applying committed slots to the state, and starting the snapshots and hashes of that state."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from trex_paxos.voters.storage.snapshots import Snapshots
 
 
 class Applying:
-    """Applies fixed slots to ``replica``, and starts the work that is due at certain slots.
+    """Applies committed slots to ``replica``, and starts the work that is due at certain slots.
 
     That work begins between two slots, because all voters must save and hash the state after the
     same slot: otherwise they could not compare their states, or continue each other's downloads.
@@ -52,11 +52,11 @@ class Applying:
         self._replica = replica
         self._wake = wake
         self.fixed: list[FixedRun] = []
-        """The runs that are fixed, and that the applier does not have yet."""
+        """The ``fixed`` (committed) runs that the applier does not have yet."""
         self.downloaded: deque[Snapshot] = deque()
         """The snapshots that wait to be installed."""
         self.results = results
-        """None for the built-in machine."""
+        """The check of results against earlier runs; None for the built-in machine."""
         self.snapshots = snapshots
         snapshots.on_downloaded = replica.prepare_restore
         self.applier = Applier(replica, wake)
@@ -68,8 +68,9 @@ class Applying:
         self.hasher = StateHasher(replica, report, hashed, self.writer.reader)
 
     def apply(self, state: State, leadership: Leadership | None) -> list[FixedRun]:
-        """Apply the fixed runs, as far as one slice allows. ``leadership`` queues the replies.
-        Returns all runs that were fixed since the last call, applied or not."""
+        """Apply the committed runs, as far as one slice allows. ``leadership`` queues the replies.
+        Returns all runs that were committed since the last call, applied or not.
+        """
         applier, results, schedule = self.applier, self.results, self._schedule
         runs, self.fixed = self.fixed, []
         had_backlog = bool(applier.runs)
@@ -106,7 +107,7 @@ class Applying:
         log(logging.DEBUG, "voter.command.applied", voter=self._me, command=name, slot=slot)
 
     def stop(self) -> None:
-        """Apply and hash no more. A last snapshot can still be written."""
+        """Stop applying and hashing. A last snapshot can still be written."""
         self.applier.close()
         self.hasher.close()
 

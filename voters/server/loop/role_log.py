@@ -1,4 +1,4 @@
-"""What a voter tells its operator about elections."""
+"""The log entries that tell a voter's operator about elections."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from trex_paxos.voters.server.status import RoleChange, StatusReporter, differen
 
 
 class RoleLog:
-    """The changes of role and leader. They are collected during a turn and logged near its end, so
-    that logging delays no vote."""
+    """The changes of role and leader. They are collected during a turn and logged near the turn's
+    end, so that logging delays no vote.
+    """
 
     def __init__(self, voter: int, state: State, report: StatusReporter) -> None:
         self._me = voter
@@ -24,7 +25,7 @@ class RoleLog:
         self._logged_other_data = False
 
     def add(self, before: State, after: State) -> None:
-        """Collect the change between two states, if there is one to tell."""
+        """Collect the change between two states, if there is a change worth logging."""
         changed = difference(before, after)
         if changed is not None:
             self.changes.append(changed)
@@ -52,7 +53,7 @@ class RoleLog:
             self._leaderless_tick = state.tick
 
     def leaderless_ticks(self, state: State) -> int:
-        """For how long no leader has been known; 0 if one is."""
+        """The number of ticks for which no leader has been known; 0 if a leader is known."""
         return 0 if self._leaderless_tick is None else state.tick - self._leaderless_tick
 
     def compare_data(self, state: State, event: Receive) -> None:

@@ -1,4 +1,4 @@
-"""When the voter takes a turn, and why."""
+"""Scheduling the voter's turns, and recording the reasons for each turn."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Interval:
         self.next_s = 0.0
 
     def begins(self, now_s: float) -> bool:
-        """Whether the work is due at ``now_s``. If so, the next period starts then."""
+        """True if the work is due at ``now_s``. If so, the next period starts then."""
         if now_s < self.next_s:
             return False
         self.next_s = now_s + self._period_s
@@ -24,7 +24,7 @@ class Interval:
 class TurnScheduler:
     """Has the event loop call ``turn``, and keeps the reasons for the next turn.
 
-    However many parts ask for a turn, only one is scheduled. So all that arrives meanwhile is
+    However many parts ask for a turn, only one turn is scheduled. So all that arrives meanwhile is
     handled as one batch.
     """
 
@@ -45,8 +45,9 @@ class TurnScheduler:
         self._tick_timer: asyncio.TimerHandle | None = None
         self.is_scheduled = False
         self.is_for_votes = True
-        """Whether the only reasons for the next turn are messages from peers, a finished sync, or a
-        tick that may defer all other work."""
+        """True if the only reasons for the next turn are messages from peers, a finished sync, or a
+        tick that may defer all other work.
+        """
         self.is_sync_done = False
         self.is_tick_due = False
         self.now_s = 0.0
@@ -69,7 +70,7 @@ class TurnScheduler:
         self.schedule()
 
     def tick(self, on_next_tick: Callable[[], None]) -> float:
-        """Note that a tick is due, and set the timer for the next one. Returns the time."""
+        """Note that a tick is due, and set the timer for the next tick. Returns the time."""
         now_s = self._loop.time()
         self._next_tick_s += self._tick_s
         if self._next_tick_s <= now_s:  # missed ticks are not made up for
@@ -81,7 +82,7 @@ class TurnScheduler:
 
     @property
     def has_started(self) -> bool:
-        """Whether there has been a tick."""
+        """True if there has been a tick."""
         return self._tick_timer is not None
 
     def stop(self) -> None:

@@ -1,7 +1,8 @@
-"""The rule that a vote leaves only after its records are on disk.
+"""The rule that a vote is sent only after the vote's records are on disk.
 
-A vote promises that the voter will remember it. If the vote left first and the voter then crashed,
-the voter could contradict it after the restart, and two values could be fixed for one slot.
+A vote promises that the voter will remember the vote. If the vote left first and the voter then
+crashed, the voter could contradict the vote after the restart, and two values could be committed
+for one slot.
 """
 
 from __future__ import annotations
@@ -17,15 +18,18 @@ from trex_paxos.voters.storage.journal import Journal
 
 _NEVER_TICK: Final = 1 << 63
 FIXED_HELD_TICKS: Final = CHASE_PATIENCE_TICKS
-"""Maximum time that records of fixed slots are held back, so that they share the sync of the next
-vote. A sync of their own would delay that vote. This is safe: a majority already has the values on
-disk as accepted, and a voter that crashes meanwhile learns again that they are fixed. The limit
-exists because archives read these records from the journal, and must find them when a voter that
-missed the slots asks. Other records wait one tick."""
+"""Maximum time that records of ``fixed`` (committed) slots are held back, so that they share the
+sync of the next vote. A sync of their own would delay that vote. This is safe: a majority already
+has the values on disk as accepted, and a voter that crashes meanwhile learns again that they are
+committed. The limit exists because archives read these records from the journal, and must find them
+when a voter that missed the slots asks. Other records wait one tick.
+"""
 
 
 class VoteGate:
-    """Writes records to ``journal``, and passes each vote to ``send`` once they are synced."""
+    """Writes records to ``journal``, and passes each vote to ``send`` once the vote's records are
+    synced.
+    """
 
     def __init__(self, journal: Journal, send: Callable[[Send], None]) -> None:
         self._journal = journal
@@ -45,7 +49,7 @@ class VoteGate:
         return self._held[0][0] if self._held else 0
 
     def hold(self, send: Send) -> None:
-        """Hold a vote until its records are synced. Votes for adjacent runs are merged."""
+        """Hold a vote until the vote's records are synced. Votes for adjacent runs are merged."""
         message = send.message
         if self.votes and isinstance(message, Accepted):
             last = self.votes[-1]
@@ -92,6 +96,6 @@ class VoteGate:
                 self._send(send)
 
     def write_last(self, state: State) -> None:
-        """Give the journal the last records of a voter that stops. It sends no more votes."""
+        """Give the journal the last records of a voter that stops. No more votes are sent."""
         self._journal.append(self.records)
         self._journal.submit(state)

@@ -1,8 +1,8 @@
-"""Applying fixed slots without holding the voter's loop.
+"""Applying committed slots without blocking the voter's loop.
 
 A slot may take a few microseconds or, for the largest transaction, longer than a heartbeat. So the
 loop applies for at most SLICE_S at a time, and a command that may take long is computed in a thread
-first. Meanwhile the voter goes on voting, and its replica stays at the slot before.
+first. Meanwhile the voter goes on voting, and the replica stays at the slot before.
 """
 
 from __future__ import annotations
@@ -26,33 +26,38 @@ from trex_paxos.voters.server.replica import Replica
 SLICE_S: Final = 0.015
 """After this many seconds of processor time, the next slot waits for another turn."""
 BACKLOG_SLOTS_MAX: Final = 8 * WINDOW_SLOTS_MAX
-"""A voter with more slots than this to apply accepts no further values until it has fewer."""
+"""A voter with more slots than this to apply accepts no further values until the backlog
+shrinks.
+"""
 BACKLOG_BYTES_MAX: Final = 8 * WINDOW_BYTES_MAX
-"""The same limit in bytes of values."""
+"""A voter with more bytes of values than this to apply also accepts no further values."""
 
 _Applied = tuple[int, bytes, Delivered | None]
 
 
 class Applier:
-    """The fixed runs that ``replica`` has yet to apply. It calls ``wake`` when :meth:`apply` can
-    continue after a pause."""
+    """The committed runs that ``replica`` has yet to apply. ``wake`` is called when :meth:`apply`
+    can continue after a pause.
+    """
 
     def __init__(self, replica: Replica, wake: Callable[[], None]) -> None:
         self.is_paused = False
-        """Whether :meth:`apply` left slots for later, and does nothing until ``wake`` is called."""
+        """True if :meth:`apply` left slots for later, and does nothing until ``wake`` is called."""
         self.runs: Final[deque[FixedRun]] = deque()
-        """The runs that are not applied completely. Append new ones here."""
+        """The runs that are not applied completely. Append new runs here."""
         self._replica = replica
         self._wake = wake
         self._loop = asyncio.get_running_loop()
         self._thread = DaemonExecutor("applier")
-        """Not the loop's own pool, which a program that embeds the voter may keep busy."""
+        """The thread for long commands. This is not the loop's own pool, which a program that
+        embeds the voter may keep busy.
+        """
         self._resumed = asyncio.Event()
         self._steps: Iterator[_Applied | Callable[[], None]] | None = None
 
     @property
     def is_full(self) -> bool:
-        """Whether the backlog exceeds a limit."""
+        """True if the backlog exceeds a limit."""
         runs = self.runs
         return bool(runs) and (
             runs[-1].last - self._replica.applied > BACKLOG_SLOTS_MAX
@@ -64,7 +69,7 @@ class Applier:
         self._thread.shutdown(wait=False)
 
     def clear(self) -> None:
-        """Drop the backlog, because a snapshot replaces it."""
+        """Drop the backlog, because a snapshot replaces those slots."""
         self.runs.clear()
         self._steps = None
 
@@ -98,7 +103,9 @@ class Applier:
                 await self._resumed.wait()
 
     def _steps_of(self, run: FixedRun) -> Iterator[_Applied | Callable[[], None]]:
-        """Each applied slot of ``run``, with the work that a thread should do for it, if any."""
+        """Yield each slot of ``run`` once applied, and any work that a thread should do for the
+        slot.
+        """
         decoded = tuple(decode_values(run.values))
         slots, preparation = self._replica.apply(run, decoded), self._replica.preparation
         for slot, value in enumerate(decoded, run.first):
@@ -106,7 +113,7 @@ class Applier:
                 yield partial(without_collections, prepare)
             yield next(slots)
             if prepare:
-                del prepare  # it holds the state from before the slot
+                del prepare  # the closure holds the state from before the slot
                 if changes := self._replica.take_many_changes():
                     yield partial(_free, changes)
 
@@ -117,9 +124,11 @@ class Applier:
 
 
 def without_collections(work: Callable[[], None]) -> None:
-    """A garbage collection stops all threads. During the largest deletion it would search the lists
-    of all keys, for most of an election timeout. They are freed when ``work`` ends."""
-    if not gc.isenabled():  # whoever turned it off turns it on: perhaps another voter's thread
+    """Run ``work`` with the garbage collector off. A garbage collection stops all threads, and
+    during the largest deletion would search the lists of all keys, for most of an election timeout.
+    Those lists are freed when ``work`` ends.
+    """
+    if not gc.isenabled():  # whoever disabled gc enables it: perhaps another voter's thread
         work()
         return
     gc.disable()
@@ -130,7 +139,9 @@ def without_collections(work: Callable[[], None]) -> None:
 
 
 def _free(changes: list[Change]) -> None:
-    """One at a time, so that the loop can run. They hold the last references to deleted rows."""
+    """Free ``changes`` one at a time, so that the loop can run in between. The changes hold the
+    last references to deleted rows.
+    """
     while changes:
         changes.pop()
 

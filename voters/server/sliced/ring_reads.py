@@ -1,8 +1,8 @@
 """Queries for the owner of a key, which wait while the ring is brought up to date in slices.
 
 Building a ring of a million tokens takes seconds. A query is answered from the first ring that is
-at least as new as the state in which it was ready to be answered. That keeps it linearizable, and
-it gets an answer however often the members change meanwhile.
+at least as new as the state in which the query was ready to be answered. That keeps the query
+linearizable, and ensures an answer however often the members change meanwhile.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from trex_paxos.voters.server.replica import Replica
 RING_READS_MAX: Final = 8192
 """Maximum number of queries that wait for the ring. More are refused as busy."""
 RING_READS_BYTES_MAX: Final = 16 << 20
-"""The same limit in characters of their keys."""
+"""Maximum total length, in characters, of the keys of the waiting queries."""
 
 
 class _RingRead(msgspec.Struct):
@@ -49,7 +49,9 @@ class RingReads:
         self._bytes = 0
 
     def take(self, caller: Caller, request: Query) -> bool:
-        """Queue or refuse a query that needs work on the ring. Returns False for any other."""
+        """Queue or refuse a query that needs work on the ring. Returns False for any other
+        query.
+        """
         machine = self._replica.machine
         asked = ring_key(request.query) if isinstance(machine, MetadataMachine) else None
         if asked is None:
@@ -68,8 +70,9 @@ class RingReads:
         return True
 
     def answer(self, enough: Callable[[], bool]) -> bool:
-        """Work on the ring and answer queries, until ``enough`` returns True. Returns whether
-        another turn is needed."""
+        """Work on the ring and answer queries, until ``enough`` returns True. Returns True if
+        another turn is needed.
+        """
         machine = self._replica.machine
         assert isinstance(machine, MetadataMachine), "only its queries wait"
         while self.waiting:
@@ -82,7 +85,7 @@ class RingReads:
             elif kept.ring is None or kept.slot < read.slot:
                 kept.step(machine.state)
                 # Sorting makes few but large tuples. Python would search all of them at once, for
-                # longer than a heartbeat. It never searches a tuple of tokens a second time.
+                # longer than a heartbeat. Python never searches a tuple of tokens a second time.
                 if gc.isenabled():
                     gc.collect(0)
             else:

@@ -1,7 +1,8 @@
-"""Hashing the state between snapshots, so that a difference is seen long before the next one.
+"""Hashing the state between snapshots, so that a difference is seen long before the next snapshot.
 
-Hashes are comparable only at equal slots. So a voter takes them where the others are likely to: at
-the end of a span of results, and while the cluster is quiet. It writes no file.
+Hashes are comparable only at equal slots. So a voter hashes at slots where the other voters are
+likely to hash too: at the end of a span of results, and while the cluster is quiet. No file is
+written.
 """
 
 from __future__ import annotations
@@ -25,15 +26,18 @@ from trex_paxos.voters.server.snapshot_writer import (
 from trex_paxos.voters.server.status import StatusReporter
 
 QUIET_S: Final = 2.0
-"""A voter that has applied nothing for this many seconds hashes its state."""
+"""A voter that has applied nothing for this many seconds hashes the state."""
 AGAIN_S: Final = 60.0
-"""It does so again after this many seconds, because a query or damage can change the state."""
+"""A quiet voter hashes the state again after this many seconds, because a query or damage can
+change the state.
+"""
 HASH_REST_RATIO: Final = 1000.0
-"""After a hash, the voter takes none for this multiple of the processor time that it needed."""
+"""After a hash, the voter rests from hashing for this multiple of the hash's processor time."""
 REST_S_MIN: Final = 1.0
 LONG_QUIET_RATIO: Final = 20.0
-"""The rest ends once the cluster has been quiet for this multiple of that time. Otherwise the last
-writes to a large state would stay uncompared for many minutes."""
+"""The rest ends once the cluster has been quiet for this multiple of the last hash's processor
+time. Otherwise the last writes to a large state would stay uncompared for many minutes.
+"""
 
 
 class StateHasher:
@@ -79,7 +83,9 @@ class StateHasher:
                 self._due_s, self._long_quiet_s = now_s + AGAIN_S, math.inf
 
     def start(self) -> bool:
-        """Begin to hash the current state, unless it is too early. Returns whether it began."""
+        """Begin to hash the current state, unless the hasher is busy, closed or resting. Returns
+        True if hashing began.
+        """
         if self._task is not None or self._is_closed or time.monotonic() < self._rest_until_s:
             return False
         began_s = time.thread_time()
@@ -103,7 +109,8 @@ class StateHasher:
 
     def _read(self, hashed: StateHash) -> tuple[float, str]:
         """Read the chunks in a thread, with pauses that leave the GIL to the voter's loop. Returns
-        the time of the work, and why they could not be read."""
+        the time of the work, and why the chunks could not be read.
+        """
         began_s = paused_s = time.thread_time()
         why = ""
         try:
