@@ -1,9 +1,9 @@
 """The verdict and the findings for a view of the cluster.
 
-The dashboard, ``trex doctor`` and its exit code use the same findings. These are based on
-:mod:`~dashboard.health.rules` and :mod:`~dashboard.health.topics`, so the tools always agree. Pure:
-everything is derived from a :class:`~dashboard.health.view.View`, whose ``now_ms`` is the time. A
-cluster is called healthy only if it is known to be healthy now.
+The dashboard, ``trex doctor`` and the doctor's exit code use the same findings. The findings are
+based on :mod:`~dashboard.health.rules` and :mod:`~dashboard.health.topics`, so the tools always
+agree. Pure: everything is derived from a :class:`~dashboard.health.view.View`, whose ``now_ms`` is
+the time. A cluster is called healthy only if it is known to be healthy now.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ down. Every voter sends a heartbeat each second."""
 HEARTBEAT_MS_MAX: Final = 1_000
 """The interval between two stream heartbeats of a voter is shorter than this."""
 STUCK_MS: Final = 1_000
-"""Proposed slots that are not fixed after this time are stuck. Commits take far less."""
+"""Proposed slots that are not committed after this time are stuck. Commits take far less."""
 BOOTS_MS: Final = 60_000
 """The period over which restarts are counted."""
 BOOTS_OFTEN: Final = 3
@@ -59,7 +59,7 @@ FOUND_MS: Final = 3_000
 ETCD_START_S: Final = 30
 """Seconds that a listener's etcd endpoint may take to start before that is reported."""
 NAMED_MAX: Final = 5
-"""If more listeners than this are in one state, only their number and the worst are named."""
+"""If more listeners than this are in one state, only the count and the worst listener are shown."""
 SAME_MAX: Final = 32
 """Maximum number of listeners with the same name that are compared."""
 
@@ -80,7 +80,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def heard_now(view: View, voter: VoterView) -> bool:
-    """Whether the last heartbeat of ``voter`` is recent enough for it not to be silent."""
+    """True if the last heartbeat of ``voter`` is so recent that the voter is not silent."""
     return voter.heard_ms is not None and view.now_ms - voter.heard_ms <= silent_after_ms(voter)
 
 
@@ -97,7 +97,7 @@ def _newest_ms(view: View) -> int | None:
 
 
 def _is_waking(view: View) -> bool:
-    """Whether this machine was paused, and not all voters had time to be heard from since."""
+    """True if this machine has just resumed, and still awaits the heartbeats of some voters."""
     return view.now_ms - view.resumed_ms <= HERE_SILENT_MS and any(
         each.heard_ms is not None and each.heard_ms < view.resumed_ms and not each.silent
         for each in view.voters
@@ -166,7 +166,7 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
     if leader is None and not _is_fresh_report(view, voter):
         quorum_age_ms = -1
     elif leader and not leads and (voter.heard_ms or 0) < led_since_ms(view, leader) + LINK_MS:
-        hears.pop(leader.voter, None)  # sent before this leader could have reached it
+        hears.pop(leader.voter, None)  # reported before this leader could reach the voter
         role = ""
     if leads:
         role = "leader"
@@ -194,26 +194,31 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
 
 
 def _waits(voter: VoterView, digest: VoterDigest) -> Waits:
-    """What ``voter`` waits for. An older version does not report that, but its heartbeats show for
-    how long it has committed nothing."""
+    """What ``voter`` waits for.
+
+    A voter of an older version does not report its waits, but the heartbeats show for how long that
+    voter has committed nothing.
+    """
     if digest.waits.commit_ms or voter.stuck_ms is None or voter.heard_ms is None:
         return digest.waits
     return msgspec.structs.replace(digest.waits, commit_ms=voter.heard_ms - voter.stuck_ms)
 
 
 def _hears(view: View, digest: VoterDigest) -> dict[int, int]:
-    """How many milliseconds ago the sender of ``digest`` heard from each voter (-1: never). Empty
-    if it did not report that."""
+    """How many milliseconds ago the sender of ``digest`` heard from each voter (-1: never).
+
+    Empty if the digest has no such times.
+    """
     if not digest.heard_ms:
         return {}
     voters = digest.voters or tuple(each.voter for each in view.voters)
-    if len(digest.heard_ms) != len(voters):  # it knows other voters than the file here
+    if len(digest.heard_ms) != len(voters):  # the sender knows other voters than this view
         return dict.fromkeys(voters, -1)
     return dict(zip(voters, digest.heard_ms, strict=True))
 
 
 def _seen_causes(view: View, voter: VoterView) -> Iterator[Cause]:
-    """The causes that only an observer can see."""
+    """The problems of ``voter`` that only an observer can see: an old disk, frequent restarts."""
     if voter.rolled_ms is not None:
         yield Cause(
             "rolled_back",
@@ -237,16 +242,21 @@ def _boots(view: View, voter: VoterView) -> int:
 
 
 def led_since_ms(view: View, leader: VoterView) -> int:
-    """When the current leadership of ``leader`` began, as far as is known. A leadership is
-    identified by its ballot: it has several spans if the leader was silent for a while."""
+    """When the current leadership of ``leader`` began, as far as is known.
+
+    A leadership is identified by its ballot, and has several spans if the leader was silent for a
+    while.
+    """
     ballot = _ballot(leader)
     begun = (each.from_ms for each in view.spans if each.role == "leader" and each.ballot == ballot)
     return min(begun, default=view.since_ms)
 
 
 def _is_fresh_report(view: View, voter: VoterView) -> bool:
-    """Whether the report of ``voter`` about its leader, which is silent here, was sent after that
-    leader became overdue. An earlier report may date from before the leader died."""
+    """True if ``voter`` sent its report after its leader, which is silent here, became overdue.
+
+    An earlier report may date from before the leader died.
+    """
     leader = view.voter(_ballot(voter).voter)
     if leader is None or leader is voter or voter.heard_ms is None:
         return False
@@ -256,9 +266,12 @@ def _is_fresh_report(view: View, voter: VoterView) -> bool:
 
 
 def _lost(view: View, voter: VoterView) -> bool:
-    """Whether ``voter`` can be called silent early, while there is no leader. That needs two signs:
-    the last leader no longer gets its answers (normally ten a second), and its heartbeat is late
-    here. Both show sooner than its silence here alone would."""
+    """True if ``voter`` can be called silent early, while there is no leader.
+
+    Two signs are needed: the last leader no longer gets the voter's answers (normally ten a
+    second), and the voter's heartbeat is late at this machine. Both signs show before the usual
+    limit for silence is reached.
+    """
     last = max(
         (each for each in view.spans if each.role == "leader" and each.to_ms is not None),
         key=lambda each: each.to_ms or 0,
@@ -344,8 +357,10 @@ _WRITES_FAIL: Final = ("no_leader", "no_quorum", "quorum_late")
 
 
 def _in_short(found: Iterable[Finding]) -> str:
-    """The findings in short, with equal ones merged: ". Voters 4 and 5: disk full. Voter 2:
-    behind"."""
+    """The short forms of the findings, with equal texts merged.
+
+    For example: ". Voters 4 and 5: disk full. Voter 2: behind".
+    """
     grouped: dict[tuple[str, str], list[str]] = {}
     for each in found:
         kind, _, name = each.subject.partition(" ")
@@ -504,7 +519,8 @@ def _about_cluster(view: View, judged: Health) -> Iterator[Finding]:
         yield Finding("voters", "warn", "cluster", cut, rules.REPAIR_CUT, "link_cut")
     if leader is not None and leader.stuck_ms is not None and heard_now(view, leader):
         reported_ms = leader.digest.waits.commit_ms if leader.digest else 0
-        stuck_ms = max(view.now_ms - leader.stuck_ms, reported_ms)  # it may predate the watching
+        # The stall may have begun before the dashboard started.
+        stuck_ms = max(view.now_ms - leader.stuck_ms, reported_ms)
         if stuck_ms > STUCK_MS:
             yield Finding(
                 "leader", "bad", "cluster",
@@ -536,14 +552,14 @@ _LEVELS_OF: Final[dict[str, Level]] = {
     "certificate_ended": "bad",
     "voter_starting": "note",
 }
-"""The level of each cause that is not a warning."""
+"""The severity of a cause, by code. Causes that are not listed are warnings."""
 _CHECKS_OF: Final = {
     "voter_behind": "lag of voters",
     "disk_full": "disk room",
     "certificate_ended": "certificates",
     "certificate_revoked": "certificates",
 }
-"""The check of each cause that does not belong to "voters"."""
+"""The doctor's heading for a cause, by code. Causes that are not listed belong to "voters"."""
 
 
 def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
@@ -569,7 +585,7 @@ def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
 
 
 def _is_new(view: View, voter: VoterView) -> bool:
-    """Whether it is too early to expect the voter's first heartbeat."""
+    """True if it is too early to expect the voter's first heartbeat."""
     unheard_ms = view.now_ms - awaited_ms(view, voter)
     return voter.heard_ms is None and unheard_ms <= silent_after_ms(voter)
 
@@ -675,7 +691,10 @@ def _about_listeners(view: View) -> Iterator[Finding]:
 
 
 def _child_state(listener: ListenerView, port: str) -> int:
-    """The state of the child that serves ``port``; 0 if there is none, or it is too early."""
+    """The state of the listener's child process that serves ``port``.
+
+    Returns 0 if there is no such child, the listener is silent, or the child may still be starting.
+    """
     state: int = getattr(listener.report, port)
     starts = state in (EtcdState.STARTS, EtcdState.SILENT)
     return 0 if listener.silent or (starts and listener.report.uptime_s < ETCD_START_S) else state
@@ -686,8 +705,10 @@ def _child_words(child: str, words: str, _listener: ListenerView) -> str:
 
 
 def _is_lost(view: View, listener: ListenerView) -> bool:
-    """Whether ``listener`` has reported that it can follow no voter, although one had been running
-    for long enough then, and still does."""
+    """True if ``listener`` reports that it can follow no voter, although a voter is running.
+
+    Unless the listener lacks keys, that voter must have run for ``FOUND_MS`` before the report.
+    """
     if not listener.report.lost or listener.silent:
         return False
     before_ms = view.now_ms - listener.heard_ms + FOUND_MS
@@ -700,9 +721,11 @@ def _is_lost(view: View, listener: ListenerView) -> bool:
 
 
 def _at_once(same: Sequence[ListenerView]) -> int:
-    """How many of these listeners, which share a name, ran at the same time. Two overlap if each
-    was heard from after the other started. A listener that was killed and restarted does not
-    overlap itself."""
+    """How many of these listeners, which share a name, ran at the same time.
+
+    Two listeners overlap if each was heard from after the other started. A listener that was killed
+    and restarted does not overlap itself.
+    """
     live = same[:SAME_MAX]
     begun = {
         each.report.instance: each.heard_ms - max(0, each.report.uptime_s) * 1_000 for each in live

@@ -1,4 +1,4 @@
-"""The words in which all tools name a certificate of a client or a listener that ends soon."""
+"""The wording that all tools use for a client's or listener's certificate that expires soon."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trex_paxos.dashboard import fmt
 
 NAME_BYTES_MAX: Final = 512
 UNUSED_S_MIN: Final = 60
-"""From this time without a use on, the words say when the certificate was last used."""
+"""If a certificate has been unused for this long, the text says when it was last used."""
 _COPY: Final = "A running process reads the new files by itself."
 _ADVICE: Final = {
     "client": "Run `trex cert renew {name}` where the authority is, and copy the folder to every "
@@ -42,7 +42,10 @@ def end_in_words(left_s: int) -> str:
 
 
 def words_for(ending: EndingCertificate, now_ms: int) -> Words:
-    """The words for ``ending``. Its name is a user's text, and is made safe for a terminal."""
+    """The text and advice for the certificate ``ending``.
+
+    The certificate's name comes from a user, and is made safe for a terminal.
+    """
     name = one_line(ending.name, NAME_BYTES_MAX)
     holder = "listener" if ending.kind == "port" else one_line(ending.kind, NAME_BYTES_MAX)
     ends = end_in_words(ending.until_s - now_ms // 1_000)
@@ -54,6 +57,6 @@ def words_for(ending: EndingCertificate, now_ms: int) -> Words:
 
 
 def named_by(reports: Iterable[Status | VoterDigest]) -> Iterator[EndingCertificate]:
-    """The certificates that the voters name in ``reports``."""
+    """The expiring certificates that the voters list in ``reports``."""
     for report in reports:
         yield from report.ending_certificates or ()

@@ -1,7 +1,7 @@
 """The alarms about voters that still vote: a state differs, or some part of a voter fails.
 
-The voters compare themselves (``core.monitoring.comparison``). This module only words what they
-report, for ``trex status``, the doctor and the dashboard alike.
+The voters compare themselves (``core.monitoring.comparison``). This module only phrases the voters'
+reports, for ``trex status``, the doctor and the dashboard alike.
 """
 
 from __future__ import annotations
@@ -25,18 +25,25 @@ CHECKS: Final = {
 }
 """The doctor's heading for each code."""
 WHY_BYTES_MAX: Final = 4000
-"""Maximum length of a voter's reason as it is shown. It is more than a voter sends."""
+"""Maximum length at which a voter's reason is shown. Voters send less than this."""
 
 
 def _divergence(report: Status | VoterDigest) -> Divergence | None:
-    """A voter of an older version knows nothing of restores, so its verdict is no proof."""
+    """The divergence in ``report``.
+
+    A voter of an older version knows nothing of restores, so its ``outvoted`` proves nothing and is
+    cleared.
+    """
     found = report.divergence
     return replace(found, outvoted=False) if found and found.restored is None else found
 
 
 def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int, Cause]]:
-    """The alarms of all voters. Unlike other causes, they do not keep a voter from voting. A voter
-    that differs only from outvoted ones has none: the fault is theirs."""
+    """The alarms of all voters.
+
+    Unlike other causes, an alarm does not keep a voter from voting. A voter that differs only from
+    outvoted voters gets no alarm for that difference, because those voters are at fault.
+    """
     outvoted = {v for v, each in reports.items() if (found := _divergence(each)) and found.outvoted}
     for voter, report in reports.items():
         found = _divergence(report)
@@ -49,7 +56,8 @@ def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int
             advice = alarms.divergence_advice(found, voter, report.machine)
             yield voter, Cause(code, short, alarms.divergence_words(found), advice)
         if report.snapshot_error:
-            why = alarms.one_line(report.snapshot_error, WHY_BYTES_MAX)  # older voters send it raw
+            # Older voters send the text unsanitised.
+            why = alarms.one_line(report.snapshot_error, WHY_BYTES_MAX)
             words = f"cannot write a snapshot: {why.rstrip('.')}"
             advice = alarms.SNAPSHOT_ADVICE.format(voter)
             yield voter, Cause("snapshot_failed", "no snapshot", words, advice)

@@ -2,8 +2,8 @@
 
 Pure: the input is an :class:`Evidence`, which ``probes`` gathers. ``rules``, ``topics`` and
 ``advice`` judge the cluster, so the doctor agrees with ``trex status`` and the dashboard. The
-doctor adds what only it probes: which voters answer over TCP, and this machine's sockets, clock,
-disks and version.
+doctor adds what no other tool probes: which voters answer over TCP, and this machine's sockets,
+clock, disks and version.
 """
 
 from __future__ import annotations
@@ -57,21 +57,28 @@ TCP_MS_MAX: Final = 300
 FILES_MIN: Final = 1_024
 """The lowest acceptable limit on the open files of a process."""
 SNAPSHOT_STEPS: Final = 2 * (SKIPPED_MAX + 1)
-"""A voter's newest snapshot is too old after this multiple of ``snapshot_slots``. Under full load a
-voter skips some snapshots, and writing one may last until the next is due."""
+"""A voter's newest snapshot is too old after this multiple of ``snapshot_slots``.
+
+Under full load a voter skips some snapshots, and writing a snapshot may last until the next is due.
+"""
 JOURNAL_TIMES: Final = 3
-"""A journal is too large above this multiple of the size that it should retain."""
+"""A journal is too large above this multiple of the size that the settings allow."""
 FRESH_MS: Final = 2_000
-"""A voter that has not been heard from for longer than this has stopped. Each sends a heartbeat
-every second."""
+"""A voter that has not been heard from for longer than this has stopped.
+
+Each voter sends a heartbeat every second.
+"""
 
 
 # --- the evidence -----------------------------------------------------------------------------
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """A voter's reply over TCP, after ``took_ms``. If ``status`` is None, ``why`` is the reason.
-    ``archive`` is the reason why its archive did not answer ("": it did, or was not asked)."""
+    """A voter's reply over TCP, after ``took_ms``.
+
+    If ``status`` is None, ``why`` is the reason. ``archive`` is the reason why the voter's archive
+    did not answer, or "" if the archive answered or was not asked.
+    """
 
     voter: int
     status: Status | None
@@ -82,9 +89,11 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """A directory on this machine. ``subject`` is "here" or the voter that owns it. ``sync_*_us``
-    are the times of a few 512-byte syncs in it (0: not measured, and ``trouble`` has the
-    reason)."""
+    """A directory on this machine, with the measurements of its disk.
+
+    ``subject`` is "here" or the voter that owns the directory. ``sync_*_us`` are the times of a few
+    512-byte syncs in the directory (0: not measured, and ``trouble`` has the reason).
+    """
 
     subject: str
     directory: str
@@ -95,10 +104,12 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Here(msgspec.Struct, frozen=True):
-    """Facts about this machine and process; None means unknown. ``trouble``: why the multicast
-    group could not be joined. ``looped``: whether a test datagram to the group came back.
-    ``drops``: how many datagrams this machine dropped because of full buffers while the doctor
-    listened."""
+    """Facts about this machine and process; None means unknown.
+
+    ``trouble`` says why the multicast group could not be joined. ``looped`` is True if a test
+    datagram to the group came back. ``drops`` is the number of datagrams that this machine dropped
+    because of full buffers while the doctor listened.
+    """
 
     version: str
     trouble: str = ""
@@ -127,11 +138,11 @@ class Evidence(msgspec.Struct, frozen=True):
     places: tuple[Place, ...]
     here: Here
     certificate_until_s: int = 0
-    """When the certificate used here expires; 0: not known."""
+    """When the doctor's own certificate expires; 0 if unknown."""
     revoked: frozenset[int] = frozenset()
     """The voters whose certificates were revoked."""
     missed_revocations: Mapping[int, frozenset[str]] = {}
-    """The serials that a voter still accepts, although other voters have revoked them."""
+    """For each voter, the certificate serials that it accepts although others have revoked them."""
     machine: str = ""
     """The state machine that a voter's directory on this machine names."""
     unicast: str = ""
@@ -141,8 +152,11 @@ class Evidence(msgspec.Struct, frozen=True):
     unfollowed: str = ""
     """Why the stream could not be received by unicast."""
     has_copy: bool = False
-    """Whether a voter has disowned heartbeats that were sent in its name. The voters' count of
-    ignored datagrams proves no copy: it includes those of listeners with another cluster file."""
+    """True if a voter has disowned heartbeats that were sent in its name.
+
+    The voters' count of ignored datagrams does not prove that a copy of the cluster runs: that
+    count includes datagrams from listeners with another cluster file.
+    """
     no_stream: str = ""
     """Why the certificate used here may not receive the stream. Then neither the stream nor the
     archives were probed."""
@@ -151,11 +165,14 @@ class Evidence(msgspec.Struct, frozen=True):
     rings_unread: str = ""
     """Why the rings, or some of them, could not be read."""
     have_rings_failed: bool = False
-    """Whether the reason is that the leader has not sent them. Then keys may be unreadable."""
+    """True if the rings are unread because the leader did not answer.
+
+    Keys may then be unreadable.
+    """
     groups: tuple[GroupInfo, ...] = ()
     """The groups of workers that the certificate used here may read."""
     groups_unread: str = ""
-    """Why they could not be read."""
+    """Why the groups of workers could not be read."""
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -169,7 +186,7 @@ class Evidence(msgspec.Struct, frozen=True):
 
     @property
     def heard_now(self) -> tuple[int, ...]:
-        """The voters whose heartbeats still arrived at the end."""
+        """The voters whose heartbeats were still arriving when the doctor stopped listening."""
         since_ms = self.view.now_ms - FRESH_MS
         return tuple(
             each.voter
@@ -179,8 +196,10 @@ class Evidence(msgspec.Struct, frozen=True):
 
     @property
     def health(self) -> Health:
-        """The judgement of the cluster from all the evidence. Heartbeats are newer than the replies
-        over TCP, so they take precedence."""
+        """The judgement of the cluster from all the evidence.
+
+        Heartbeats are newer than the replies over TCP, so heartbeats take precedence.
+        """
         newest = max((each.fixed for each in self.statuses.values()), default=0)
         least = self.cluster.journal.free_bytes_min
         known = {each.voter: each for each in advice.known_from(self.view)}
@@ -194,8 +213,10 @@ class Evidence(msgspec.Struct, frozen=True):
 
     @property
     def facts(self) -> Facts:
-        """The facts of the view, plus what was probed. A current heartbeat is newer than a reply
-        over TCP, so it takes precedence."""
+        """The facts of the view, plus what was probed.
+
+        A current heartbeat is newer than a reply over TCP, so the heartbeat takes precedence.
+        """
         heard = advice.facts_from(self.view)
         last = {each.voter: each.digest for each in self.view.voters if each.digest is not None}
         reports = dict(sorted({**last, **self.statuses, **heard.reports}.items()))
@@ -243,7 +264,7 @@ _Judge: TypeAlias = Callable[[Evidence], Iterable[Finding]]
 
 
 def examine(evidence: Evidence) -> Diagnosis:
-    """Run all checks. Each appears in the result at least once, even if its evidence is missing."""
+    """Run all checks. Most checks appear in the result even if their evidence is missing."""
     checks = [
         Finding(
             "cluster file", "ok", "here",
@@ -308,8 +329,8 @@ def _is_of_a_ring(fault: Finding) -> bool:
 def _unprobed(evidence: Evidence, found: Iterable[Finding]) -> Iterator[Finding]:
     """Leave out the findings that the doctor's own checks report in more detail.
 
-    Those checks report a missing leader or quorum, and they use the replies over TCP to find out
-    whether a silent voter is down or only its heartbeats are lost.
+    Those checks report a missing leader or quorum, and use the replies over TCP to find out whether
+    a silent voter is down or only its heartbeats are lost.
     """
     fell_silent = {f"voter {voter}" for voter in evidence.heard if voter in evidence.statuses}
     for each in found:
@@ -351,7 +372,7 @@ def _open(evidence: Evidence, reply: Reply) -> str:
     if reply.silence != "expired":
         return "Check the firewall, and client_port in the cluster file."
     reported = evidence.facts.reports[reply.voter].certificate_until_s
-    return "" if reported else rules.RENEW  # if reported, the certificates check has it
+    return "" if reported else rules.RENEW  # else the certificate check advises
 
 
 def _voters(evidence: Evidence) -> Iterator[Finding]:
@@ -407,7 +428,8 @@ def _archives(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("archives", "note", "here", _NOT_ALLOWED)
         return
     for reply in evidence.replies:
-        if reply.archive and not (reply.status and reply.status.is_archive_down):  # else an alarm
+        # An archive that the voter reports as down has an alarm of its own.
+        if reply.archive and not (reply.status and reply.status.is_archive_down):
             entry = evidence.cluster.voter(reply.voter)
             yield Finding(
                 "archives", "warn", f"voter {reply.voter}",
@@ -424,8 +446,11 @@ def _archives(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _stream(evidence: Evidence) -> Iterator[Finding]:
-    """Whether and how the stream reaches this machine. If it does not, the replies over TCP show
-    whether the voters or the network are at fault."""
+    """Check whether and how the stream reaches this machine.
+
+    If the stream does not arrive, the replies over TCP show whether the voters or the network are
+    at fault.
+    """
     name = "multicast stream"
     if evidence.no_stream:
         yield Finding(name, "note", "here", _NOT_ALLOWED, evidence.no_stream)
@@ -652,7 +677,7 @@ def _lag(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _replicas(evidence: Evidence) -> Iterator[Finding]:
-    """What is not compared is a note, so that an upgrade changes no exit code."""
+    """Report what has not been compared, only as notes, so that an upgrade changes no exit code."""
     gaps = uncompared.gaps(evidence.statuses)
     for gap in gaps:
         yield Finding("replicas", "note", "cluster", gap.words, gap.advice, "not_compared")
@@ -873,7 +898,7 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _other_certificates(evidence: Evidence) -> str:
-    """What is known of the certificates of clients and listeners, if none is named as ending."""
+    """What is known of clients' and listeners' certificates, if none is reported as expiring."""
     statuses = evidence.statuses.values()
     if not statuses or any(each.ending_certificates is None for each in statuses):
         return (
@@ -944,8 +969,11 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _clock,
     _process,
 )
-"""The doctor's own checks, in the order of the list. Each adds what was probed, and an "ok" line
-that is shown only if neither the check nor a shared rule has found anything."""
+"""The doctor's own checks, in the order of the output.
+
+Each check adds what was probed. Most checks also add an "ok" line, which is shown only if neither
+the check nor a shared rule has found anything.
+"""
 
 
 # --- how it is shown ----------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Feature levels: which level each node supports, and whether the cluster's can be raised.
+"""Feature levels: which level each node supports, and whether the cluster's level can be raised.
 
 A service has a level of its own, which is judged in the same way.
 
@@ -30,13 +30,15 @@ class NodeLevels(msgspec.Struct, frozen=True):
     level_known: int | None
     version: str | None
     service_level_known: int | None = None
-    """The same for the class of the service; 0 if the node has none."""
+    """The highest level that the node's service class supports; 0 if the node has no such class."""
 
 
 class Upgrade(msgspec.Struct, frozen=True):
-    """The state of an upgrade. The cluster is at ``level``, and ``newest`` is the highest level
-    that any voter supports. The nodes in ``missing`` do not support it, and so block the
-    upgrade."""
+    """The state of an upgrade.
+
+    The cluster is at ``level``, and ``newest`` is the highest level that any voter supports. The
+    nodes in ``missing`` do not support ``newest``, and so block the upgrade.
+    """
 
     level: int
     newest: int
@@ -64,7 +66,7 @@ class Upgrade(msgspec.Struct, frozen=True):
 
     @property
     def service_words(self) -> str:
-        """The same for the level of a service."""
+        """The next steps for the level of a service, as text."""
         at = f"The service is at level {self.level}"
         if self.newest <= self.level:
             return f"{at}, the highest that its voters report."

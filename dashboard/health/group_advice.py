@@ -1,4 +1,4 @@
-"""The sentences on groups of workers that the doctor and ``trex partitions show`` share."""
+"""The texts about groups of workers that the doctor and ``trex partitions show`` share."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.dashboard.fmt import count, one_line
 
 DEATHS_OFTEN: Final = 3
-"""This many deaths in a row look like a crash loop. The alert has the same number."""
+"""This many deaths in a row look like a crash loop. The Prometheus alert uses the same number."""
 DEATHS_ADVICE: Final = (
     "A worker that joins now is on probation: it gets its share only when it has lived for a "
     "while. The dead worker's log says why it has died."
@@ -26,7 +26,7 @@ THREAD_ADVICE: Final = (
 
 
 def takes_partitions(group: GroupInfo) -> bool:
-    """Whether a worker of ``group`` would take a partition that has no owner."""
+    """True if some worker of ``group`` would take a partition that has no owner."""
     return any(each.state in ("working", "probation") for each in group.workers)
 
 

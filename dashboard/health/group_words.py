@@ -14,7 +14,7 @@ from trex_paxos.dashboard.health.topics import NAMES_SHOWN, Finding, Level
 CHECK: Final = "partitions"
 CODE: Final = "group"
 HANDOVER_MS: Final = 5_000
-"""A partition that has had no owner for less time is probably on its way to the next one."""
+"""A partition that has been unowned for less than this is probably moving to the next worker."""
 
 
 def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
@@ -49,7 +49,7 @@ def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
 
 
 def waited(partition: PartitionInfo, now_ms: int) -> str:
-    """How long ``partition`` has had its owner, or none."""
+    """For how long ``partition`` has had the current owner, or has had no owner, as text."""
     text = age(now_ms - partition.since_ms)
     return text if partition.is_since_exact else f"up to {text}"
 
@@ -78,7 +78,7 @@ def _overdue(group: GroupInfo, worker: WorkerInfo) -> Finding:
     short = f"{plural(troubles.overdue_count, 'function does', 'functions do')} not stop"
     words = f"{short} at worker {one_line(worker.name)}, on {_some(troubles.overdue)}"
     arguments = shlex.join((group.name, worker.name))
-    if worker.name.startswith("-"):  # it would be taken for an option
+    if worker.name.startswith("-"):  # the name would be taken for an option
         arguments = f"-- {arguments}"
     advice = (
         f"Such a partition cannot move. {_show(group)} has the details. If the worker hangs, "

@@ -1,9 +1,9 @@
 """The probes of ``trex doctor``: all its network and disk access.
 
-The probes run concurrently, each with a time limit. They query every voter over TCP, receive the
-stream in each mode that the cluster file allows, and examine this machine. ``doctor`` judges the
-result. They leave nothing behind: the file whose syncs are timed has no name, and the test datagram
-goes to a port that no other process uses.
+The probes run concurrently, each with a time limit. The probes query every voter over TCP, receive
+the stream in each mode that the cluster file allows, and examine this machine. ``doctor`` judges
+the result. The probes leave nothing behind: the file whose syncs are timed has no name, and the
+test datagram goes to a port that no other process uses.
 """
 
 from __future__ import annotations
@@ -75,8 +75,10 @@ from trex_paxos.voters.storage.machine_file import read_machine
 
 NAME: Final = "doctor"
 STATUS_S: Final = 1.5
-"""How long a voter or its archive may take to answer, at least. While the doctor listens to the
-stream, it also waits for them."""
+"""The minimum time that a voter or its archive is given to answer.
+
+The wait is longer if the doctor is still listening to the stream.
+"""
 PROBE_S: Final = 2.0
 """Time limit of each local probe, so that a hanging disk does not block the doctor."""
 RINGS_S: Final = 3.0
@@ -118,8 +120,8 @@ async def gather(
         group.start_soon(machine.measure, base, directory)
     today, replies = voters.today, voters.replies
     answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
-    best = max(receivers, key=lambda each: len(each.heard))  # multicast, if it brought as much
-    # Last, since a large ring keeps the loop busy, which would make the voters look slow.
+    best = max(receivers, key=lambda each: len(each.heard))  # on a tie, multicast wins
+    # Read last, since a large ring keeps the loop busy, which would make the voters look slow.
     rings, rings_unread, have_rings_failed = await _rings(today, credentials, answers)
     groups, groups_unread = await _groups(today, credentials, answers)
     return Evidence(
@@ -153,7 +155,7 @@ async def gather(
 
 
 class _VoterProbe:
-    """Asks each voter and its archive, also the voters that only the answers name."""
+    """Queries each voter and its archive, including voters known only from others' answers."""
 
     def __init__(
         self,
@@ -190,7 +192,7 @@ class _VoterProbe:
         if status.eras is None or status.fixed < self._known_to:
             return
         self._known_to = status.fixed
-        with suppress(ValueError):  # their addresses are unknown
+        with suppress(ValueError):  # the voters' addresses are unknown
             self.today = self._cluster.with_seats(status.eras.now.seats)
             for each in self._receivers:
                 each.follow(status.eras)
@@ -219,12 +221,12 @@ class _VoterProbe:
         took_s = time.monotonic() - began_s
         archive = ""
         if status is not None:
-            if status.time_ms:  # assume it answered half way through
+            if status.time_ms:  # assume that the voter answered half way through
                 self.offsets_ms[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
             self._update_voters(status)
             archive = await self._archive_trouble(there, status)
         elif voter in self.replies:
-            return  # it was found elsewhere meanwhile
+            return  # meanwhile, the voter was asked at another address
         self.replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive, silence)
 
     async def _archive_trouble(self, there: ClusterConfig, status: Status) -> str:
@@ -232,13 +234,13 @@ class _VoterProbe:
             return ""  # this certificate may not ask an archive
         trouble = await _ask_archive(there, self._held, status, self._patience_s())
         if trouble and anyio.current_time() < self._ends_s:
-            await anyio.sleep_until(self._ends_s)  # its process may just be starting: once more
+            await anyio.sleep_until(self._ends_s)  # retry: the archive may be starting
             trouble = await _ask_archive(there, self._held, status, STATUS_S)
         return trouble
 
 
 class _MachineProbe:
-    """Examines this machine. Each method is a task of its own, and fills one attribute."""
+    """Examines this machine. Each method runs as a separate task, and fills one attribute."""
 
     def __init__(self, cluster: ClusterConfig) -> None:
         self._cluster = cluster
@@ -247,7 +249,7 @@ class _MachineProbe:
         self.unreachable: dict[int, str] = {}
 
     async def look(self, ends_s: float) -> None:
-        """Read the machine's settings, and count the datagrams that it drops until ``ends_s``."""
+        """Read the machine's settings, and count the datagrams dropped until ``ends_s``."""
         before = _udp_drops()
         self.here = await _apart(lambda: _here(self._cluster), self.here)
         await anyio.sleep_until(ends_s)
@@ -264,7 +266,7 @@ class _MachineProbe:
             self.places.append(Place(subject, str(where), trouble=hung))
 
     async def check_names(self) -> None:
-        """Find the voters whose names lead to loopback here."""
+        """Find the voters whose host names resolve to a loopback address on this machine."""
         cluster = self._cluster
 
         def look_up() -> dict[int, str]:
@@ -278,9 +280,12 @@ class _MachineProbe:
 async def _rings(
     cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
 ) -> tuple[tuple[RingReport, ...], str, bool]:
-    """The rings that may have a problem, why the others could not be read ("": all were), and
-    whether the leader has failed to send them. Laying out a large ring may take longer than a
-    request, so there is no limit for the whole."""
+    """Read the rings that may have a problem.
+
+    Returns the reports, the reason why rings could not be read ("" if all were read), and True if
+    that reason is that the leader did not answer. Laying out a large ring may take longer than a
+    request, so only single requests have a time limit.
+    """
     if has_own_machine(answers.values()):
         return (), "", False
     if not any(each.role == "leader" for each in answers.values()):
@@ -313,7 +318,7 @@ async def _groups(
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:
-    """The state machine that a voter's directory on this machine names; "" if none does."""
+    """The state machine named in a voter's directory on this machine; "" if there is none."""
     for voter in cluster.voter_ids:
         try:
             if name := read_machine(voter_paths(cluster, voter, base).directory):
@@ -324,8 +329,10 @@ def _machine_here(cluster: ClusterConfig, base: Path) -> str:
 
 
 async def _resolved(host: str) -> str | None:
-    """The address of ``host``; None if it is not resolved within PROBE_S. Connecting by name would
-    wait for the name service without a limit."""
+    """The address of ``host``; None if the name is not resolved within PROBE_S.
+
+    Connecting by name would wait for the name service without a limit.
+    """
 
     def look_up() -> str | None:
         try:
@@ -337,7 +344,7 @@ async def _resolved(host: str) -> str | None:
 
 
 def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
-    """``cluster`` with ``voter`` at ``address``."""
+    """A copy of ``cluster`` in which the host of ``voter`` is ``address``."""
     voters = tuple(
         msgspec.structs.replace(each, host=address) if each.id == voter else each
         for each in cluster.voters
@@ -348,8 +355,10 @@ def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
 async def _ask_archive(
     cluster: ClusterConfig, credentials: Credentials, status: Status, deadline_s: float
 ) -> str:
-    """Ask the archive of the voter that sent ``status`` for a slot that it cannot have yet. Returns
-    why it did not answer, or "" if it did."""
+    """Test the archive of the voter that sent ``status``, by asking for an uncommitted slot.
+
+    Returns why the archive did not answer, or "" if it answered.
+    """
     counters: Counter[str] = Counter()
     trust = Trust(cluster, credentials, counters)
     if status.eras is not None:
@@ -380,8 +389,10 @@ async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
 
 
 class _StreamProbe:
-    """Receives the stream by ``way`` and builds a view from it. It applies no slots, downloads
-    nothing and sends no reports."""
+    """Receives the stream by ``way`` and builds a view.
+
+    The probe applies no slots, downloads nothing and sends no reports.
+    """
 
     def __init__(self, cluster: ClusterConfig, credentials: Credentials, way: Way) -> None:
         stream = msgspec.structs.replace(cluster.stream, mode=way)
@@ -397,7 +408,7 @@ class _StreamProbe:
         self.counters: Counter[str] = Counter()
         self._source: Source | None = None
         self._listened_ms = self._since_ms
-        """The time up to which it has listened."""
+        """The time up to which the probe has listened."""
 
     def _opened(self, voters: tuple[int, ...]) -> Opened:
         opened = Opened.of(self._since_ms, self._cluster, "live")
@@ -462,7 +473,7 @@ class _StreamProbe:
 
     @property
     def is_unicast(self) -> bool:
-        """Whether it receives by unicast only."""
+        """True if the probe receives by unicast only."""
         return self._cluster.stream.mode == "unicast"
 
     @property
@@ -501,8 +512,10 @@ def _buffer_bytes() -> int:
 
 
 def _looped(cluster: ClusterConfig) -> bool | None:
-    """Whether a datagram sent to the group comes back; None if the socket cannot be set up. The
-    datagram goes to a private port, so no other process receives it."""
+    """True if a datagram sent to the group comes back; None if the socket cannot be set up.
+
+    The datagram goes to a private port, so no other process receives it.
+    """
     stream = cluster.stream
     try:
         address = stream_address(cluster)
@@ -525,7 +538,7 @@ def _looped(cluster: ClusterConfig) -> bool | None:
 
 
 def _synchronised() -> bool | None:
-    """Whether the kernel reports its clock as synchronised; None if it cannot be queried."""
+    """True if the kernel reports its clock as synchronised; None if that is unknown."""
     try:
         state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(512))
     except (OSError, AttributeError):
@@ -534,7 +547,7 @@ def _synchronised() -> bool | None:
 
 
 def _udp_drops() -> int | None:
-    """Datagrams this machine dropped since its start because a receive buffer was full."""
+    """The number of datagrams dropped by this machine since boot because of a full buffer."""
     try:
         lines = Path("/proc/net/snmp").read_text().splitlines()
         names, values = (line.split() for line in lines if line.startswith("Udp:"))
@@ -546,7 +559,7 @@ def _udp_drops() -> int | None:
 def _directories(
     cluster: ClusterConfig, base: Path, directory: Path | None
 ) -> list[tuple[str, Path]]:
-    """The directories to probe: the given one, and those of the voters on this machine."""
+    """The directories to probe: ``directory``, and the directories of this machine's voters."""
     found = [] if directory is None else [("here", directory)]
     for entry in cluster.voters:
         if _is_local(entry.bind_host):
@@ -558,7 +571,10 @@ def _directories(
 
 
 def _is_local(host: str) -> bool:
-    """Whether an address literal is one of this machine. A name is not looked up: that may hang."""
+    """True if ``host`` is an address or the name of this machine.
+
+    A name is not resolved, because the lookup may hang.
+    """
     if not is_address(host):
         return host in ("localhost", socket.gethostname())
     try:

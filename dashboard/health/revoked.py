@@ -1,10 +1,9 @@
-"""The cluster's revoked certificates: reading the list, and which voters have one or lack the list.
+"""Reads the list of revoked certificates, and finds voters that are on the list or lack entries.
 
-The list is a key of the metadata. With a ``Machine`` of the user's, each voter has its own copy.
-
-The other voters close their connections to a voter with a revoked certificate, so it appears to be
-cut off. No voter reports the certificate of another, so this module compares the certificate that
-each one presents with the list.
+The list is a key of the metadata. With a user's own ``Machine``, each voter has a separate copy.
+The other voters close their connections to a voter with a revoked certificate, so that voter
+appears to be cut off. No voter reports the certificate of another, so this module compares the
+certificate that each voter presents with the list.
 """
 
 from __future__ import annotations
@@ -33,8 +32,11 @@ REFUSED: Final = "peer_tcp.revoked"
 
 
 def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
-    """Whether these voters run a ``Machine`` of the user's. One that follows no leader may have
-    been started with the wrong machine, so it counts only if all are like that."""
+    """True if these voters run a user's own ``Machine``.
+
+    A voter that knows no leader may have been started with the wrong machine, so such voters count
+    only if no voter knows a leader.
+    """
     answered = [each for each in found if isinstance(each, Status)]
     led = [each for each in answered if each.leader]
     return OWN_MACHINE in map(machine_of, led or answered)
@@ -47,8 +49,10 @@ async def ask_lists(
     deadline_s: float,
     add: Iterable[str] = (),
 ) -> dict[int, frozenset[str] | TrexError]:
-    """Have ``voters``, which run a ``Machine`` of the user's, revoke the serials ``add``. Returns
-    the list that each has afterwards, or the error instead."""
+    """Ask ``voters``, which run a user's own ``Machine``, to revoke the serials in ``add``.
+
+    Returns each voter's resulting revocation list, or the error of that request.
+    """
     request = RevokeRequest(1, tuple(sorted(add)))
     found: dict[int, frozenset[str] | TrexError] = {}
 
@@ -87,14 +91,16 @@ async def read_revoked(
 async def missed_revocations(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
 ) -> dict[int, frozenset[str]]:
-    """The voters that answered and still accept certificates that others have revoked, with the
-    serials of those. Sends no request unless the voters run a ``Machine`` of the user's."""
+    """For each voter that answered, the serials that it accepts but others have revoked.
+
+    Sends no request unless the voters run a user's own ``Machine``.
+    """
     if not has_own_machine(found.values()):
         return {}
     lists = await _lists_of(cluster, folder, found)
     revoked = joined(lists)
     for voter, status in found.items():
-        if isinstance(status, Status) and not status.machine:  # its version keeps no list
+        if isinstance(status, Status) and not status.machine:  # an older voter keeps no list
             lists[voter] = frozenset()
     return {
         voter: revoked - each
@@ -117,8 +123,11 @@ async def _lists_of(
 async def revoked_voters(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
 ) -> frozenset[int]:
-    """The voters that answered and have a revoked certificate. Sends no request unless one voter is
-    looking for a leader and one has refused a revoked certificate."""
+    """The voters that answered and have a revoked certificate.
+
+    Sends no request unless some voter is looking for a leader and some voter has refused a revoked
+    certificate.
+    """
     answered = [each for each in found.values() if isinstance(each, Status)]
     suspects = [each.voter for each in answered if each.role in ("polling", "candidate")]
     if not suspects or not any(each.counters.get(REFUSED) for each in answered):

@@ -34,8 +34,11 @@ NO_RIGHTS: Final = "this certificate may read no ring"
 
 
 async def read_report(client: Client, name: str) -> RingReport:
-    """Read the ring ``name``, without its plans if they are damaged or may not be read. Raises
-    Rejected if there is no such ring, and Unauthorized if its members may not be read."""
+    """Read the ring ``name``. The plans are left out if they are damaged or may not be read.
+
+    Raises Rejected if there is no such ring, and Unauthorized if the ring's members may not be
+    read.
+    """
     try:
         whole = await look_at_ring(client, name)
     except (Rejected, Unauthorized) as error:
@@ -51,9 +54,11 @@ async def read_report(client: Client, name: str) -> RingReport:
 
 
 async def active_rings(client: Client) -> list[str]:
-    """The names of the rings that have nodes, plans or failing members. Reading the others would
-    take long, and show nothing. A limited certificate cannot tell, and gets all that it may
-    read."""
+    """The names of the rings that have nodes, plans or failing members.
+
+    Reading the other rings would take long, and show nothing. A certificate with limited read
+    access cannot tell them apart, so the result then has every readable ring.
+    """
     infos = await client.rings.list()
     if grant_held_by(client.driver).read_prefixes:
         return [info.name for info in infos]
@@ -68,7 +73,7 @@ async def active_rings(client: Client) -> list[str]:
 
 
 def is_failure(error: TrexError) -> bool:
-    """Whether ``error`` means that the voters have not answered, and not that they refuse."""
+    """True if ``error`` means that the voters did not answer; False if they refused."""
     return not isinstance(error, Unauthorized | Rejected)
 
 
@@ -85,7 +90,7 @@ class VerdictReader:
     async def read(
         self, cluster: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
     ) -> RingVerdicts:
-        """The verdicts on the rings of the voters that have answered as ``found``."""
+        """The verdicts on the cluster's rings. ``found`` has each voter's status or error."""
         statuses = [each for each in found.values() if isinstance(each, Status)]
         is_too_old = bool(statuses) and all(each.level < NODES_LEVEL for each in statuses)
         if is_too_old or has_own_machine(statuses):

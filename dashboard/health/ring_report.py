@@ -27,8 +27,11 @@ RETRIES: Final = "See its log, and remove the cause. It retries by itself."
 
 
 class RingWait(msgspec.Struct, frozen=True):
-    """A ``plan`` of ``members``, or without one their return. It began its present step at
-    ``since_ms`` (0: unknown). It ``is_stuck`` if it does not go on without an operator."""
+    """Something in a ring that is waiting: a ``plan`` for ``members``, or the members' return.
+
+    ``plan`` is None for a return. The current step began at ``since_ms`` (0: unknown). ``is_stuck``
+    is True if the wait will not end without an operator.
+    """
 
     members: tuple[str, ...]
     plan: Plan | None
@@ -39,7 +42,7 @@ class RingWait(msgspec.Struct, frozen=True):
     advice: str = ""
 
     def words(self, now_ms: int) -> str:
-        """All but the advice, in a sentence or two."""
+        """Describe the wait in a sentence or two, without the advice."""
         text = f"Return of {named(self.members)}" if self.plan is None else plan_title(self.plan)
         if self.since_ms:
             text += f", for {age(now_ms - self.since_ms)}"
@@ -49,18 +52,24 @@ class RingWait(msgspec.Struct, frozen=True):
 
 
 class RingReport(msgspec.Struct, frozen=True, dict=True):
-    """The members of a ring (``view``). ``whole`` has its plans too, unless they could not be read:
-    then ``unread`` is the reason."""
+    """What was read of one ring.
+
+    ``view`` has the members. ``whole`` also has the plans. If the plans could not be read,
+    ``whole`` is None and ``unread`` is the reason.
+    """
 
     view: NodeRing
     whole: RingView | None
     unread: str = ""
     is_damaged: bool = False
-    """Whether that reason is a damaged plan, and no lack of rights."""
+    """True if ``unread`` is about a damaged plan, and not about missing permissions."""
 
     @property
     def knows_writes(self) -> bool:
-        """Whether it is known how many current copies a write needs. Only nodes have that rule."""
+        """True if the number of current copies that a write needs is known.
+
+        Only a ring of nodes has such a number.
+        """
         return self.whole is not None and self.whole.has_nodes
 
     @cached_property
@@ -76,8 +85,11 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def returns(self) -> list[RingWait]:
-        """The returns of nodes. Those that wait for the same reason are one entry, since all nodes
-        of a ring may return at once."""
+        """The returns of nodes.
+
+        Nodes that wait for the same reason share one entry, since all nodes of a ring may return at
+        once.
+        """
         alike: dict[str, list[NodeWait]] = {}
         for wait in health.node_waits(self.view, ()):
             if wait.status == "returning":
@@ -101,13 +113,13 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
         return [each.id for each in self.view.without_stamps if state_of_node(each).epoch <= slot]
 
     def failures(self) -> Iterator[str]:
-        """The notes of members that fail to get or delete ranges, unless a wait has them."""
+        """The notes of members that fail to get or delete ranges, unless a wait shows them."""
         shown = {wait.why for wait in (*self.plans, *self.returns)}
         alike: dict[str | None, list[str]] = {}
         for member in self.view.own_members:
             note = self.view.config.get(failure_key(member.id))
             if member.node and not member.lease:
-                continue  # it has stepped down, and the note ends with the lease that it had
+                continue  # the node has stepped down, and the note ends with its old lease
             if note is not None and not any(why.startswith(f"{member.id} fails") for why in shown):
                 alike.setdefault(note.value, []).append(member.id)
         for text, names in alike.items():
@@ -115,7 +127,7 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
             yield one_line(f"{named(names)} {fail} to move data: {text}")
 
     def down(self, now_ms: int) -> tuple[str, str] | None:
-        """Which nodes are down without a report, and what to do; None if none is."""
+        """A sentence and advice on nodes that are down without a report; None if there are none."""
         rows = [
             member
             for member in self.view.nodes
@@ -137,7 +149,7 @@ def command(ring: str, *words: str) -> str:
 
 
 def _for(verb: str, *words: str) -> str:
-    """A command for a member, whose id decides the ring."""
+    """A ``trex ring`` command for a member. The member's id implies the ring."""
     return f"`{command('', verb, *words)}`"
 
 
@@ -172,7 +184,7 @@ def _of_returns(view: NodeRing, waits: list[NodeWait]) -> RingWait:
 
 
 def _of_member(view: RingView, plan: Plan) -> RingWait:
-    """The plan of an ordinary member. Nobody advances it but ``trex ring run``, or a program."""
+    """The wait of an ordinary member's plan, which only ``trex ring run`` or a program advances."""
     wait = health.ordinary_wait(plan, view.members, view.fetched)
     run, cancel = _for("run", plan.member), _for("cancel", plan.member)
     if not wait.is_stuck:
@@ -186,7 +198,7 @@ def _of_member(view: RingView, plan: Plan) -> RingWait:
 
 
 def _past_obstacle(view: NodeRing, member: str, awaited: tuple[str, ...]) -> str:
-    """What to do if ``member`` ("": several) lacks a source, or current owners."""
+    """What to do if ``member`` lacks a source or current owners. "" stands for several members."""
     loss = _accept_loss(view.name, member)
     if down := tuple(name for name in awaited if not view.members[name].lease):
         return f"{_bring_back(view, down)} {loss}"
@@ -201,7 +213,10 @@ def _accept_loss(ring: str, member: str) -> str:
 
 
 def _bring_back(view: NodeRing, down: tuple[str, ...]) -> str:
-    """What to do about nodes that are ``down``. A replacement is advised only if it has sources."""
+    """What to do about the nodes in ``down``.
+
+    Replacing a node is advised only if there are sources from which to copy the node's ranges.
+    """
     reports = {name: health.report_of(view, name) for name in down}
     held = [name for name, report in reports.items() if report and report.is_held]
     failing = [name for name, report in reports.items() if report and not report.is_held]
@@ -223,7 +238,7 @@ def _bring_back(view: NodeRing, down: tuple[str, ...]) -> str:
 def advice_on_report(view: NodeRing, wait: NodeWait) -> str:
     """What to do about the reported node of ``wait``."""
     if wait.report is not None and wait.report.is_held:
-        return ""  # the words of a hold say how it ends
+        return ""  # the description of a hold already says how to end it
     if wait.report is not None and wait.report.is_word:
         return (
             "Check its disk and its log, and the network between it and that writer. "

@@ -1,4 +1,4 @@
-"""The sentences on a ring that the dashboard, ``trex ring`` and ``trex doctor`` have in common."""
+"""The sentences about a ring that the dashboard, ``trex ring`` and ``trex doctor`` share."""
 
 from __future__ import annotations
 
@@ -11,13 +11,15 @@ from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.dashboard.fmt import plural
 
 PercentFormat: TypeAlias = Callable[[float], str]
-"""Writes a share from 0 to 1 as the table beside the sentence does."""
+"""Formats a share from 0 to 1 in the same way as the table beside the sentence."""
 NOT_FORMED: Final = "no node has finished its join, so no key can be read or written"
 
 
 def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: PercentFormat) -> str:
-    """How much of a ring lacks its ``wanted`` copies. A write has ``needed`` ones only in a ring of
-    nodes."""
+    """A sentence on how much of a ring has fewer than ``wanted`` current copies.
+
+    ``needed`` is the number of copies that a write needs. Only a ring of nodes has that number.
+    """
     copies = plural(wanted, "current copy", "current copies")
     if not short.degraded:
         words = f"Every range has {copies}"
@@ -31,7 +33,7 @@ def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: Per
 
 
 def worst_zone(zones: dict[str, ShortShares], has_nodes: bool, percent: PercentFormat) -> str:
-    """What the failure of the most expensive of ``zones`` would cost."""
+    """A sentence on what would be lost if the most critical of ``zones`` failed."""
     zone = max(zones, key=lambda name: (zones[name].unreadable, zones[name].unwritable))
     lost, costs = zones[zone], []
     if has_nodes and lost.unwritable:
@@ -46,23 +48,27 @@ def worst_zone(zones: dict[str, ShortShares], has_nodes: bool, percent: PercentF
 
 
 def stops_requests(short: ShortShares, has_nodes: bool) -> bool:
-    """Whether some keys cannot be read or written."""
+    """True if some keys cannot be read or written."""
     return bool(short.unreadable or (has_nodes and short.unwritable))
 
 
 def crowded_zone(crowded: float, percent: PercentFormat) -> str:
-    """That the share ``crowded`` of a ring is badly spread."""
+    """A sentence saying that the share ``crowded`` of a ring is badly spread over zones."""
     return f"For {percent(crowded)} of the ring, one zone holds more copies than it must"
 
 
 def kept(view: NodeRing, now_ms: int) -> Iterator[str]:
-    """Why the ring has not removed nodes by itself, although their time is up."""
+    """Sentences on why nodes that are due for automatic removal are still in the ring."""
     for why, names in kept_nodes(view, now_ms).items():
         yield f"The automatic removal of {named(names)} is held back. {why}"
 
 
 def in_other_zones(view: NodeRing, zones: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """That nodes run in other ``zones`` than their own, each with the first node that it names."""
+    """Sentences on nodes that run in another zone than the ring has recorded for them.
+
+    ``zones`` has the zone in which each such node runs. Each sentence is paired with the first node
+    named in that sentence.
+    """
     names = list(zones)
     for name in names[:NAMES_SHOWN]:
         own = view.members[name].zone
@@ -73,7 +79,7 @@ def in_other_zones(view: NodeRing, zones: Mapping[str, str]) -> Iterator[tuple[s
 
 
 def plan_title(plan: Plan) -> str:
-    """What ``plan`` does, and to whom."""
+    """A title for ``plan``: the kind of change, and the members or settings concerned."""
     if plan.change == "replace":
         return f"Replacement of {plan.member} by {plan.successor}"
     if plan.change == "join" and plan.places:

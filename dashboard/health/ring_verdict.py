@@ -1,7 +1,7 @@
 """One sentence on each ring of nodes, for the dashboard's first line and for ``trex status``.
 
-Pure. Laying out a large ring takes seconds. So that is done only if counting the nodes does not
-show that every key has enough current owners.
+Pure. Laying out a large ring takes seconds. So the layout is computed only if counting the nodes
+does not show that every key has enough current owners.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from trex_paxos.dashboard.health.ring_words import CHECK, percent, subject_of
 from trex_paxos.dashboard.health.topics import Finding
 
 RingState: TypeAlias = Literal["healthy", "degraded", "unwritable", "unreadable"]
-"""The last two mean that some keys are."""
+""""unwritable" and "unreadable" mean that some keys cannot be written, or cannot be read."""
 CODE: Final = "ring"
-"""The code of the findings."""
+"""The ``code`` of the findings about rings."""
 
 
 class RingVerdict(msgspec.Struct, frozen=True):
@@ -40,19 +40,19 @@ class RingVerdict(msgspec.Struct, frozen=True):
 
     @property
     def stops_requests(self) -> bool:
-        """Whether some keys cannot be read or written."""
+        """True if some keys cannot be read or written."""
         return self.state in ("unwritable", "unreadable")
 
     @property
     def finding(self) -> Finding:
-        """The same as a finding, unless the ring is healthy."""
+        """The verdict as a finding. Meaningful only if the ring is not healthy."""
         subject, advice = subject_of(self.ring), f"`{command(self.ring)}` says what to do."
         level: Literal["bad", "warn"] = "bad" if self.stops_requests else "warn"
         return Finding(CHECK, level, subject, self.why, advice, CODE)
 
 
 class RingJudge:
-    """Judges rings, and keeps their layouts. Only one thread may use it at a time."""
+    """Judges rings, and caches their layouts. Only one thread may use a judge at a time."""
 
     def __init__(self) -> None:
         self._layouts: dict[str, tuple[object, RingLayout]] = {}
@@ -67,8 +67,11 @@ class RingJudge:
         *,
         only_counts: bool = False,
     ) -> RingVerdict:
-        """The verdict on the ring ``name``, which has nodes. ``config`` has its reports and its
-        ``min_current``. With ``only_counts`` it is quick, and may say "degraded" of a worse one."""
+        """The verdict on the ring ``name``, which has nodes.
+
+        ``config`` has the ring's reports and ``min_current``. With ``only_counts`` no layout is
+        computed. That is quick, but the verdict may be "degraded" for a ring in a worse state.
+        """
         by_id = {member.id: member for member in members}
         unplaced = RingLayout(built(settings, ()))
         view = NodeRing(name, specs, 0, unplaced, by_id, Ordered.of(by_id), config, ())
@@ -119,8 +122,11 @@ def _loss(view: NodeRing, failing: Sequence[str]) -> tuple[RingState, str]:
 
 
 class RingVerdicts(msgspec.Struct, frozen=True):
-    """What ``trex status`` knows of the ``rings`` of nodes; None if nothing. ``unread`` says why
-    some may be missing. It ``has_failed`` if the voters have not answered."""
+    """What ``trex status`` knows of the rings of nodes.
+
+    ``rings`` is None if nothing is known. ``unread`` says why some rings may be missing.
+    ``has_failed`` is True if the voters did not answer.
+    """
 
     rings: tuple[RingVerdict, ...] | None = ()
     unread: str = ""
@@ -128,11 +134,11 @@ class RingVerdicts(msgspec.Struct, frozen=True):
 
     @property
     def is_bad(self) -> bool:
-        """Whether some keys cannot be read or written, or the voters did not tell."""
+        """True if some keys cannot be read or written, or if the voters did not answer."""
         return self.has_failed or any(each.stops_requests for each in self.rings or ())
 
     def sentences(self) -> list[str]:
-        """One for each ring that is not healthy, the worst first."""
+        """One sentence for each ring that is not healthy, the worst ring first."""
         lines = []
         for each in sorted(self.rings or (), key=lambda each: not each.stops_requests):
             if each.state != "healthy":
@@ -144,7 +150,7 @@ class RingVerdicts(msgspec.Struct, frozen=True):
         return lines
 
     def as_json(self) -> list[dict[str, object]] | None:
-        """An object for each ring; None if they are not known."""
+        """One JSON object for each ring; None if the rings are not known."""
         if self.rings is None:
             return None
         return [msgspec.structs.asdict(each) for each in self.rings]

@@ -33,7 +33,7 @@ LONG_MS: Final = 600_000
 
 
 def percent(share: float) -> str:
-    """A share from 0 to 1. It is rounded to "0%" or "100%" only if it is exactly that."""
+    """Format a share from 0 to 1. The result is "0%" or "100%" only for exactly 0 or 1."""
     if share in (0, 1):
         return f"{share:.0%}"
     if share < 0.001:
@@ -42,7 +42,10 @@ def percent(share: float) -> str:
 
 
 def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, object]:
-    """The status of a member, and since when. One that is no node has only its state."""
+    """The table cells with a member's status, and the time since the status changed.
+
+    A member that is not a node has only a state, and no time.
+    """
     status = member.state if member.node is None else status_of(member)
     since_ms = None if member.node is None else member.node.since_ms
     if as_json:
@@ -54,8 +57,10 @@ def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, obj
 
 
 def owned_ranges(view: NodeRing) -> dict[str, list[int]]:
-    """For each node, and each other member with a place: how many ranges it is the first owner of,
-    and how many tokens these have."""
+    """For each member: the number of ranges of which it is first owner, and of their tokens.
+
+    The result has every node, and every other member that has a place on the ring.
+    """
     owned = {each.id: [0, 0] for each in view.own_members if each.node or place_of(each)}
     for span in view.layout.ring.ranges():
         if span.replicas:
@@ -80,7 +85,7 @@ def member_rows(
             row |= {"zone": member.zone, **status_cells(member, now_ms, as_json=as_json)}
         elif not as_json:
             row |= {"zone": member.zone, "status": member.state}
-        elif not count:  # scripts that know no nodes expect only the owners, with three keys
+        elif not count:  # scripts from before nodes expect only owners, with three keys
             continue
         rows.append(row)
     absent = (wait for wait in reported.values() if wait.id not in view.members)
@@ -110,7 +115,7 @@ def _report_cell(wait: NodeWait | None, *, as_json: bool) -> object:
 
 
 def share_rows(report: RingReport) -> Iterator[tuple[str | None, dict[str, float | None]]]:
-    """The shares of ``trex ring health``: now (None), and after the failure of each zone."""
+    """The rows of ``trex ring health``: the shares now (zone None), and if each zone failed."""
     view = report.view
     for zone, short in [(None, health.short_shares(view)), *health.zone_losses(view).items()]:
         yield zone, {
@@ -122,7 +127,7 @@ def share_rows(report: RingReport) -> Iterator[tuple[str | None, dict[str, float
 
 
 def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
-    """What ``trex ring`` says below its table, each with its advice or ""."""
+    """The paragraphs below the table of ``trex ring``, each paired with advice or ""."""
     view = report.view
     if view.layout.ring.members and (view.nodes or _has_down(view)):
         yield _copies(report, health.short_shares(view)), _too_few_nodes(view)
@@ -150,7 +155,7 @@ def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
 
 
 def _reports(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
-    """The nodes that are reported or held out, each with its level, words and advice."""
+    """The severity, text and advice for the nodes that are reported or held out."""
     view, waits = report.view, report.reported(now_ms)
     for wait in waits[:NAMES_SHOWN]:
         words, advice = health.report_words(view, wait), advice_on_report(view, wait)
@@ -256,7 +261,10 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
 
 
 def _returns(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
-    """After an outage all nodes return, and each may wait for another."""
+    """The returning nodes, limited to a few lines.
+
+    After an outage all nodes return, and each node may wait for a different one.
+    """
     waits = sorted(report.returns, key=lambda each: not each.is_stuck)
     for wait in waits[:NAMES_SHOWN]:
         yield "warn", wait.words(now_ms), wait.advice
@@ -266,7 +274,10 @@ def _returns(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]
 
 
 def _is_overdue(wait: RingWait, now_ms: int) -> bool:
-    """Whether a plan has been at its step for long. That of nodes may wait for its turn, though."""
+    """True if a plan has been at the same step for ``LONG_MS``.
+
+    A prepared plan of nodes is never overdue, because such a plan may be waiting for its turn.
+    """
     plan = wait.plan
     if plan is None or (plan.of_nodes and plan.step == "prepared"):
         return False

@@ -1,8 +1,8 @@
 """The state of a cluster: which voter leads, whether writes succeed, and which may be stopped.
 
-``trex status``, ``trex doctor`` and the dashboard all call :func:`judge`, so they always agree. Its
+``trex status``, ``trex doctor`` and the dashboard all call :func:`judge`, so they always agree. The
 input is what is known of each voter (:class:`Known`), from a status over TCP (:func:`from_status`)
-or from heartbeats. It reads no clock.
+or from heartbeats. This module reads no clock.
 
 Anything unknown counts as bad. A voter may be stopped only if, by the voters' own reports, every
 possible next leader still has a majority that accepts writes.
@@ -23,27 +23,34 @@ from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status
 from trex_paxos.dashboard import fmt
 
 LINK_MS: Final = 500
-"""A leader and a voter that have not heard from each other for longer than this are cut off. The
-leader sends a heartbeat every 80 ms, and each one is answered."""
+"""A leader and a voter that have not heard from each other for longer than this are cut off.
+
+The leader sends a heartbeat every 80 ms, and each heartbeat is answered.
+"""
 GREETING_MS: Final = 3_000
-"""The same limit for two voters that do not lead. They exchange a greeting every second."""
+"""As ``LINK_MS``, for two voters that do not lead. Such voters exchange a greeting every second."""
 GREETED_S: Final = 3
 """A voter that has run for longer than this has exchanged greetings with all others."""
 QUORUM_LATE_MS: Final = 400
 """A leader that no majority has answered for longer than this (five heartbeats) commits nothing."""
 LEADERS_OFTEN: Final = 4
-"""This many new leaders within ``topics.ELECTIONS_MS`` are too many. One is a normal event, and two
-can be a failed start."""
+"""This many new leaders within ``topics.ELECTIONS_MS`` are too many.
+
+One change is normal, and two can result from a failed start.
+"""
 SMALL_BYTES: Final = 256
 """A proposal of up to this size is hardly larger than a heartbeat."""
 START_S: Final = 1
-"""Up to this uptime a voter may not have measured its free disk space yet."""
+"""Up to this uptime, a voter may not have measured the free disk space yet."""
 
 LEARNER: Final = "learner"
 """The role of a voter whose disk has no vote."""
 
 Silence: TypeAlias = Literal["refused", "expired", "unknown"]
-"""Why a voter did not answer: nothing listens at its port, or its certificate has expired."""
+"""Why a voter did not answer.
+
+"refused": nothing listens at the voter's port. "expired": the voter's certificate has expired.
+"""
 HealthState: TypeAlias = Literal["healthy", "degraded", "no leader", "no quorum", "unknown"]
 
 
@@ -60,19 +67,23 @@ class Cause(msgspec.Struct, frozen=True):
 class Known(msgspec.Struct, frozen=True, kw_only=True):
     """The current knowledge about one voter.
 
-    ``silent`` is the reason why nothing is known of it, or "" if it reports. ``may_run``: it was
-    asked and gave no status, but nothing shows that its process has ended. ``ballot`` is a
-    leader's own ballot; for any other voter it is that of the leader it follows. ``quorum_age_ms``
-    is as in ``Status``. ``hears`` is how many milliseconds ago it heard from each other voter (-1:
-    never; missing: unknown). ``greets``: it has sent greetings for long enough to have reached the
-    others.
-
-    ``has_room``: it has enough free disk space; None if unknown. ``behind`` is the number of slots
-    it lacks if that is too many, else 0. ``certificate_left_s`` is None if unknown. ``revoked``:
-    its certificate is known to be revoked. ``learns``: it runs, but its disk has no vote.
-    ``knows_eras``: its version supports replacing voters. ``differs``: it reports that its results
-    or state differ from another's. ``waits`` is what it waits for. ``others`` are further causes
-    that the caller has found.
+    - ``silent``: why nothing is known of the voter; "" if the voter reports.
+    - ``may_run``: the voter was asked and gave no status, but nothing shows that the process has
+      ended.
+    - ``ballot``: a leader's own ballot; for any other voter, the ballot of the followed leader.
+    - ``quorum_age_ms``: as in ``Status``.
+    - ``hears``: how many milliseconds ago the voter heard from each other voter (-1: never;
+      missing: unknown).
+    - ``greets``: the voter has sent greetings for long enough to have reached the others.
+    - ``has_room``: the voter has enough free disk space; None if unknown.
+    - ``behind``: the number of slots that the voter lacks if that is too many, else 0.
+    - ``certificate_left_s``: None if unknown.
+    - ``revoked``: the voter's certificate is known to be revoked.
+    - ``learns``: the voter runs, but on a disk that has no vote.
+    - ``knows_eras``: the voter's version supports replacing voters.
+    - ``differs``: the voter reports results or a state that differ from another voter's.
+    - ``waits``: what the voter waits for.
+    - ``others``: further causes that the caller has found.
     """
 
     voter: int
@@ -97,8 +108,11 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VoterHealth(msgspec.Struct, frozen=True):
-    """The judgement of one voter. It counts towards a majority if ``causes`` is empty.
-    ``may_stop``: writes continue if it is shut down cleanly now."""
+    """The judgement of one voter.
+
+    The voter counts towards a majority if ``causes`` is empty. ``may_stop`` is True if writes would
+    continue after a clean shutdown of the voter now.
+    """
 
     voter: int
     causes: tuple[Cause, ...]
@@ -106,38 +120,41 @@ class VoterHealth(msgspec.Struct, frozen=True):
 
     @property
     def counts(self) -> bool:
-        """Whether it counts towards a majority."""
+        """True if the voter counts towards a majority."""
         return not self.causes
 
     @property
     def is_silent(self) -> bool:
-        """Whether there is no current report from it."""
+        """True if there is no current report from the voter."""
         return any(each.code == "voter_silent" for each in self.causes)
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The judgement of a cluster. ``leader`` is 0 if none is known. ``writes`` is whether a new
-    client can write, or None if too little is known. ``can_lose`` is how many voters may fail,
-    whichever they are, while writes continue."""
+    """The judgement of a cluster.
+
+    ``leader`` is 0 if none is known. ``writes`` is True if a new client can write, and None if too
+    little is known. ``can_lose`` is how many voters may fail, whichever they are, while writes
+    continue.
+    """
 
     state: HealthState
     leader: int
     ballot: Ballot
     writes: bool | None
     why: str
-    """Why writes fail, or why that is not known; "" if they succeed."""
+    """Why writes fail, or why that is not known; "" if writes succeed."""
     can_lose: int
     voters: tuple[VoterHealth, ...]
     cuts: tuple[str, ...] = ()
     """One sentence for each pair of followers that cannot reach each other."""
     has_majority: bool = True
-    """Whether a majority runs and has free disk space. Without one no voter can be replaced."""
+    """True if a majority runs and has free disk space. Otherwise no voter can be replaced."""
     knows_eras: bool = False
-    """Whether the running version supports replacing voters."""
+    """True if the running version supports replacing voters."""
     may_run: bool = False
-    """Whether a majority may be running, although too few voters answered this machine."""
+    """True if a majority may be running, although too few voters answered this machine."""
     differs: bool = False
-    """Whether voters differ. A restart may then destroy the only right copy of the state."""
+    """True if voters have diverged. A restart may then destroy the only correct state."""
 
     @property
     def majority(self) -> int:
@@ -151,13 +168,13 @@ class Health(msgspec.Struct, frozen=True):
 
     @property
     def serves(self) -> bool:
-        """Whether a client that reaches the same voters can write, as far as is known."""
+        """True if, as far as is known, a client that reaches the same voters can write."""
         reached = self.leader != 0 and not self.voter(self.leader).is_silent
         return reached and self.writes is not False
 
     @property
     def advice(self) -> str:
-        """Which voter may be stopped, as a sentence; without a majority, how to get one."""
+        """Advice on which voter may be stopped, or on how to regain a lost majority."""
         if self.may_run:
             return ASK_AGAIN
         if not self.has_majority:
@@ -228,9 +245,12 @@ class _Judge:
         self.may_run = self._may_run()
 
     def _leader(self) -> tuple[int, Ballot]:
-        """The leader and its ballot. Of the voters that claim to lead, it is the one with the
-        highest ballot. If none does, it is the one that others follow, provided a majority answered
-        it recently."""
+        """The leader and the leader's ballot.
+
+        Of the voters that claim to lead, the one with the highest ballot wins. If no voter claims
+        to lead, the leader is the voter that others follow, provided that a majority has answered
+        that voter recently.
+        """
         led = [(each.ballot, each.voter) for each in self.speaking if each.role == "leader"]
         led = led or [
             (each.ballot, each.ballot.voter)
@@ -243,8 +263,11 @@ class _Judge:
         return leader, ballot
 
     def _has_majority(self) -> bool:
-        """Whether a majority runs and has free disk space. The evidence comes from the voters
-        themselves or from the leader, which may also reach voters that are silent here."""
+        """True if a majority runs and has free disk space.
+
+        The evidence comes from the voters themselves or from the leader, which may also reach
+        voters that are silent here.
+        """
         able = [
             each for each in self.known.values() if each.has_room is not False and not each.learns
         ]
@@ -256,8 +279,11 @@ class _Judge:
         return self.leader != 0 and led and len(able) >= self.majority
 
     def _may_run(self) -> bool:
-        """Whether too few voters answer to judge the cluster, and the cause may be on this machine
-        or on the way to it. It is not if the voters that answer do not hear the others either."""
+        """True if too few voters answer to judge the cluster, and this machine may be the cause.
+
+        The cause may also be the network on the way here. That is ruled out if the voters that
+        answer do not hear the other voters either.
+        """
         unanswered = sum(
             each.may_run and (each.voter in self.alive or not self.speaking)
             for each in self.known.values()
@@ -266,7 +292,7 @@ class _Judge:
         return self.leader == 0 and answered < self.majority <= answered + unanswered
 
     def _hears(self, one: int, other: int) -> bool | None:
-        """Whether ``one`` hears from ``other``; None: not known."""
+        """True if voter ``one`` hears from voter ``other``; None if unknown."""
         heard_ms = self.known[one].hears.get(other)
         if self.known[one].silent or heard_ms is None:
             return None
@@ -277,14 +303,17 @@ class _Judge:
         return False if self.known[one].greets and self.known[other].greets else None
 
     def _linked(self, one: int, other: int, *, sure: bool) -> bool:
-        """Whether messages pass both ways between two voters, or if not ``sure``, may do so."""
+        """True if messages pass both ways between two voters.
+
+        Without ``sure``, the link only needs to be not known as broken.
+        """
         if one == other:
             return True
         both = (self._hears(one, other), self._hears(other, one))
         return both == (True, True) if sure else False not in both
 
     def _alive(self, voter: Known) -> bool:
-        """Whether it runs and has a vote, according to any voter."""
+        """True if ``voter`` has a vote and runs, according to any voter."""
         if voter.learns:
             return False
         return not voter.silent or any(
@@ -404,9 +433,11 @@ class _Judge:
     # --- tolerance of failures --------------------------------------------------------------
 
     def _survives(self, gone: AbstractSet[int], *, sure: bool) -> bool:
-        """Whether writes continue without the voters ``gone``, that is, whether the leader still
-        has a majority. If the leader itself is gone or about to hand over, each voter that could be
-        elected must have one."""
+        """True if writes continue without the voters in ``gone``.
+
+        The leader must still have a majority. If the leader itself is gone or about to hand over,
+        each voter that could be elected must have a majority.
+        """
         linked = self.linked[sure]
         if self.leader in self.fit - gone:
             helping = {each for each in self.fit if self.known[each].promised <= self.ballot}
@@ -423,7 +454,7 @@ class _Judge:
         )
 
     def _takes_clients(self, voter: Known) -> bool:
-        """Whether new clients can connect to it. Every writer must be able to, if it leads."""
+        """True if new clients can connect to ``voter``, as all writers must if that voter leads."""
         return not voter.silent and not _has_ended(voter)
 
     def _can_lose(self) -> int:
@@ -514,7 +545,7 @@ class _Judge:
         return None, f"only {_voters(sure)} {known} to accept writes, and {need}"
 
     def _accepts(self, voter: Known) -> bool | None:
-        """Whether ``voter`` accepts the leader's proposals; None: not known, or not all of them."""
+        """True if ``voter`` accepts the leader's proposals; None if unknown, or if only some."""
         if _is_disk_stalled(voter):
             return False
         return None if voter.voter in self.missing else voter.has_room
@@ -655,7 +686,7 @@ RENEW: Final = (
 
 
 def _has_ended(voter: Known) -> bool:
-    """Whether its certificate is known to have expired."""
+    """True if the voter's certificate is known to have expired."""
     return voter.certificate_left_s is not None and voter.certificate_left_s <= 0
 
 
@@ -677,8 +708,11 @@ def listed(voters: Sequence[int], last: str = "and") -> str:
 
 
 def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
-    """Convert a voter's status. ``newest`` is the highest slot that any voter knows to be fixed.
-    Below ``free_bytes_min`` a voter accepts no writes."""
+    """Convert a voter's status.
+
+    ``newest`` is the highest slot that any voter knows to be committed. Below ``free_bytes_min`` a
+    voter accepts no writes.
+    """
     lacks = newest - status.fixed
     return Known(
         voter=status.voter,
@@ -716,12 +750,12 @@ def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Know
 
 
 def differs(report: Status | VoterDigest) -> bool:
-    """Whether the voter differs from another in more than the bytes of its snapshots."""
+    """True if the voter differs from another voter in more than the bytes of snapshots."""
     return report.divergence is not None and not report.divergence.only_bytes
 
 
 def knows_free_space(report: Status | VoterDigest) -> bool:
-    """Whether the voter has measured its free disk space. It reports 0 until it has."""
+    """True if the voter has measured the free disk space. Until then the voter reports 0."""
     return report.free_bytes != 0 or report.uptime_s > START_S
 
 
@@ -733,5 +767,5 @@ def certificate_left_s(report: Status | VoterDigest) -> int | None:
 
 
 def ends_soon(left_s: int) -> bool:
-    """Whether a certificate with ``left_s`` seconds left is still valid but due for renewal."""
+    """True if a certificate with ``left_s`` seconds left is still valid but due for renewal."""
     return 0 < left_s < CERTIFICATE_WARN_S

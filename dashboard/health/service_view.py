@@ -17,8 +17,12 @@ RATE_MS: Final = 2_000
 
 
 class MethodView(msgspec.Struct, frozen=True):
-    """The newest ``figures`` of a method, and the ``base`` for its next rates. ``rates`` are calls,
-    errors and seconds of running, each per second; None until they are measured."""
+    """The counts and rates of one method of a service.
+
+    ``figures`` are the newest counts, and ``base`` the counts from which the next rates are
+    computed. ``rates`` are calls, errors and seconds of running, each per second; None until
+    measured.
+    """
 
     figures: MethodFigures
     base: MethodFigures
@@ -38,8 +42,10 @@ class ServiceView(msgspec.Struct, frozen=True):
 def with_page(
     known: ServiceView | None, ballot: Ballot, page: ServiceFigures, at_ms: int
 ) -> ServiceView:
-    """``known`` with a page of the leader of ``ballot``. Each voter has counts of its own, so those
-    of an earlier leader are dropped."""
+    """Merge a ``page`` of figures from the leader of ``ballot`` into ``known``.
+
+    Each voter counts separately, so the counts of an earlier leader are dropped.
+    """
     if known is None or known.ballot < ballot:
         known = ServiceView(ballot, at_ms, page)
     elif known.ballot > ballot:

@@ -48,7 +48,7 @@ def judge(
 
 
 def silence_of(error: Exception) -> rules.Silence:
-    """Why a voter did not answer, by the error of the connection that has caused ``error``."""
+    """Why a voter did not answer, judged by the connection error that caused ``error``."""
     cause = error.__cause__ or error.__context__
     while cause is not None and not isinstance(cause, OSError | Unavailable):
         cause = cause.__cause__
@@ -64,7 +64,7 @@ def why_silent(voter: int, error: Exception) -> str:
 
 
 def _problems(found: Mapping[int, Status | Unavailable], judged: Health) -> dict[int, list[Cause]]:
-    """For each voter: why it does not count towards a majority, and the alarms about its state."""
+    """For each voter: the causes that keep it out of a majority, and the alarms."""
     problems = {each.voter: list(each.causes) for each in judged.voters}
     statuses = {voter: each for voter, each in found.items() if isinstance(each, Status)}
     for voter, cause in divergence.alarms_of(statuses):
@@ -75,7 +75,7 @@ def _problems(found: Mapping[int, Status | Unavailable], judged: Health) -> dict
 def status_rows(
     config: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
 ) -> list[dict[str, object]]:
-    """One table row for each voter, with its problems in the first column after its id."""
+    """One table row for each voter. Problems are in the first column after the voter's id."""
     heard, problems = _heard(found, judged.leader), _problems(found, judged)
     rows: list[dict[str, object]] = []
     for each in judged.voters:
@@ -141,8 +141,10 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
 
 
 def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
-    """The voter sets that the most up-to-date voter reports. None if no voter reports them, as
-    older versions do not."""
+    """The voter sets that the most up-to-date voter reports.
+
+    None if no voter reports any, as with older versions.
+    """
     known = [each for each in found.values() if isinstance(each, Status) and each.eras is not None]
     return max(known, key=lambda each: each.fixed).eras if known else None
 
@@ -162,8 +164,10 @@ def _overloaded(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 
 
 def _machine(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
-    """Sentences on the cluster's state machine, unless it is the built-in one, and on each voter
-    that has to be started with it."""
+    """Sentences on the cluster's state machine, and on each voter that must be started with it.
+
+    The built-in machine is mentioned only if a voter runs another machine.
+    """
     name = machine_of_cluster(each for each in found.values() if isinstance(each, Status))
     is_special = name not in ("", METADATA)
     if is_special:
@@ -189,8 +193,11 @@ def service_warnings(
 
 
 def _uncompared(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
-    """Sentences on states that are not compared. With the built-in machine, which runs no code of
-    the user's, a comparison that is only late is left to the doctor."""
+    """Sentences on states that are not compared.
+
+    With the built-in machine, which runs no user code, a comparison that is only late is left to
+    the doctor.
+    """
     statuses = {voter: each for voter, each in found.items() if isinstance(each, Status)}
     is_built_in = machine_of_cluster(statuses.values()) == METADATA
     for gap in uncompared.gaps(statuses):
@@ -199,7 +206,7 @@ def _uncompared(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 
 
 def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
-    """A sentence for each listener that has told a voter that it differs."""
+    """A sentence for each listener that has reported a divergence to a voter."""
     statuses = [each for each in found.values() if isinstance(each, Status)]
     differing = dict(pair for each in statuses for pair in each.differing_listeners)
     for name, since in sorted(differing.items()):
@@ -232,9 +239,11 @@ def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 def status_json(
     found: Mapping[int, Status | Unavailable], judged: Health
 ) -> list[dict[str, object]]:
-    """One object for each voter, with all that it reports, or with ``error`` if it does not answer.
-    ``problems`` are the codes of the causes that keep it from counting towards a majority, and of
-    the alarms about its state."""
+    """One JSON object for each voter: the voter's status, or ``error`` if there was no answer.
+
+    ``problems`` has the codes of the causes that keep the voter from counting towards a majority,
+    and the codes of the alarms about the voter's state.
+    """
     objects: list[dict[str, object]] = []
     problems = _problems(found, judged)
     for voter, each in found.items():
@@ -270,7 +279,10 @@ def status_json(
 
 
 def _heard(found: Mapping[int, Status | Unavailable], leader: int) -> dict[int, str]:
-    """When the leader last heard from each voter. Without a leader: when any other voter did."""
+    """When the leader last heard from each voter.
+
+    Without a leader, the latest contact of any other voter counts.
+    """
     ages: dict[int, int] = {}
     for voter, each in found.items():
         if isinstance(each, Status) and leader in (0, voter):

@@ -35,14 +35,17 @@ FREE_TIMES: Final = 4
 FREE_BYTES_LOW: Final = 256 << 20
 """Free disk space below this is at least a note, however small ``free_bytes_min`` is."""
 SYNC_SLOW_US: Final = 50_000
-"""From this sync time on, a voter's disk is slow: it delays every commit that needs its vote."""
+"""A voter's disk is slow from this sync time on, and delays every commit that needs the vote."""
 SYNC_ODD_US: Final = 20_000
-"""From this sync time on, a disk is slow if it takes SYNC_ODD_TIMES the median of the others."""
+"""From this sync time on, a disk is slow if it takes SYNC_ODD_TIMES the other disks' median."""
 SYNC_ODD_TIMES: Final = 10
 QUOTA_PERCENT: Final = 80
 """From this share on, the use of a quota is a warning."""
 CLOCK_APART_MS: Final = 1_000
-"""Wall clocks that differ by more are a note. They decide nothing, but make logs hard to read."""
+"""Wall clocks that differ by more than this get a note.
+
+Clocks decide nothing, but a difference makes logs hard to read.
+"""
 NAMES_SHOWN: Final = 5
 """Maximum number of nodes named for each version."""
 
@@ -56,10 +59,10 @@ class Finding(msgspec.Struct, frozen=True):
     """One result of a health check: a line of ``trex doctor``, or an entry of the dashboard."""
 
     check: str
-    """The heading under which the doctor lists it: "voters", "disk room", …"""
+    """The heading under which the doctor lists the finding: "voters", "disk room", …"""
     level: Level
     subject: str
-    """What it is about: "cluster", "voter 3", "listener cache-17" or "here"."""
+    """What the finding is about: "cluster", "voter 3", "listener cache-17" or "here"."""
     words: str
     """What was found."""
     advice: str = ""
@@ -78,7 +81,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     free_bytes_min: int
     """A voter with less free disk space accepts no writes."""
     reports: Mapping[int, Report]
-    """The current report of each voter that has one."""
+    """The current report of each voter that has reported."""
     offsets_ms: Mapping[int, int]
     """How far each voter's wall clock is ahead of this machine's."""
     elected_ms: Sequence[int]
@@ -98,7 +101,7 @@ def findings(facts: Facts) -> Iterator[Finding]:
         if rules.knows_free_space(report):
             yield from disk_space(subject, report.free_bytes, facts.free_bytes_min)
         if report.certificate_until_s:
-            # The certificate must be valid by both clocks, so the later one decides.
+            # The certificate must be valid by both clocks, so the later clock decides.
             now_s = max(facts.now_ms, report.time_ms) // 1_000
             yield from certificate(subject, report.certificate_until_s - now_s)
     yield from ending_certificates(facts.ending_certificates, facts.now_ms)
@@ -128,7 +131,7 @@ def elections(facts: Facts) -> Iterator[Finding]:
 
 
 def states(reports: Mapping[int, Report]) -> Iterator[Finding]:
-    """Report each voter whose state differs, or of which some part fails."""
+    """Report each voter whose state differs, or in which a part such as the archive fails."""
     for voter, each in divergence.alarms_of(reports):
         level: Level = "bad" if each.code in ("voter_diverged", "voters_differ") else "warn"
         check, subject = divergence.CHECKS[each.code], f"voter {voter}"
@@ -250,8 +253,11 @@ def clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
 
 
 def versions(nodes: Sequence[tuple[str, str]]) -> Iterator[Finding]:
-    """Note it if the nodes run different versions. The code is "versions" if the voters differ
-    among themselves, which makes the cluster degraded, and "node_versions" otherwise."""
+    """Yield a note if the nodes run different versions.
+
+    The code is "versions" if the voters differ among themselves, which makes the cluster degraded,
+    and "node_versions" otherwise.
+    """
     subjects: dict[str, list[str]] = {}
     for subject, version in nodes:
         subjects.setdefault(version, []).append(subject)
@@ -270,7 +276,7 @@ def versions(nodes: Sequence[tuple[str, str]]) -> Iterator[Finding]:
 
 
 def _has(subject: str) -> str:
-    """The start of a sentence. The tools print every subject but "here" in front of it."""
+    """The start of a sentence about ``subject``. The tools prefix every subject except "here"."""
     return "this machine has" if subject == HERE else "has"
 
 

@@ -1,7 +1,8 @@
 """The sentences on replicas that have not been compared, or cannot be.
 
-No alarm is no proof that replicas agree. ``trex status`` and the doctor therefore say what the
-voters have left uncompared, and why. A difference that they have found is ``divergence``'s matter.
+The absence of an alarm does not prove that replicas agree. ``trex status`` and the doctor therefore
+say what the voters have left uncompared, and why. The module ``divergence`` reports the differences
+that the voters have found.
 """
 
 from __future__ import annotations
@@ -18,8 +19,10 @@ TEXT_BYTES_MAX: Final = 2000
 
 
 class Uncompared(NamedTuple):
-    """What is not compared, and what to do. ``words`` begin in lower case. It ``is_lasting`` if
-    waiting does not end it."""
+    """What is not compared, and what to do.
+
+    ``words`` begins in lower case. ``is_lasting`` is True if waiting will not help.
+    """
 
     words: str
     advice: str
@@ -58,7 +61,7 @@ def _apart(compared: Mapping[int, ComparedSoFar]) -> Iterator[Uncompared]:
             sides.setdefault(each.apart, []).append(voter)
     for others, voters in sides.items():
         if list(others) < voters and sides.get(tuple(voters)) == list(others):
-            continue  # the other side has said it
+            continue  # already reported for the other side
         what = "results and states" if compared[voters[0]].results_apart else "states"
         yield Uncompared(
             f"the {what} of {listed(voters)} are not compared with those of {listed(others)}: "

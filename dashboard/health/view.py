@@ -2,7 +2,8 @@
 
 Pure: no Textual, no socket, no clock. Time comes from ``at_ms`` of the events. That is the
 observer's wall clock in milliseconds, advanced by a monotonic clock so that it never goes back. A
-view has a bounded size, whatever events arrive and in whatever order. ``advice`` interprets it.
+view has a bounded size, whatever events arrive and in whatever order. ``advice`` interprets the
+view.
 """
 
 from __future__ import annotations
@@ -49,11 +50,17 @@ CHARS_MAX: Final = 200
 """Untrusted texts are truncated to this many characters."""
 
 LEADER_SILENT_MS: Final = 600
-"""A leader is silent after this time without a heartbeat. It sends one at least every 100 ms, so
-six in a row were lost, or it no longer leads."""
+"""A leader is silent after this time without a heartbeat.
+
+A leader sends a heartbeat at least every 100 ms, so six in a row were lost, or the voter no longer
+leads.
+"""
 VOTER_SILENT_MS: Final = 3_000
-"""Any other voter is silent after this time without a heartbeat. It sends one at least every
-second, so three in a row were lost, or it is down."""
+"""A voter that does not lead is silent after this time without a heartbeat.
+
+Such a voter sends a heartbeat at least every second, so three in a row were lost, or the voter is
+down.
+"""
 PAUSED_MS: Final = 1_500
 """This long without any event means that the observer was suspended or overloaded, because
 :class:`Clock` arrives four times a second. Such a pause does not count as the silence of any
@@ -64,7 +71,7 @@ network."""
 FORGET_MS: Final = 600_000
 """A listener that has not been heard from for longer than this is forgotten."""
 LEFT_MS: Final = 120_000
-"""For this time after a listener has left, reports about it from other nodes are ignored."""
+"""For this time after a listener has left, other nodes' reports about that listener are ignored."""
 TOPIC_LINES_MAX: Final[dict[str, int]] = {"voter": 120, "listener": 20, "member": 60}
 """Maximum lines a minute in the event log for each kind of subject, so that a flood does not push
 out the other lines."""
@@ -79,8 +86,10 @@ _FREE_BYTES_MIN: Final = JournalConfig().free_bytes_min
 
 
 class Opened(msgspec.Struct, frozen=True, tag=True):
-    """The first event: it names the cluster and marks when watching began. ``source`` is "live" or
-    the name of the recording."""
+    """The first event, which names the cluster and marks when watching began.
+
+    ``source`` is "live" or the name of the recording.
+    """
 
     at_ms: int
     cluster: str
@@ -108,20 +117,25 @@ class Tipped(msgspec.Struct, frozen=True, tag=True):
 
 
 class SlotSeen(msgspec.Struct, frozen=True):
-    """A fixed slot, decoded as far as one line of the screen needs. ``kind`` is as in the table
-    ``commits``."""
+    """A committed slot, decoded as far as one line of the screen needs.
+
+    ``kind`` is as in the table ``commits``.
+    """
 
     slot: int
     kind: str
     key: str
     size_bytes: int
     ballot: Ballot
-    """The ballot under which it was first proposed."""
+    """The ballot under which the slot's value was first proposed."""
 
 
 class Fixed(msgspec.Struct, frozen=True, tag=True):
-    """Slots ``first``..``last`` were delivered since the previous such event. ``newest`` has the
-    details of the last ones, at most SLOTS_MAX, in ascending order."""
+    """The slots ``first``..``last`` were delivered as ``Fixed`` (committed).
+
+    The event covers the slots since the previous such event. ``newest`` has the details of the last
+    slots, at most SLOTS_MAX, in ascending order.
+    """
 
     at_ms: int
     first: int
@@ -149,8 +163,10 @@ class Followed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Jumped(msgspec.Struct, frozen=True, tag=True):
-    """The dashboard's listener skipped slots by installing a snapshot. Their details are
-    unknown."""
+    """The dashboard's listener skipped slots by installing a snapshot.
+
+    The details of those slots are unknown.
+    """
 
     at_ms: int
     from_slot: int
@@ -168,7 +184,9 @@ class MemberMoved(msgspec.Struct, frozen=True, tag=True):
 
 class PastLed(msgspec.Struct, frozen=True, tag=True):
     """A leadership from before watching began, read once at the start from the table ``ballots``.
-    Its times come from the proposers' clocks."""
+
+    The times come from the proposers' clocks.
+    """
 
     at_ms: int
     ballot: Ballot
@@ -185,7 +203,7 @@ class Clock(msgspec.Struct, frozen=True, tag=True):
 
 
 class Trouble(msgspec.Struct, frozen=True, tag=True):
-    """The feed itself has a problem, described by ``text``. An empty text ends it."""
+    """The feed itself has a problem, described by ``text``. An empty text ends the problem."""
 
     at_ms: int
     text: str
@@ -207,7 +225,10 @@ class GroupsJudged(msgspec.Struct, frozen=True, tag=True):
 
 
 class Did(msgspec.Struct, frozen=True, tag=True):
-    """The operator performed an action in the dashboard. ``words`` describes it and its outcome."""
+    """The operator performed an action in the dashboard.
+
+    ``words`` describes the action and the outcome.
+    """
 
     at_ms: int
     good: bool
@@ -237,15 +258,16 @@ Event: TypeAlias = (
 class VoterView(msgspec.Struct, frozen=True):
     """The last known state of a voter. A new disk begins with a new ``VoterView``.
 
-    ``tip`` is its last heartbeat, which arrived at ``heard_ms`` (None: never). ``told`` is the
-    number of its newest transition that is already in ``spans``, within boot ``boot``.
-    ``fsync_p99s_us`` has one value a second, the newest last (0: no heartbeat in that second).
-
-    ``silent``: its heartbeat is overdue (:func:`silent_after_ms`). ``lag`` is how many slots it was
-    behind the tip at its last heartbeat, and ``lags`` whether that counts as behind. ``stuck_ms``
-    is the time since which it has led and proposed slots without fixing any. ``boots_ms`` are the
-    times of its recent restarts. ``rolled_ms`` is when it last reported a boot number below
-    ``boot``.
+    - ``tip``: the voter's last heartbeat, which arrived at ``heard_ms`` (None: never).
+    - ``told``: the number of the newest transition of boot ``boot`` that is already in ``spans``.
+    - ``fsync_p99s_us``: one value a second, the newest last (0: no heartbeat in that second).
+    - ``silent``: the voter's heartbeat is overdue (:func:`silent_after_ms`).
+    - ``lag``: how many slots the voter was behind the tip at the last heartbeat. ``lags`` is True
+      if that counts as behind.
+    - ``stuck_ms``: the time since which the voter has led and proposed slots without committing
+      any.
+    - ``boots_ms``: the times of the recent restarts.
+    - ``rolled_ms``: when the voter last reported a boot number below ``boot``.
     """
 
     voter: int
@@ -263,15 +285,15 @@ class VoterView(msgspec.Struct, frozen=True):
     boots_ms: tuple[int, ...] = ()
     rolled_ms: int | None = None
     seated_ms: int = 0
-    """When it became a voter, if that was seen."""
+    """When the voter was added to the cluster; 0 if the dashboard did not see that."""
     polled: bool = False
-    """The log already shows that it has looked for a leader since it last had one."""
+    """True if the event log already shows that the voter, having lost its leader, looks for one."""
     stood: bool = False
     """Like ``polled``, for standing for election."""
 
     @property
     def digest(self) -> VoterDigest | None:
-        """What it reported about itself."""
+        """What the voter reported about itself in the last heartbeat."""
         return None if self.tip is None else self.tip.digest
 
 
@@ -289,8 +311,11 @@ class Span(msgspec.Struct, frozen=True):
 
 
 class Second(msgspec.Struct, frozen=True):
-    """The statistics of one second: the slots fixed in it, and the newest commit latencies that the
-    leader reported (µs; 0: unknown)."""
+    """The statistics of one second.
+
+    ``commits`` is the number of slots committed in that second. The percentiles are the newest
+    commit latencies that the leader reported (µs; 0: unknown).
+    """
 
     at_s: int
     commits: int
@@ -299,8 +324,11 @@ class Second(msgspec.Struct, frozen=True):
 
 
 class LogLine(msgspec.Struct, frozen=True):
-    """A line of the event log. ``level`` is "info", "good", "warn" or "bad". ``subject`` is what it
-    is about: "voter 3", "listener cache-17", "member …" or "dashboard"."""
+    """A line of the event log.
+
+    ``level`` is "info", "good", "warn" or "bad". ``subject`` is what the line is about: "voter 3",
+    "listener cache-17", "member …" or "dashboard".
+    """
 
     at_ms: int
     level: str
@@ -310,8 +338,10 @@ class LogLine(msgspec.Struct, frozen=True):
 
 class ListenerView(msgspec.Struct, frozen=True):
     """The last known state of a listener, reported by itself (``direct``) or in a voter's digest.
-    ``lags``: the log shows it as behind. ``silent``: the log shows that it has missed several
-    reports."""
+
+    ``lags`` is True if the event log shows the listener as behind. ``silent`` is True if the event
+    log shows that the listener has missed several reports.
+    """
 
     report: ListenerReport
     heard_ms: int
@@ -319,10 +349,12 @@ class ListenerView(msgspec.Struct, frozen=True):
     lags: bool = False
     silent: bool = False
     counted: tuple[int, int] = (0, 0)
-    """Its uptime in seconds and its total of repair requests, at the last count."""
+    """The listener's uptime in seconds and total of repair requests, at the last count."""
     asks_per_min: int = 0
-    """Its repair requests in the last full minute that was counted, or in the current minute if
-    that is already higher."""
+    """The listener's repair requests in the last full minute that was counted.
+
+    The count of the current minute is used if that count is already higher.
+    """
 
 
 class View(msgspec.Struct, frozen=True):
@@ -336,25 +368,25 @@ class View(msgspec.Struct, frozen=True):
     election_ms: int = 1000
     free_bytes_min: int = _FREE_BYTES_MIN
     voters: tuple[VoterView, ...] = ()
-    """In order of id. They come from the cluster file until a voter reports the current set."""
+    """The voters in order of id, from the cluster file until a voter reports the current set."""
     spans: tuple[Span, ...] = ()
-    """Ascending by (from_ms, voter)."""
+    """The spans of the ballot timeline, ascending by (from_ms, voter)."""
     slots: tuple[SlotSeen, ...] = ()
     """The most recently delivered slots, in ascending order."""
     fixed_ms: int | None = None
     """When the last slot was delivered."""
     seconds: tuple[Second, ...] = ()
-    """In ascending order, without gaps. The last one is the current second."""
+    """The statistics of each second, ascending and without gaps, up to the current second."""
     listeners: Map[tuple[str, int], ListenerView] = Map()
-    """By (name, instance)."""
+    """The known listeners, by (name, instance)."""
     log: tuple[LogLine, ...] = ()
-    """The oldest first."""
+    """The event log, the oldest line first."""
     followed: Followed | None = None
     trouble: str = ""
     led: Ballot = NO_BALLOT
     """The highest ballot known to have led."""
     counted: int | None = None
-    """Slots up to this one are counted in ``seconds``, or were fixed before watching began."""
+    """Slots up to this one are counted in ``seconds``, or were committed before watching began."""
     left: Map[tuple[str, int], int] = Map()
     """The listeners that announced their shutdown, and when."""
     swept_s: int = 0
@@ -364,13 +396,13 @@ class View(msgspec.Struct, frozen=True):
     snapshot_ms: int | None = None
     """When a snapshot was last logged."""
     lines: Map[str, tuple[int, int]] = Map()
-    """For each kind of subject: the current minute, and the number of log lines in it."""
+    """For each kind of subject: the current minute, and the number of log lines in that minute."""
     resumed_ms: int = 0
     """When the observer resumed after its last pause, which lasted ``paused_ms``."""
     paused_ms: int = 0
     service: ServiceView | None = None
     rings: tuple[Finding, ...] = ()
-    """On the rings of nodes that are not healthy."""
+    """The findings about the rings of nodes that are not healthy."""
     groups: tuple[GroupInfo, ...] = ()
     group_findings: tuple[Finding, ...] = ()
 
@@ -385,7 +417,7 @@ class View(msgspec.Struct, frozen=True):
 
     @property
     def tip_slot(self) -> int:
-        """The highest slot that any voter reported as fixed."""
+        """The highest slot that any voter reported as committed."""
         return max((each.tip.tip_slot for each in self.voters if each.tip), default=0)
 
 
@@ -404,8 +436,10 @@ def awaited_ms(view: View, voter: VoterView) -> int:
 
 
 def behind_slots(view: View) -> int:
-    """The lag in slots above which a node is behind. It grows with the commit rate, because more
-    slots are then in flight."""
+    """The lag in slots above which a node is behind.
+
+    The limit grows with the commit rate, because more slots are then in flight.
+    """
     return BEHIND_SLOTS + (view.seconds[-2].commits if len(view.seconds) > 1 else 0)
 
 
@@ -511,8 +545,7 @@ def _trouble(view: View, event: Trouble) -> View:
 
 
 def _log(view: View, at_ms: int, level: str, subject: str, text: str) -> View:
-    """Insert a line in order of time, unless its kind of subject has used up this minute's
-    quota."""
+    """Insert a line in order of time, unless this minute's quota for such subjects is used up."""
     kind, _, _ = subject.partition(" ")
     lines = view.lines
     if (most := TOPIC_LINES_MAX.get(kind)) is not None:
@@ -542,7 +575,7 @@ def _set(view: View, voter: VoterView) -> View:
 
 
 def _is_old(known: VoterView, digest: VoterDigest) -> bool:
-    """Whether ``digest`` is older than the known one, or a duplicate of it."""
+    """True if ``digest`` is older than the known digest, or is a duplicate."""
     before = known.digest
     if before is None:
         return False
@@ -552,20 +585,26 @@ def _is_old(known: VoterView, digest: VoterDigest) -> bool:
         return digest.uptime_s < before.uptime_s
     if not digest.time_ms:
         return False
-    # Same second of uptime. A larger step back means that its wall clock was set back.
+    # Same second of uptime. A larger step back means that the voter's wall clock was set back.
     return 0 <= before.time_ms - digest.time_ms < 2_000
 
 
 def _is_other_disk(before: VoterDigest, digest: VoterDigest) -> bool:
-    """Whether two digests of one voter come from different disks. Older versions do not name their
-    disk, so a higher boot number after a change of the version counts as a restart."""
+    """True if two digests of one voter come from different disks.
+
+    Older versions do not name their disk, so a higher boot number after a change of the version
+    counts as a restart.
+    """
     if before.incarnation and digest.incarnation:
         return before.incarnation != digest.incarnation
     return before.incarnation != digest.incarnation and digest.boot <= before.boot
 
 
 def _rank(digest: VoterDigest) -> tuple[bool, int]:
-    """Which disk to show while two run as one voter: the one that votes, or else is ahead."""
+    """A sort key for two disks that run as one voter.
+
+    The disk that votes ranks higher, and then the disk that is further ahead.
+    """
     return (digest.role != LEARNER, digest.fixed)
 
 
@@ -584,7 +623,7 @@ def _tipped(view: View, event: Tipped) -> View:
 
 
 def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
-    """Take a heartbeat of the disk that ``known`` describes."""
+    """Apply a heartbeat from the disk that ``known`` describes."""
     tip, digest, name = event.tip, event.tip.digest, f"voter {event.voter}"
     if _is_old(known, digest):
         return _rolled_back(view, known, event)
@@ -666,8 +705,11 @@ def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
 
 
 def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """Record a restart. The voter's transitions count from 1 again, and it was down from its last
-    heartbeat until it started."""
+    """Record a restart.
+
+    The voter's transitions count from 1 again, and the time from the last heartbeat until the start
+    is shown as down.
+    """
     times = min(BOOTS_MAX, digest.boot - known.boot)
     boots_ms = (*known.boots_ms, *(at_ms,) * times)[-BOOTS_MAX:]
     if not known.silent and known.heard_ms is not None:
@@ -707,7 +749,7 @@ def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> Vie
 
 
 def _fall_silent(view: View, voter: VoterView, now_ms: int) -> View:
-    """Mark a voter as silent. Its span "down" starts at its last heartbeat."""
+    """Mark a voter as silent. The span "down" starts at the voter's last heartbeat."""
     if voter.silent:
         return view
     name = f"voter {voter.voter}"
@@ -735,8 +777,11 @@ def _order(span: Span) -> tuple[int, int]:
 
 
 def _begin(view: View, span: Span) -> View:
-    """Append ``span`` to its voter's lane. The previous span ends where it begins, so spans of a
-    lane never overlap. Beyond SPANS_MAX, the oldest finished spans are dropped."""
+    """Append ``span`` to the voter's lane.
+
+    The previous span ends where ``span`` begins, so spans of a lane never overlap. Beyond
+    SPANS_MAX, the oldest finished spans are dropped.
+    """
     kept = list(view.spans)
     at = next((at for at in reversed(range(len(kept))) if kept[at].voter == span.voter), None)
     if at is not None:
@@ -761,13 +806,13 @@ def _at_most(spans: list[Span]) -> tuple[Span, ...]:
 
 
 def _lasting(view: View, voter: int) -> Span | None:
-    """The open span in the lane of ``voter``. There is at most one, and it is the newest."""
+    """The open span in the lane of ``voter``, if any. Only the newest span can be open."""
     newest = next((span for span in reversed(view.spans) if span.voter == voter), None)
     return newest if newest is not None and newest.to_ms is None else None
 
 
 def _merge_transitions(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """Merge the changes of role that the voter reports into its lane, each once."""
+    """Merge the changes of role that the voter reports into the voter's lane, each change once."""
     fresh = sorted(
         (each for each in digest.transitions if each.number > known.told),
         key=lambda each: each.number,
@@ -785,7 +830,7 @@ def _changed(
     voter = known.voter
     from_ms = at_ms - max(0, change.age_ms)
     view = _drop_past(view, voter, from_ms)
-    was = _lasting(view, voter)  # often "down": the transition shows what it did while silent
+    was = _lasting(view, voter)  # often "down": the transition fills in the silent period
     span = Span(voter, change.role, change.ballot, from_ms, None, _cut(change.why))
     if change.role == "leader":
         view = _superseded(view, change.ballot, from_ms)
@@ -795,7 +840,7 @@ def _changed(
     view = _begin(view, span)
     past = begun and span.from_ms < view.since_ms
     if past and (over or span.to_ms is not None):
-        return view  # it had ended when watching began
+        return view  # the span had ended when watching began
     return _log_change(view, voter, change, span, was, past=past)
 
 
@@ -842,7 +887,7 @@ def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
     if now is not None and now.role == role:
         return view
     if role == "leader" and tip.ballot < view.led:
-        return view  # it has not noticed that its leadership is over
+        return view  # the voter has not noticed that it no longer leads
     ballot = digest.promised if role in ("candidate", "polling") else tip.ballot
     why = "heard again" if now is not None and now.role == "down" else ""
     return _begin(view, Span(voter, role, ballot, at_ms, None, why))
@@ -856,7 +901,7 @@ def _superseded(view: View, ballot: Ballot, at_ms: int) -> View:
         if span.role != "leader" or span.ballot >= ballot:
             continue
         if span.to_ms is not None and span.to_ms <= at_ms:
-            break  # it superseded all before it
+            break  # this leadership has already ended all earlier ones
         ended = _with(span, to_ms=max(span.from_ms, at_ms))
         view = _with(view, spans=(*view.spans[:at], ended, *view.spans[at + 1 :]))
     return view
@@ -885,7 +930,7 @@ def _drop_past(view: View, voter: int, from_ms: int) -> View:
 
 
 def _past_led(view: View, event: PastLed) -> View:
-    """Insert a past leadership, for the time about which nothing better is known."""
+    """Insert a past leadership into the timeline, where the voter's lane has no other span."""
     ballot, voter = event.ballot, event.ballot.voter
     lane = [span for span in view.spans if span.voter == voter]
     if view.voter(voter) is None or any(
@@ -926,8 +971,10 @@ def _fixed(view: View, event: Fixed) -> View:
 
 
 def _count(view: View, at_s: int, commits: int) -> View:
-    """Add ``commits`` to second ``at_s``. A new second is appended, with any missing ones before
-    it."""
+    """Add ``commits`` to second ``at_s``.
+
+    A new second is appended, after any seconds that are missing.
+    """
     seconds = view.seconds
     if not seconds or at_s > seconds[-1].at_s:
         begin = seconds[-1].at_s + 1 if seconds else at_s
@@ -978,14 +1025,16 @@ def _clock(view: View) -> View:
 
 
 def listener_silent_ms(view: View) -> int:
-    """The time without a report after which a listener is silent. The more listeners there are, the
-    less often each reports."""
-    kept = len(view.listeners)  # a full view may lack any number that the voters know
+    """The time without a report after which a listener is silent.
+
+    The more listeners there are, the less often each listener reports.
+    """
+    kept = len(view.listeners)  # if the view is full, the voters may know many more
     return SILENT_INTERVALS * mean_interval_ms(kept if kept < LISTENERS_MAX else ROSTER_MAX)
 
 
 def listener_lags(view: View, report: ListenerReport) -> bool:
-    """Whether a listener is behind, according to its own report."""
+    """True if a listener is behind, according to the listener's own report."""
     return report.behind_ms >= BEHIND_MS or report.tip - report.applied > behind_slots(view)
 
 
