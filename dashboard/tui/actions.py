@@ -35,7 +35,7 @@ class TakeSnapshot(msgspec.Struct, frozen=True):
 
 Action: TypeAlias = HandOverAction | TakeSnapshot
 Act: TypeAlias = Callable[[ClusterConfig, Action], Awaitable[str]]
-"""Performs an action and returns its outcome as text. Raises TrexError, ConfigError or OSError."""
+"""Performs an action and returns the outcome as text. Raises TrexError, ConfigError or OSError."""
 
 
 def title(action: Action) -> str:

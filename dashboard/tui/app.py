@@ -1,4 +1,4 @@
-"""The dashboard application: it holds the view, applies the feed's events to it and shows it.
+"""The dashboard application, which applies the feed's events to a view and shows that view.
 
 ``health.advice`` interprets the view, each pane draws its own tab, and ``actions`` changes the
 cluster. The feed is polled four times a second, and only the visible pane is drawn. Nothing here
@@ -61,8 +61,10 @@ OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 FOLD_S: Final = 0.25
 """The interval at which the feed is polled, in seconds."""
 STALE_MS: Final = 3_000
-"""The screen is stale if the newest tip is older than this, in milliseconds. The leader sends one
-every 80 ms, the other voters every 900 ms."""
+"""The screen is stale if the newest tip is older than this, in milliseconds.
+
+The leader sends a tip every 80 ms, the other voters every 900 ms.
+"""
 QUIT_S: Final = 0.7
 """Time that the feed gets to close when the operator quits, in seconds."""
 WIDTH_MIN: Final = 80
@@ -107,15 +109,18 @@ LEGEND: Final = """
 
 
 class DashApp(App[None]):
-    """The application ``trex-dash``. ``open_feed`` opens its source of events. Without ``admin`` it
-    is read-only. ``act`` performs the actions that the operator has confirmed."""
+    """The application ``trex-dash``.
+
+    ``open_feed`` opens the source of events. Without ``admin`` the dashboard is read-only. ``act``
+    performs the actions that the operator has confirmed.
+    """
 
     CSS_PATH = Path(__file__).with_name("trex.tcss")
     TITLE = "trex-dash"
     ENABLE_COMMAND_PALETTE = True
     BINDINGS: ClassVar[list[BindingType]] = [
         *(Binding(str(at + 1), f"tab({at})", show=False) for at in range(len(PANES))),
-        Binding("q", "quit", "Quit"),  # first, because a narrow footer loses its end
+        Binding("q", "quit", "Quit"),  # first, because a narrow footer is cut at the end
         Binding("e", "explain", "Explain"),
         Binding("enter", "explain", show=False),
         Binding("question_mark", "help", "Help", key_display="?"),
@@ -187,8 +192,8 @@ class DashApp(App[None]):
         yield Static(id="small")
 
     def on_mount(self) -> None:
-        """Open the feed and start polling it."""
-        self._ask_terminal()  # before the first frame, to learn whether it answers at all
+        """Open the feed and start polling for events."""
+        self._ask_terminal()  # before the first frame, to learn whether the terminal answers
         self._live = self.run_worker(self._follow(), name="feed", exit_on_error=False)
         self.set_interval(FOLD_S, self.fold)
         self.show()
@@ -239,14 +244,14 @@ class DashApp(App[None]):
             self.feed = None
 
     def on_worker_state_changed(self, event: Worker.StateChanged) -> None:
-        """Exit if the feed cannot be opened or fails. ``run`` then raises its error."""
+        """Exit if the feed cannot be opened or fails. ``run`` then raises the feed's error."""
         if event.worker is self._live and event.state is WorkerState.ERROR:
             self.feed = None
             self.failure = event.worker.error
             self.exit(return_code=1)
 
     def fold(self) -> None:
-        """Apply the feed's new events to the view, and draw it."""
+        """Apply the feed's new events to the view, and draw the view."""
         if self.feed is None:
             return
         for event in self.feed.take():
@@ -278,7 +283,7 @@ class DashApp(App[None]):
         """Draw the view: the frame and the visible pane."""
         feed, view = self.feed, self.view
         if self._leaving.is_set() or not self.screen_stack or not self._main.query(Top):
-            return  # nothing is drawn yet, or nothing any more
+            return  # the screen does not exist yet, or is closing
         top, trouble = self._main.query_one(Top), self._main.query_one(TroubleBanner)
         width = max(20, self.size.width)
         if feed is None:
@@ -306,8 +311,11 @@ class DashApp(App[None]):
     # --- keys -----------------------------------------------------------------------------------
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Whether a key is enabled. While a dialog is open, the keys of the main screen are off,
-        except for quitting. The replay keys work only in a replay. No key works after ``q``."""
+        """True if a key is enabled.
+
+        While a dialog is open, the keys of the main screen are off, except for quitting. The replay
+        keys work only in a replay. No key works after ``q``.
+        """
         if self._leaving.is_set():
             return False
         if action in ("pause", "speed"):
@@ -337,8 +345,10 @@ class DashApp(App[None]):
         self.explain(self.pane.subject())
 
     def explain(self, subject: Subject | None) -> None:
-        """Explain ``subject``, or the cluster if it is None. The tab's own text takes
-        precedence."""
+        """Explain ``subject``, or the cluster if ``subject`` is None.
+
+        The tab's own text takes precedence.
+        """
         pane = self.pane
 
         def words() -> str:
@@ -356,7 +366,7 @@ class DashApp(App[None]):
         self.push_screen(Words(lambda: words))
 
     def action_go_to(self) -> None:
-        """Ask for the name of a ballot, slot or voter, and explain it."""
+        """Ask for the name of a ballot, slot or voter, and show the explanation."""
 
         def found(subject: Subject | None) -> None:
             if subject is not None:
@@ -435,7 +445,7 @@ class DashApp(App[None]):
             self.push_screen(confirm.hand_over(self.view), self._do)
 
     def action_snapshot(self) -> None:
-        """Ask which voters should take a snapshot, then request it."""
+        """Ask which voters should take a snapshot, then request the snapshots."""
         if self._may_act():
             self.push_screen(confirm.take_snapshot(self.view), self._do)
 
@@ -486,7 +496,7 @@ def run(
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """The faster event loop where it is installed."""
+    """The factory of uvloop if that is installed, or else of asyncio's event loop."""
     try:
         import uvloop
     except ImportError:

@@ -2,7 +2,7 @@
 
 Textual's event loop waits for a thread that writes to the terminal. If a write fails or blocks, the
 loop hangs and handles no signal. And under ``su -c`` or ``setsid``, no SIGHUP reports a lost
-terminal. So a thread of its own watches both.
+terminal. So a separate thread watches for signals and for the loss of the terminal.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any, Final
 LOOK_S: Final = 0.25
 """Seconds between two checks of the terminal."""
 RESTORE_S: Final = 3.0
-"""Seconds that a terminal has to take the last output, which restores it."""
+"""Seconds allowed for writing the last output, which restores the terminal's settings."""
 _STDERR: Final = 2
 
 
@@ -27,7 +27,7 @@ class _TerminalOutput(io.FileIO):
     """Standard error, on which Textual draws. What cannot be written is dropped."""
 
     writer = 0
-    """The thread that is in a write; 0 if none is."""
+    """The id of the thread that is writing now; 0 if no thread is writing."""
 
     def write(self, data: Any, /) -> int:  # noqa: ANN401 - any buffer
         self.writer = threading.get_ident()
@@ -41,8 +41,10 @@ class _TerminalOutput(io.FileIO):
 
 @contextmanager
 def ending_with_terminal(end: Callable[[], object]) -> Iterator[None]:
-    """In the block, call ``end`` from another thread at SIGTERM, at SIGHUP, or if the terminal is
-    gone. Only the main thread may enter it."""
+    """In the block, call ``end`` at SIGTERM, at SIGHUP, or if the terminal is gone.
+
+    ``end`` is called from another thread. Only the main thread may enter the block.
+    """
     terminals = [descriptor for descriptor in (0, 1, _STDERR) if os.isatty(descriptor)]
     output = _TerminalOutput(_STDERR, "w", closefd=False)
     signals: list[int] = []  # no Event: a handler must not wait for a lock
@@ -56,7 +58,7 @@ def ending_with_terminal(end: Callable[[], object]) -> Iterator[None]:
         if over.wait(RESTORE_S):
             return
         _discard(_STDERR)
-        if writer := output.writer:  # its write begins again, and now goes nowhere
+        if writer := output.writer:  # the interrupted write is retried, now to /dev/null
             with suppress(ProcessLookupError):
                 signal.pthread_kill(writer, signal.SIGTERM)
 

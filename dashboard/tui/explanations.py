@@ -59,7 +59,7 @@ _ROLES: Final = {
 
 
 def explain_voter(view: View, voter: int) -> str:
-    """Explain a voter in Markdown: its problems with advice, its role, and its numbers."""
+    """Explain a voter in Markdown: problems with advice, the role, and the numbers."""
     known = view.voter(voter)
     if known is None:
         return f"# Voter {voter}\n\nThere is no such voter today."
@@ -167,8 +167,7 @@ def explain_ballot(view: View, ballot: str) -> str:
 
 
 def explain_slot(view: View, slot: int) -> str:
-    """Explain a slot in Markdown: whether it is fixed, which voters have accepted it, and its
-    content."""
+    """Explain a slot in Markdown: whether it is committed, who has accepted it, the content."""
     lines = [f"# Slot {fmt.count(slot)}"]
     held = [each.voter for each in view.voters if each.digest and each.digest.last_accepted >= slot]
     if slot <= view.tip_slot:
@@ -203,7 +202,7 @@ def explain_slot(view: View, slot: int) -> str:
 
 
 def explain_listener(view: View, name: str, instance: int) -> str:
-    """Explain a listener in Markdown: its problems with advice, and its numbers."""
+    """Explain a listener in Markdown: problems with advice, and the numbers."""
     lines = [f"# Listener {as_markdown(name)}"]
     known = view.listeners.get((name, instance))
     if known is None:

@@ -4,7 +4,7 @@ A feed turns what a listener receives into the events of ``health.view``. ``repl
 recordings.
 
 A feed outlives its listener. If the listener fails (a full disk, a slot of a newer feature level),
-its last state stays visible, and a ``Trouble`` event reports the failure.
+the listener's last state stays visible, and a ``Trouble`` event reports the failure.
 """
 
 from __future__ import annotations
@@ -66,11 +66,14 @@ from trex_paxos.runtime.process import product_version
 HISTORY_SIZE: Final = "256MiB"
 """The limit of history in the store, which is often in memory (tmpfs) and may grow for weeks."""
 PENDING_MAX: Final = 8_192
-"""Maximum number of queued events. Above it, every second event of each kind is dropped."""
+"""Maximum number of queued events.
+
+Above this number, every second event of each kind is dropped.
+"""
 PENDING_BYTES_MAX: Final = 8 << 20
 """Maximum bytes of slots kept so that their details can be added to the queued events."""
 MOVES_MAX: Final = 50
-"""Maximum number of member changes reported singly in one batch. More become one summary line."""
+"""Maximum number of member changes listed in one batch. A larger batch becomes one line."""
 FOLLOWED_MS: Final = 1_000
 """The interval at which the progress of the dashboard's own listener is reported."""
 PAST_MAX: Final = 500
@@ -95,7 +98,7 @@ class Feed(Protocol):
         raises."""
         ...
 
-    # A replay only (live: ``speed`` is 1 and setting it does nothing):
+    # Only for a replay. In a live feed, ``speed`` is 1 and cannot be changed.
     speed: float
     """The speed as a multiple of real time; 0 is paused."""
 
@@ -109,8 +112,10 @@ class Feed(Protocol):
 
 
 class EventInbox:
-    """A listener's observer that queues its callbacks as events, within bounds, until they are
-    taken. ``now_ms`` is the feed's clock."""
+    """A listener's observer that turns each callback into an event in a bounded queue.
+
+    ``now_ms`` is the feed's clock.
+    """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
@@ -130,7 +135,7 @@ class EventInbox:
             self._events = _thinned(self._events)
 
     def trouble(self, who: str, text: str) -> None:
-        """Report a problem of the part named ``who``. An empty ``text`` clears it."""
+        """Report a problem of the part named ``who``. An empty ``text`` clears the problem."""
         if self._troubles.get(who, "") != text:
             self._troubles[who] = text
             self.add(Trouble(self._now_ms(), "; ".join(filter(None, self._troubles.values()))))
@@ -144,7 +149,10 @@ class EventInbox:
         self.add(Reported(self._now_ms(), report))
 
     def delivered(self, run: FixedRun) -> None:
-        """Note applied slots. They become one event at the next :meth:`look` or :meth:`take`."""
+        """Note applied slots.
+
+        The slots become one event at the next :meth:`look` or :meth:`take`.
+        """
         if not self._first:
             self._first = run.first
         self._last = run.last
@@ -171,7 +179,7 @@ class EventInbox:
             self.add(moved)
 
     def take(self) -> tuple[Event, ...]:
-        """Empty the queue and return its events, with the details of the newest slots filled in."""
+        """Empty the queue and return the events, with the details of the newest slots filled in."""
         self._close_slots()
         events, self._events = self._events, []
         seen = [_seen(slot, data) for slot, data in self._newest()]
@@ -231,8 +239,10 @@ class EventInbox:
 
 
 def _thinned(events: Sequence[Event]) -> list[Event]:
-    """Drop every second event of each kind, but never the newest. No delivered slot is dropped:
-    pairs of ``Fixed`` events are merged instead."""
+    """Drop every second event of each kind, but never the newest event.
+
+    No delivered slot is dropped: pairs of ``Fixed`` events are merged instead.
+    """
     kept: list[Event] = []
     kinds: dict[Hashable, bool] = {}
     joinable: int | None = None
@@ -256,15 +266,17 @@ def _thinned(events: Sequence[Event]) -> list[Event]:
 
 
 def _seen(slot: int, data: bytes) -> SlotSeen:
-    """Decode a fixed slot for display. Kind and key are as in the table ``commits``."""
+    """Decode a committed slot for display. Kind and key are as in the table ``commits``."""
     value = decode_value(data)
     kind, key = describe_value(value)
     return SlotSeen(slot, kind, key or "", len(value.command), value.ballot)
 
 
 def _moved(change: Change, *, lapsed: bool) -> str:
-    """How a member changed, in words; ``lapsed``: a lease ended in the same slot. It is "" for
-    a node that has only taken a step of its own, such as a new epoch."""
+    """Describe how a member changed. ``lapsed`` is True if a lease ended in the same slot.
+
+    Returns "" for a node that has only taken an internal step, such as starting a new epoch.
+    """
     old, new = change.old, change.new
     if not isinstance(new, Member):
         return "left: its lease ended" if lapsed else "left"
@@ -324,9 +336,11 @@ def _or_none(value: object) -> str:
 async def following(
     opened: AbstractAsyncContextManager[Listener], inbox: EventInbox
 ) -> AsyncIterator[tuple[Listener, anyio.abc.TaskGroup]]:
-    """Run a listener in its own task, so that its failure becomes a ``Trouble`` and does not end
-    the feed. Yields the listener, and a task group that is cancelled when the feed ends. Raises any
-    error of opening the listener."""
+    """Run a listener in a separate task, so that a failure of the listener does not end the feed.
+
+    Such a failure becomes a ``Trouble`` event. Yields the listener, and a task group that is
+    cancelled when the feed ends. Raises any error of opening the listener.
+    """
     stop, stopped = anyio.Event(), anyio.Event()
     raised: Exception | None = None
 
@@ -377,8 +391,10 @@ class _WallClock:
 
 
 class _Tap:
-    """An observer that records each callback and passes it on to the inbox. Recording starts at
-    :meth:`begin`, with a snapshot of everything applied until then."""
+    """An observer that records each callback and forwards the call to the inbox.
+
+    Recording starts at :meth:`begin`, with a snapshot of everything applied until then.
+    """
 
     def __init__(self, inbox: EventInbox, clock: _WallClock) -> None:
         self._inbox = inbox
@@ -474,7 +490,7 @@ class _Live:
             self._recorder.add(EventFrame(self._clock.passed_ms(), event))
 
     async def load_past(self) -> None:
-        """Once the listener has caught up, read the past leaderships from its store."""
+        """Once the listener has caught up, read the past leaderships from the store."""
         try:
             await self.listener.wait_ready(float("inf"))
             result = await self.listener.sql(
@@ -485,7 +501,7 @@ class _Live:
                 deadline_s=60.0,
             )
         except Exception:  # noqa: BLE001 - it may be whatever stopped the listener
-            return  # `following` reports that, and the dashboard works without the past
+            return  # `following` reports the failure; the dashboard works without past leaders
         now_ms = self._clock.now_ms()
         for ballot, first, last, from_ms, to_ms in reversed(result.rows):
             era, round_, voter = map(int, ballot.split("."))
@@ -515,9 +531,11 @@ async def open_feed(
     record: Path | None = None,
     keep: Keep | None = None,
 ) -> AsyncIterator[Feed]:
-    """Follow ``cluster`` live as listener ``name``, with its store in ``directory`` and its
-    certificate and keys in ``credentials``. With ``record``, everything received is also written to
-    that file. ``keep`` is the test hook of ``listeners.source.receiver``.
+    """Follow ``cluster`` live, as a listener called ``name``.
+
+    The store is in ``directory``, and the certificate and keys are in ``credentials``. With
+    ``record``, everything received is also written to that file. ``keep`` is the test hook of
+    ``listeners.source.receiver``.
 
     Opens at once, even if no voter is reachable. Raises ``ConfigError`` for a bad name,
     ``SourceError`` if the group cannot be joined, ``StoreError`` if the directory cannot be used

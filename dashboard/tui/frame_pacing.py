@@ -1,8 +1,8 @@
 """Frame pacing for slow connections to the terminal, where frames would queue up.
 
-After each frame the terminal is asked for its cursor position. The answer shows that it has drawn
-everything before the query. Nothing new is drawn until then, so at most one frame is in flight. The
-measured delay is shown to the operator.
+After each frame the terminal is asked for the cursor position. The answer shows that the terminal
+has drawn everything before the query. Nothing new is drawn until then, so at most one frame is in
+flight. The measured delay is shown to the operator.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Delay:
         self._took_s: float | None = None
 
     def ask(self, now_s: float) -> bool:
-        """Whether to send a query now. If so, it is recorded as sent."""
+        """True if a query should be sent now. The query is then recorded as sent."""
         if self._asked_s is not None and now_s - self._asked_s < LOST_S:
             return False
         self._asked_s = now_s
@@ -37,12 +37,12 @@ class Delay:
             self._took_s, self._asked_s = now_s - self._asked_s, None
 
     def busy(self, now_s: float) -> bool:
-        """Whether the last frame is still in flight to a terminal that is known to answer."""
+        """True if the last frame is still in flight to a terminal that is known to answer."""
         waiting = self._asked_s is not None and now_s - self._asked_s < LOST_S
         return waiting and self._took_s is not None
 
     @property
     def late_ms(self) -> int:
-        """How late the last frame arrived, in milliseconds; 0 if it was on time."""
+        """How late the last frame arrived, in milliseconds; 0 if the frame was on time."""
         took_s = self._took_s or 0.0
         return int(took_s * 1000) if took_s >= LATE_S else 0

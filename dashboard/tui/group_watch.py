@@ -1,4 +1,4 @@
-"""Reading the groups of workers for the dashboard, in a thread of its own."""
+"""Reads the groups of workers for the dashboard, in a separate thread."""
 
 from __future__ import annotations
 
@@ -14,25 +14,28 @@ from trex_paxos.dashboard.tui.placement import pause_after
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 LOOK_S: Final = 1.0
-"""The least time between two looks. The ages in the findings grow without a change of the state."""
+"""The minimum time between two readings.
+
+The groups are read again even if the state is unchanged, because the findings contain ages.
+"""
 
 
 class GroupWatch:
-    """Gives ``tell`` the groups and the findings on them."""
+    """Reads the groups of workers, and calls ``tell`` with the groups and their findings."""
 
     def __init__(self, tell: Callable[[GroupsJudged], None]) -> None:
         self._tell = tell
         self._observer: Final = GroupObserver()
         self._thread: Final = Workers("trex-groups")
         self._next_s = 0.0
-        """The monotonic time before which no state is read; infinite while one is."""
+        """The monotonic time before which no state is read; infinite during a reading."""
 
     def close(self) -> None:
         """Stop the thread."""
         self._thread.close()
 
     def takes(self, state: MetadataState, view: View) -> bool:
-        """Whether ``state`` is to be read now. If so, :meth:`judge` must follow."""
+        """True if ``state`` should be read now. The caller must then call :meth:`judge`."""
         # While the listener catches up, the events of the past would be dated to the present.
         is_ready = view.followed is not None and view.followed.ready
         if not is_ready or time.monotonic() < self._next_s:

@@ -12,7 +12,7 @@ from trex_paxos.listeners.sql.queries import SqlError, SqlMemoryError
 VERSIONS_MAX: Final = 100
 """Only this many of the newest changes of a key are read."""
 PREVIEW_CHARS: Final = 200
-"""This much of a value is read for its row in a table."""
+"""This many characters of a value are read for the preview in a table row."""
 DEADLINE_S: Final = 10.0
 """Time limit of a query, in seconds."""
 FAILURES: Final = (SqlError, NoStoreError, ListenerStoppedError, TimeoutError)
@@ -30,7 +30,10 @@ SELECT history_from_slot, slot, epoch_ms(time), op, preview,
     commits.* EXCLUDE (slot, ballot, voter, time, kind, key, bytes, chain)
 FROM listener LEFT JOIN (changes LEFT JOIN commits USING (slot)) ON true ORDER BY slot DESC
 """
-"""Its last columns are ``writer`` and ``caller``, if the store's feature level has them."""
+"""The query for a key's changes.
+
+The last columns are ``writer`` and ``caller``, if the store's feature level has them.
+"""
 _VALUE: Final = f"""
 SELECT new ->> 'value', from_base64(new ->> 'value_base64'), (new ->> 'lease')::BIGINT
 FROM history WHERE slot = {{slot}} AND {_OF_KEY}
@@ -38,8 +41,11 @@ FROM history WHERE slot = {{slot}} AND {_OF_KEY}
 
 
 class KeyVersion(msgspec.Struct, frozen=True):
-    """One change of a key. ``op`` is as in the table ``history``. ``preview`` is the beginning of
-    the new value; None if there is none, it is not text, or it was not read."""
+    """One change of a key.
+
+    ``op`` is as in the table ``history``. ``preview`` is the beginning of the new value; None if
+    the value is absent, is not text, or was not read.
+    """
 
     slot: int
     time_ms: int | None
@@ -50,8 +56,11 @@ class KeyVersion(msgspec.Struct, frozen=True):
 
 
 class KeyPast(msgspec.Struct, frozen=True):
-    """The newest changes of a key, newest first. The store has none from before ``from_slot``.
-    Without ``previews``, the values were too large to read them all."""
+    """The newest changes of a key, newest first.
+
+    The store has no changes from before ``from_slot``. ``previews`` is False if the values were too
+    large to read them all.
+    """
 
     versions: tuple[KeyVersion, ...]
     from_slot: int

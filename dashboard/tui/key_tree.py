@@ -1,8 +1,8 @@
 """Configuration keys as a tree by prefix, and the search for keys that contain a text.
 
-The tree is never built. A row is a range of the state's sorted keys, and the rows next to it are
+The tree is never built. A row is a range of the state's sorted keys, and the rows next to a row are
 found by bisection. So one screen costs the same whatever the number of keys, and nothing has to be
-updated when they change.
+updated when keys change.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ class Spot(NamedTuple):
 
 
 class TreeRow(msgspec.Struct, frozen=True, eq=False):
-    """A row that stands for the keys from number ``start`` up to but excluding ``end``. A prefix
-    reaches as far as its keys agree: if all of ``a/`` lies in ``a/b/``, that is one row."""
+    """A row that stands for the keys from number ``start`` up to but excluding ``end``.
+
+    A prefix is as long as the keys below it allow: if all of ``a/`` lies in ``a/b/``, the two share
+    one row.
+    """
 
     path: str
     is_prefix: bool
@@ -41,7 +44,7 @@ class TreeRow(msgspec.Struct, frozen=True, eq=False):
 
     @property
     def name(self) -> str:
-        """What the path adds to that of the parent."""
+        """The part of the path that follows the parent's path."""
         return self.path[len(self.parent.path) :] if self.parent else self.path
 
     @property
@@ -70,29 +73,29 @@ class _Numbered:
 class KeyTree:
     """A cursor in the tree of some keys, and the prefixes that are open.
 
-    The cursor stays on its row, and on its line of the screen, while keys change. If its key is
-    deleted, the row remains until the cursor leaves it.
+    While keys change, the cursor stays on the same row and on the same line of the screen. If the
+    selected key is deleted, the row remains until the cursor moves away.
     """
 
     def __init__(self) -> None:
         self.cursor: TreeRow | None = None
         """The selected row; None if there is no row."""
         self.text = ""
-        """The text that the keys were filtered by. With one, prefixes are open at first."""
+        """The text that the keys were filtered by. With a filter, prefixes are open at first."""
         self._given: Ordered[str] = NOTHING
         self._keys = _Numbered(NOTHING)
         self._deleted = -1
-        """The number of the cursor's key if that has been deleted, and so is in ``_keys`` only."""
+        """The number of the selected key if that key is deleted and only in ``_keys``; else -1."""
         self._opened: set[str] = set()
         self._closed: set[str] = set()
         self._line = 0
         self._has_moved = False
-        """Until the cursor is used, it stays on whichever row is the first."""
+        """False until the user moves the cursor. Until then, the first row is selected."""
 
     # --- what is shown
 
     def show(self, keys: Ordered[str], text: str = "") -> None:
-        """Show ``keys``, which are those that contain ``text``."""
+        """Show ``keys``, which the caller has already filtered by ``text``."""
         if keys is self._given and text == self.text:
             return
         spot = self.cursor.spot if self.cursor and self._has_moved else None
@@ -122,7 +125,7 @@ class KeyTree:
         return row.end - row.start - (row.start <= self._deleted < row.end)
 
     def is_open(self, row: TreeRow) -> bool:
-        """Whether the rows below the prefix ``row`` are shown."""
+        """True if the rows below the prefix ``row`` are shown."""
         if not row.is_prefix:
             return False
         return row.path not in self._closed if self.text else row.path in self._opened
@@ -149,7 +152,7 @@ class KeyTree:
             self._move_to(self._last_in(self._child(root, root.end - 1)).spot)
 
     def open(self) -> None:
-        """Open the prefix under the cursor. If it is open, move into it."""
+        """Open the prefix under the cursor, or move into a prefix that is already open."""
         row = self.cursor
         if row is not None and self.is_open(row):
             self.move(1)
@@ -158,7 +161,7 @@ class KeyTree:
             self._has_moved = True
 
     def close(self) -> None:
-        """Close the prefix under the cursor. From any other row, move to its parent."""
+        """Close the prefix under the cursor. From any other row, move to the parent row."""
         row = self.cursor
         if row is not None and self.is_open(row):
             self._opened.discard(row.path)
@@ -169,7 +172,7 @@ class KeyTree:
             self._move_to(row.parent.spot)
 
     def _open_above(self, path: str) -> None:
-        """Open all prefixes of ``path``: one that has no row now may get one later."""
+        """Open all prefixes of ``path``, since a prefix without a row may get a row later."""
         end = 0
         while end := path.find(SEPARATOR, end) + 1:
             if self.text:
@@ -182,7 +185,7 @@ class KeyTree:
         self._go(spot)
 
     def _go(self, spot: Spot | None) -> None:
-        """Put the cursor on ``spot``, or else on the row nearest to it. None is the first row."""
+        """Put the cursor on ``spot``, or else on the nearest row. None is the first row."""
         keys = self._given
         path, is_prefix = spot or ("", True)
         if not is_prefix and not _has(keys, path):
@@ -239,7 +242,7 @@ class KeyTree:
         return self._last_in(self._child(row.parent, row.start - 1))
 
     def _walk(self, row: TreeRow, by: int) -> list[TreeRow]:
-        """Up to ``by`` rows after ``row``, or before it if ``by`` is negative; nearest first."""
+        """The next ``by`` rows after ``row`` (before, if ``by`` is negative), nearest first."""
         step = self._after if by > 0 else self._before
         rows: list[TreeRow] = []
         while len(rows) < abs(by) and (near := step(row)) is not None:
@@ -252,18 +255,24 @@ def _has(keys: Ordered[str], key: str) -> bool:
 
 
 class KeySearch:
-    """The search for the keys that contain a text, in short steps. It keeps the result for each
-    chunk of the keys, so after a change it searches only the chunks that are new."""
+    """The search for the keys that contain a text, in short steps.
+
+    The result is cached for each chunk of the keys, so after a change only the new chunks are
+    searched.
+    """
 
     def __init__(self) -> None:
         self._text = ""
         self._keys: Ordered[str] | None = None
         self._found: Ordered[str] = NOTHING
         self._chunks: dict[int, tuple[tuple[str, ...], tuple[str, ...]]] = {}
-        """Each searched chunk and its matches, by the chunk's id. Holding it keeps the id valid."""
+        """Each searched chunk with its matches, by ``id(chunk)``.
+
+        The reference to the chunk keeps the id from being reused.
+        """
 
     def step(self, keys: Ordered[str], text: str) -> Ordered[str] | None:
-        """Those of ``keys`` that contain ``text``; None if that needs more steps."""
+        """The keys that contain ``text``; None if the search needs more steps."""
         if text != self._text:
             self._text, self._keys, self._chunks = text, None, {}
         if not text:

@@ -10,21 +10,21 @@ from rich.cells import chop_cells
 from trex_paxos.dashboard.fmt import one_line, visible
 
 SHOWN_MAX: Final = 65_536
-"""Only this many characters of a value are shown, or bytes if it is not text."""
+"""Only this many characters of a text value, or bytes of a binary value, are shown."""
 INDENTED_MAX: Final = 4 * SHOWN_MAX
-"""JSON that indenting would make longer than this is shown as it is."""
+"""JSON is shown unindented if indenting would make it longer than this."""
 _PRINTABLE: Final = bytes(each if 32 <= each < 127 else ord(".") for each in range(256))
 
 
 class ValueLines(msgspec.Struct, frozen=True):
-    """A value ready for the screen. ``form`` says how it is shown."""
+    """A value ready for the screen. ``form`` says how the value is shown."""
 
     form: str
     lines: tuple[str, ...]
 
 
 def value_lines(value: str | bytes, width: int) -> ValueLines:
-    """The first SHOWN_MAX of ``value`` in lines of ``width`` columns, safe to print."""
+    """The start of ``value``, up to SHOWN_MAX, in lines of ``width`` columns, safe to print."""
     if isinstance(value, bytes):
         return ValueLines("not text, in hex", _hex_lines(value[:SHOWN_MAX], width))
     if not value:
@@ -36,8 +36,10 @@ def value_lines(value: str | bytes, width: int) -> ValueLines:
 
 
 def folded(text: str, width: int) -> tuple[str, ...]:
-    """``text`` with control characters escaped, broken at its line breaks and after ``width``
-    columns. Unlike wrapping at words, this keeps every space."""
+    """Split ``text`` at line breaks and after ``width`` columns, with control characters escaped.
+
+    Unlike wrapping at words, this keeps every space.
+    """
     lines: list[str] = []
     for line in map(visible, text.split("\n")):
         if not line.isascii():
@@ -50,7 +52,7 @@ def folded(text: str, width: int) -> tuple[str, ...]:
 
 
 def key_lines(key: str, width: int, lines_max: int) -> tuple[str, ...]:
-    """``key`` in at most ``lines_max`` lines. If it is longer, its beginning is left out."""
+    """``key`` in at most ``lines_max`` lines. The beginning of a longer key is left out."""
     lines = folded(one_line(key), width - 1)
     if len(lines) <= lines_max:
         return lines

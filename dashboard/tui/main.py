@@ -1,4 +1,4 @@
-"""The command ``trex-dash``: its options, its check of the terminal and its exit codes.
+"""The command ``trex-dash``: the options, the check of the terminal and the exit codes.
 
 Exit codes: 0 done; 1 refused (configuration, name, group, recording); 2 wrong usage or no terminal;
 3 a failure of the disk or the store, or a slot of a newer feature level.
@@ -35,7 +35,7 @@ REFUSED: Final = 1
 USAGE: Final = 2
 BROKEN: Final = 3
 MEMORY_MARGIN_BYTES: Final = 2 << 30
-"""The memory that the process may map beyond its initial size, for screen, state and queries."""
+"""The memory that the process may map beyond the initial size, for screen, state and queries."""
 GC_OBJECTS: Final = 50_000
 """New objects between two garbage collections. Long-lived objects are frozen at the start."""
 HOST_CHARS_MAX: Final = 64
@@ -172,7 +172,7 @@ def dash(
                 opened = _live(cluster, folder, called, place, record)
                 act = performer(folder) if admin else None
             if piped and sys.stderr.isatty():
-                os.dup2(sys.stderr.fileno(), 0)  # the keys come from the terminal of the screen
+                os.dup2(sys.stderr.fileno(), 0)  # read key presses from the screen's terminal
             show(opened, act=act, theme=theme)
     except Exception as error:  # noqa: BLE001 - reported in one line, or raised again
         _end(*told(error))
@@ -182,7 +182,7 @@ def dash(
 
 
 def no_terminal(*, keys_from_stdin: bool = True) -> str:
-    """Why the dashboard cannot be shown here; "" if it can."""
+    """Why the dashboard cannot be shown here; "" if the terminal is suitable."""
     if os.environ.get(DRIVER_VARIABLE):
         return ""
     if not ((not keys_from_stdin or sys.stdin.isatty()) and sys.stderr.isatty()):
@@ -206,8 +206,11 @@ def themes() -> tuple[str, ...]:
 
 
 def default_name(*, kept: bool) -> str:
-    """The dashboard's default name as a listener. It includes the process id, unless the store is
-    ``kept`` and so needs the same name at the next start."""
+    """The dashboard's default name as a listener.
+
+    The name includes the process id, unless the store is ``kept`` and so needs the same name at the
+    next start.
+    """
     host = "".join(each for each in socket.gethostname() if each.isascii() and each.isprintable())
     name = f"dash-{host[:HOST_CHARS_MAX] or 'here'}"
     return name if kept else f"{name}-{os.getpid()}"
@@ -219,24 +222,24 @@ def show(
     act: Act | None = None,
     theme: str = DEFAULT_THEME,
 ) -> None:
-    """Show the feed that ``opened`` opens, until the operator quits. Raises any error of opening
-    it.
+    """Show the feed that ``opened`` opens, until the operator quits.
 
-    The process must have called ``use_frugal_allocators`` first.
+    Raises any error of opening the feed. The process must have called ``use_frugal_allocators``
+    first.
     """
     from trex_paxos.dashboard.tui.app import run
 
-    # Nothing but the dashboard writes to its screen.
+    # Keep log messages off the dashboard's screen.
     logging.getLogger().addHandler(logging.NullHandler())
     try:
         run(lambda: _frugal(opened()), admin=act is not None, act=act, theme=theme)
     finally:
-        gc.unfreeze()  # else DuckDB's objects outlive its module, and it complains
+        gc.unfreeze()  # else DuckDB complains that its objects outlive the module
 
 
 @asynccontextmanager
 async def _frugal(opened: AbstractAsyncContextManager[Feed]) -> AsyncIterator[Feed]:
-    """Open a feed and tune the process for it: limit its memory, and collect garbage rarely."""
+    """Open a feed, then limit the process's memory and make garbage collections rare."""
     from trex_paxos.listeners.sql.memory import contain_memory
 
     async with opened as feed:
@@ -310,8 +313,10 @@ def _recording(path: Path) -> Iterator[Path]:
 
 
 def _opened_early(record: Path, streams: ExitStack) -> Path:
-    """Open ``record`` now if it is a pipe. That waits for its reader, and Ctrl-C works only until
-    the screen is shown. Raises :class:`ConfigError`."""
+    """Open ``record`` now if it is a pipe. Raises :class:`ConfigError`.
+
+    Opening a pipe waits for a reader, and Ctrl-C works only until the screen is shown.
+    """
     try:
         stream = files.open_stream(record)
     except OSError as error:

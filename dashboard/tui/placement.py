@@ -1,10 +1,10 @@
 """Ring ownership and data movement, computed for the Members tab.
 
 Pure. Analysing a whole ring of 100,000 tokens takes about a second, and a change of one member
-about a millisecond. :func:`place` works incrementally if it is given the previous layout.
+about a millisecond. :func:`place` works incrementally when given the previous layout.
 
 ``joining`` and ``draining`` members own nothing. The moves in progress are therefore what each
-draining member would hold if it were up, and what each joining member will take once it is up.
+draining member would hold if up, and what each joining member will take once up.
 """
 
 from __future__ import annotations
@@ -45,14 +45,17 @@ FLOWS_MAX: Final = 200
 WHOLE_SHARE: Final = 4
 """If a change touches more than one in this many ranges, a full recount is cheaper."""
 PAUSE_SHARE: Final = 20
-"""The pause after computing a layout, as a multiple of the time that this took."""
+"""The pause after computing a layout, as a multiple of the time that the computation took."""
 PAUSE_S_MAX: Final = 5.0
-"""The longest such pause, in seconds."""
+"""The longest pause after computing a layout, in seconds."""
 
 
 class Holding(msgspec.Struct, frozen=True, gc=False):
-    """A member's part of the ring, in tokens out of SPACE. It is the first replica of ``owned``
-    tokens, in ``ranges`` ranges, and any replica of ``held`` tokens."""
+    """A member's part of the ring, in tokens out of SPACE.
+
+    The member is the first replica of ``owned`` tokens, in ``ranges`` ranges, and any replica of
+    ``held`` tokens.
+    """
 
     owned: int = 0
     ranges: int = 0
@@ -63,9 +66,11 @@ NOTHING_HELD: Final = Holding()
 
 
 class Flow(msgspec.Struct, frozen=True, gc=False):
-    """A transfer of ``tokens`` in ``ranges`` ranges from member ``giver`` to member ``taker`` (""
-    if there is none). If no member loses the ranges, ``giver`` is the owner that they are copied
-    from."""
+    """A transfer of ``tokens`` in ``ranges`` ranges from member ``giver`` to member ``taker``.
+
+    A name is "" if there is no such member. If no member loses the ranges, ``giver`` is the owner
+    from which the ranges are copied.
+    """
 
     giver: str
     taker: str
@@ -103,14 +108,14 @@ class ShownRing(msgspec.Struct, frozen=True):
 
     state: MetadataState
     name: str
-    """The name of the ring; "" for the default one."""
+    """The name of the ring; "" for the default ring."""
     members: Mapping[str, Member]
     """The members of this ring in any state, ascending by id."""
     ring: Ring
     holdings: Mapping[str, Holding]
     """The holding of each member. Members that hold nothing are left out."""
     zones: Mapping[str, int]
-    """Tokens owned in each zone; "" for members without one."""
+    """Tokens owned in each zone; "" for members without a zone."""
     leaving: Passing
     """What draining members have to hand over."""
     joining: Passing
@@ -120,11 +125,11 @@ class ShownRing(msgspec.Struct, frozen=True):
     by_share: tuple[str, ...]
     """The ids of ``members``, the largest share first."""
     states: Mapping[str, int]
-    """How many members there are in each state, as :func:`shown_state` names it."""
+    """How many members there are in each state, as :func:`shown_state` names the states."""
     not_up: Mapping[str, str]
-    """That state for each member that is neither up nor current."""
+    """The :func:`shown_state` of each member that is neither up nor current."""
     has_nodes: bool
-    """Whether it is the ring of a store."""
+    """True if this is the ring of a store."""
 
     def of(self, member: str) -> Holding:
         """The holding of ``member``."""
@@ -160,8 +165,10 @@ def shown_state(member: Member) -> str:
 
 
 def current(placement: ShownRing, state: MetadataState, name: str = "") -> bool:
-    """Whether ``placement`` matches the members and the settings of the ring ``name`` of ``state``.
-    Cheap."""
+    """True if ``placement`` is up to date for the ring ``name`` of ``state``.
+
+    Only the members and the settings count. The check is cheap.
+    """
     before = placement.state
     if (
         placement.name != name
@@ -197,8 +204,10 @@ def place(state: MetadataState, before: ShownRing | None = None, name: str = "")
 
 
 def _ring_in_steps(ring: Ring, members: Mapping[str, Member]) -> Ring:
-    """Add ``members`` to ``ring`` in short steps, so that other threads can run. Building it at
-    once would sort all tokens in a single call."""
+    """Add ``members`` to ``ring`` in short steps, so that other threads can run.
+
+    Building the ring at once would sort all tokens in a single call.
+    """
     rest = iter(members.items())
     while step := list(itertools.islice(rest, STEP_MEMBERS)):
         ring = ring.with_changes(Change("member", name, None, member) for name, member in step)
@@ -267,7 +276,7 @@ def _member_changes(old: Mapping[str, Member], new: Mapping[str, Member]) -> lis
     changes = []
     for name, member in new.items():
         was = old.get(name)
-        if was is not member and was != member:  # after a jump, equal ones are other objects
+        if was is not member and was != member:  # after a jump, equal members are new objects
             changes.append(Change("member", name, was, member))
     if len(old) + sum(change.old is None for change in changes) > len(new):
         changes += [
@@ -303,7 +312,7 @@ def _newest(
 
 
 def _laid(row: Row | None) -> object:
-    """The fields of a member that the ring depends on; None if it owns nothing."""
+    """The fields of a member that the ring depends on; None if the member owns nothing."""
     if not isinstance(row, Member) or row.state not in ("up", "down"):
         return None
     return row.zone, row.weight, row.tokens
@@ -363,8 +372,10 @@ def _as_up(members: Iterable[Member]) -> list[Change]:
 
 
 def share(tokens: int) -> str:
-    """A number of tokens as a share of the ring: "17.20 %", "0.008 %", or "-" for none. With
-    several copies it may exceed 100 %."""
+    """A number of tokens as a share of the ring: "17.20 %", "0.008 %", or "-" for none.
+
+    With several copies the share may exceed 100 %.
+    """
     percent = tokens * 100 / SPACE
     if not tokens:
         return "-"
@@ -381,8 +392,10 @@ def token_text(token: int) -> str:
 
 
 def ranges_of(member: Member, ring: Ring) -> tuple[Range, ...]:
-    """The ranges that ``member`` owns, in ascending order. The cost depends on its number of
-    tokens, not on the size of the ring."""
+    """The ranges that ``member`` owns, in ascending order.
+
+    The cost depends on the member's number of tokens, not on the size of the ring.
+    """
     rows = []
     for token in sorted(member_tokens(member, ring.settings.tokens_per_weight)):
         row = ring.range_ending(token)
@@ -418,8 +431,7 @@ NODE_MEANING: Final = {
 
 
 def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
-    """Explain a member in Markdown: what it owns of its ``ring``, what its state means, and what to
-    do."""
+    """Explain a member in Markdown: the share of ``ring``, the state's meaning, and advice."""
     member = state.members.get(member_id)
     name = as_markdown(member_id)
     if member is None:

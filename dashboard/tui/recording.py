@@ -37,7 +37,10 @@ FORMAT_VERSION: Final = 1
 FRAME_BYTES_MAX: Final = 1 << 30
 """Maximum size of a frame's body, far above the largest state."""
 WAITING_BYTES_MAX: Final = 64 << 20
-"""Recording stops when more than this many bytes wait for the disk. One snapshot may exceed it."""
+"""Recording stops when more than this many bytes wait for the disk.
+
+One snapshot may exceed the limit.
+"""
 WRITE_S: Final = 1.0
 """The interval at which recorded frames are written, in seconds."""
 
@@ -64,8 +67,11 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class SnapshotFrame(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The whole state after ``slot`` (``trex_core.snapshot``). The listener started with it
-    (``from_slot`` is -1) or jumped to it from ``from_slot``."""
+    """The whole state after ``slot`` (``trex_core.snapshot``).
+
+    The listener either started with this state (``from_slot`` is -1) or jumped to this state from
+    ``from_slot``.
+    """
 
     at_ms: int
     from_slot: int
@@ -128,9 +134,11 @@ def _framed(value: Header | Frame) -> bytes:
 
 
 class Recorder:
-    """Writes a recording. :meth:`add` never waits or raises, and :meth:`run` does the writing in a
-    thread. ``trouble`` is the reason why recording stopped early ("": it did not). What was written
-    until then can be played."""
+    """Writes a recording.
+
+    :meth:`add` never waits or raises, and :meth:`run` does the writing in a thread. ``trouble`` is
+    the reason why recording stopped early, or "". What was written until then can be played.
+    """
 
     def __init__(self, path: Path, header: Header) -> None:
         """Create the file, or open the pipe. Raises :class:`RecordingError` if the file exists or
@@ -210,8 +218,11 @@ def _why(error: Exception) -> str:
 
 
 class Recording:
-    """A recording that has been read and checked. It is ``duration_ms`` long. ``cut_off`` is true
-    if it has no end frame, because the recording process died."""
+    """A recording that has been read and checked.
+
+    ``duration_ms`` is the length. ``cut_off`` is True if the end frame is missing, because the
+    recording process died.
+    """
 
     def __init__(self, path: Path) -> None:
         """Read the whole file, at about 100 MB a second. Raises :class:`RecordingError`."""
@@ -272,7 +283,7 @@ def _bodies(path: Path) -> _Bodies:
                     yield from _bodies_of(path, unpacked)
             else:
                 yield from _bodies_of(path, plain)
-    except OSError as error:  # a bad gzip header is one too
+    except OSError as error:  # includes a bad gzip header
         raise RecordingError(f"cannot read {path}: {_why(error)}") from error
 
 

@@ -1,7 +1,7 @@
 """Replay of a recording, as a feed for the dashboard.
 
 A replay runs a real listener whose network is the recording, so the state, the ring and the SQL
-tables are as they were when it was recorded. The file format is in ``recording``.
+tables are as they were at the time of recording. The file format is in ``recording``.
 """
 
 from __future__ import annotations
@@ -104,11 +104,11 @@ class _Tape:
         self.now_ms = max(self.now_ms, at_ms)
 
     def offer(self, slot: int, chain: bytes, data: bytes) -> None:
-        """Make the listener start a catch-up, and answer it with this snapshot."""
+        """Make the listener start a catch-up, and answer that request with this snapshot."""
         digest = hashlib.blake2b(data, digest_size=32).digest()
         self._offer = SnapshotOffer(slot, chain, len(data), digest), data
         self._offered.set()
-        # A piece from beyond the gap: it is never delivered, but makes the listener catch up.
+        # A run from beyond the gap, which is never delivered but makes the listener catch up.
         piece = StreamRun(NO_BALLOT, slot, bytes(CHAIN_BYTES), (b"",), slot, chain)
         self.put(self.now_ms, (self.voter, piece))
 
@@ -144,7 +144,7 @@ class _Tape:
         await self._waker.wait(until_s, is_ready=bool(self._queue))
 
     def take(self) -> Heard | None:
-        """The next message. Recorded events before it go to the inbox."""
+        """The next message. Any recorded events before that message go to the inbox."""
         while self._queue:
             at_ms, what = self._queue.popleft()
             self.now_ms = max(self.now_ms, at_ms)
@@ -178,7 +178,7 @@ class _Tape:
         self._idle.set()
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
-        """Wait for a recorded snapshot and offer it. Entries arrive by the stream."""
+        """Wait for a recorded snapshot and return the offer. Entries arrive by the stream."""
         del helper
         while self._offer is None or self._offer[0].slot < first:
             await self._offered.wait()
@@ -298,7 +298,7 @@ class _Replay:
         return self._recording.header.started_ms
 
     async def _settle(self, at_ms: int) -> None:
-        """Wait until everything before ``at_ms`` is applied, and queue its events."""
+        """Wait until everything before ``at_ms`` is applied, and queue the resulting events."""
         await self._tape.settle(self._start_ms + at_ms)
         if self.listener.applied < self._delivered:
             raise RecordingError(
@@ -323,8 +323,8 @@ class _Replay:
             case ReportFrame(report=report):
                 tape.put(at_ms, (0, report))
             case EventFrame(event=event):
-                # Use the frame's time, as for all other frames. It is later than the event's own,
-                # and a multiple of GRID_MS may lie between the two.
+                # Use the frame's time, as for all other frames. That time is later than the event's
+                # own, and a multiple of GRID_MS may lie between the two.
                 tape.put(at_ms, msgspec.structs.replace(event, at_ms=at_ms))
             case SnapshotFrame(from_slot=from_slot, slot=slot, data=data):
                 if from_slot >= 0:
@@ -343,8 +343,10 @@ class _Replay:
 async def open_replay(
     recording: Path, *, directory: Path, speed: float = 1.0, at_ms: int = 0
 ) -> AsyncIterator[Feed]:
-    """Play a recording. The part up to ``at_ms`` (milliseconds from its start) is applied and
-    stored before this opens. The rest plays at ``speed``. ``directory`` must not hold a store yet.
+    """Play a recording.
+
+    The part up to ``at_ms`` (milliseconds from the start) is applied and stored before the feed is
+    yielded. The rest plays at ``speed``. ``directory`` must not hold a store yet.
 
     Raises :class:`~dashboard.tui.recording.RecordingError` if the recording cannot be read, and
     ``ConfigError`` and ``StoreError`` like :func:`~dashboard.tui.feed.open_feed`.

@@ -1,4 +1,4 @@
-"""Judging all rings of nodes for the dashboard's first line, in a thread of its own."""
+"""Judges all rings of nodes for the dashboard's first line, in a separate thread."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 
 
 class RingWatch:
-    """Gives ``tell`` the findings on the rings that are not healthy, whenever they change."""
+    """Calls ``tell`` with the findings on unhealthy rings, whenever the findings change."""
 
     def __init__(self, tell: Callable[[tuple[Finding, ...]], None]) -> None:
         self._tell = tell
@@ -26,14 +26,14 @@ class RingWatch:
         self._state = EMPTY
         self._found: tuple[Finding, ...] = ()
         self._next_s = 0.0
-        """The monotonic time before which no state is judged; infinite while one is."""
+        """The monotonic time before which no state is judged; infinite during a judgement."""
 
     def close(self) -> None:
         """Stop the thread."""
         self._thread.close()
 
     def takes(self, state: MetadataState) -> bool:
-        """Whether ``state`` is to be judged now. If so, :meth:`judge` must follow."""
+        """True if ``state`` should be judged now. The caller must then call :meth:`judge`."""
         is_same = state.members is self._state.members and state.config is self._state.config
         if is_same or not (state.nodes or self._found) or time.monotonic() < self._next_s:
             return False
@@ -41,7 +41,7 @@ class RingWatch:
         return True
 
     async def judge(self) -> None:
-        """Judge the state that was taken."""
+        """Judge the state that :meth:`takes` has accepted."""
         began_s = time.monotonic()
         if not self._found:  # the line must not stay "healthy" while a large ring is laid out
             await self._publish(only_counts=True)

@@ -1,8 +1,9 @@
 """Text handling of the SQL prompt: tokens, completion, formatting of values, and history.
 
-It uses neither Textual nor a database: the caller supplies the :class:`Schema` for completion. The
-prompt adds two variables to SQL: ``$slot``, the slot of the slider, and ``$now``, the newest stored
-slot. Both are replaced by plain numbers, except in strings, quoted names and comments.
+This module uses neither Textual nor a database: the caller supplies the :class:`Schema` for
+completion. The prompt adds two variables to SQL: ``$slot``, the slot of the slider, and ``$now``,
+the newest stored slot. Both are replaced by plain numbers, except in strings, quoted names and
+comments.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class Token(msgspec.Struct, frozen=True):
 
     @property
     def end(self) -> int:
-        """The offset after it."""
+        """The offset just after the token."""
         return self.start + len(self.text)
 
 
@@ -92,7 +93,7 @@ def tokens(sql: str) -> Iterator[Token]:
 
 
 def uses_slot(sql: str) -> bool:
-    """Whether the query uses ``$slot``, and so depends on the slider."""
+    """True if the query uses ``$slot``, and so depends on the slider."""
     return any(each.kind == "variable" and each.text.lower() == "$slot" for each in tokens(sql))
 
 
@@ -163,7 +164,7 @@ def complete(schema: Schema, sql: str, at: int) -> Completion:
 
 
 def _open(token: Token) -> bool:
-    """Whether a string or comment is still unterminated."""
+    """True if a string or comment is still unterminated."""
     if token.text.startswith("--"):
         return True
     if token.kind == "comment":
@@ -176,12 +177,12 @@ def _open(token: Token) -> bool:
 
 
 def _asks(before: list[Token]) -> bool:
-    """Whether to offer completions before anything is typed: after FROM, JOIN or a dot."""
+    """True after FROM, JOIN or a dot, where completions are offered before anything is typed."""
     return bool(before) and (before[-1].text.upper() in _FROM or before[-1].text == ".")
 
 
 def _in_from(before: list[Token]) -> bool:
-    """Whether a table comes here: right after FROM or JOIN, or after a comma of the FROM list."""
+    """True if a table comes next: after FROM or JOIN, or after a comma of the FROM list."""
     if not before:
         return False
     if before[-1].text.upper() in _FROM:
@@ -221,7 +222,7 @@ def _offered(schema: Schema, every: list[Token], before: list[Token], typed: str
 
 
 def _named(schema: Schema, every: list[Token]) -> dict[str, tuple[str, ...]]:
-    """The columns of what the query reads from, by its name and by its alias."""
+    """The columns of each table that the query reads, by the table's name and by alias."""
     named: dict[str, tuple[str, ...]] = {}
     for at, each in enumerate(every):
         name = each.text.strip('"').lower()
@@ -314,11 +315,12 @@ def history_path() -> Path:
 
 
 class History:
-    """The history of queries, the oldest first. ``trouble`` is the reason why it is not saved to
-    disk ("": it is saved).
+    """The history of queries, the oldest first.
+
+    ``trouble`` is the reason why the history is not saved to disk ("" if saving works).
 
     Each line of the file is one query as a JSON string, so a query may span lines. The file is
-    private to its user (mode 0600, in a directory created with 0700). Lines that hold no query are
+    private to the user (mode 0600, in a directory created with 0700). Lines that hold no query are
     skipped.
     """
 
@@ -358,8 +360,10 @@ class History:
             write_whole(path, map(_line_of, found[-HISTORY_MAX:]))
 
     def add(self, query: str) -> bool:
-        """Add ``query`` in memory. Returns whether it is new; the caller should then :meth:`save`
-        it."""
+        """Add ``query`` in memory. If the result is True, the caller should :meth:`save` the query.
+
+        An empty query, or a repetition of the last query, is not added.
+        """
         self._at = None
         if not query.strip() or (self._entries and self._entries[-1] == query):
             return False

@@ -1,1 +1,1 @@
-"""The tabs of ``trex-dash``, one module each."""
+"""The tabs of ``trex-dash``, one module each, and their helpers. Start with ``overview``."""

@@ -1,4 +1,4 @@
-"""The lines at the bottom of the Members tab, with the findings about the ring that it shows."""
+"""The lines at the bottom of the Members tab, with the findings about the displayed ring."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ FINDING_LINES: Final = 2
 
 
 class FindingsStrip(Lines):
-    """Examines the ring in a thread of its own, so that the table does not wait for it. It is
-    hidden while there is nothing to say."""
+    """The lines with a ring's findings, hidden while there are none.
+
+    The ring is examined in a separate thread, so that the table does not have to wait.
+    """
 
     class Examined(Message):
         """There are new findings."""
@@ -46,7 +48,7 @@ class FindingsStrip(Lines):
         return found if found is not None and found.describes(placement) else None
 
     def follow(self, placement: ShownRing, newest: MetadataState, now_ms: int) -> None:
-        """Examine ``placement``, if it or the plans in the ``newest`` state may have changed."""
+        """Examine ``placement``, if the layout or the plans in ``newest`` may have changed."""
         if self._working or placement is NOWHERE:
             return
         state = newest if current(placement, newest, placement.name) else placement.state
@@ -74,7 +76,7 @@ class FindingsStrip(Lines):
         """Show as many findings for ``placement`` as fit."""
         if found := self.of(placement):
             self.put(_fitted(in_words(found, now_ms), width, lines_max))
-        elif self.picture:  # old findings would be false now. The same height keeps the tab still
+        elif self.picture:  # hide outdated findings, but keep the height steady
             blank: list[Line] = [()] * (len(self.picture) - 1)
             self.put([(("working out the current copies…", "dim"),), *blank])
         self.display = bool(self.picture)

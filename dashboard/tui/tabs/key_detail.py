@@ -1,4 +1,4 @@
-"""The right half of the Keys tab: the chosen key, its value and its history."""
+"""The right half of the Keys tab: the value and the history of the chosen key."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ from trex_paxos.listeners.listener import Listener
 REST_S: Final = 0.1
 """The history is read once the cursor has rested on a key for this long, in seconds."""
 PAUSE_SHARE: Final = 20
-"""The pause before the same key's history is read again, as a multiple of the time that took."""
+"""The pause before a key's history is read again, as a multiple of the last read's duration."""
 PAUSE_S_MAX: Final = 2.0
-"""The longest such pause, and the pause after a failure, in seconds."""
+"""The longest pause between two reads, and the pause after a failure, in seconds."""
 KEY_LINES: Final = 3
 """Maximum number of lines for the name of the key."""
 WORDS_LINES: Final = 4
-"""Maximum number of lines for its facts, or for a note."""
+"""Maximum number of lines for the facts about the key, or for a note."""
 MARGIN_COLUMNS: Final = 3
-"""The columns that a table needs beside its text: the cursor's mark, a gap and the scroll bar."""
+"""The columns that a table needs beside the text: the cursor's mark, a gap and the scroll bar."""
 TODAY_MS: Final = 20 * 3_600_000
-"""An older change is shown with its date instead of its time."""
+"""A change older than this is shown with a date instead of a time."""
 
 VALUE_COLUMNS: Final = (Column("value", "value", 1, grows=10_000),)
 HISTORY_COLUMNS: Final = (
@@ -57,7 +57,7 @@ _NO_LINES: Final = ValueLines("", ())
 
 
 class KeyDetail(Vertical):
-    """Shows one key. The value is that of the state, or the older one selected in the history."""
+    """Shows one key, with the current value or the older value selected in the history."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -73,11 +73,11 @@ class KeyDetail(Vertical):
         self._held: KeyPast | None = None
         """A newer history, to be shown when the cursor returns to the newest version."""
         self._older: KeyWritten | str = ""
-        """What ``_older_slot`` wrote, or why that is not known."""
+        """What ``_older_slot`` wrote, or why that value is not known."""
         self._older_slot = 0
         self._rest_s = REST_S
         self._read_at: object = None
-        """The ``_change`` up to which ``_past`` is known."""
+        """The value of ``_change`` when the history was last read."""
         self._reading = False
         self._failure = ""
         self._lines = _NO_LINES
@@ -85,7 +85,7 @@ class KeyDetail(Vertical):
         self._lines_of: tuple[str | bytes | None, int] = (None, 0)
 
     def compose(self) -> ComposeResult:
-        """Create the key with its facts, the value, the history and the note below it."""
+        """Create the heading with the key's facts, the value, the history and the note."""
         yield from (self._head, self.value, self._history, self._note)
 
     def show_words(self, title: str, words: str) -> None:
@@ -95,7 +95,7 @@ class KeyDetail(Vertical):
         self._note.display = False
 
     def show_key(self, key: str, listener: Listener, now_ms: int) -> None:
-        """Show ``key`` as ``listener`` has it, and read its history if that may have changed."""
+        """Show ``key`` from the listener's state, and read the key's history if necessary."""
         self._listener, self._state, self._now_ms = listener, listener.state, now_ms
         self._choose(key)
         self._read(listener, key)
@@ -118,7 +118,11 @@ class KeyDetail(Vertical):
 
     @property
     def _change(self) -> object:
-        """What differs after a change of the key. An absent key may have come and gone."""
+        """A value that differs after each change of the key.
+
+        For an absent key this is the state's slot, because the key may have been created and
+        deleted in the meantime.
+        """
         return self._state.config.get(self._key or "") or self._state.slot
 
     @property
@@ -128,7 +132,7 @@ class KeyDetail(Vertical):
         return None if self._past is None or self._past.versions[:1] == (chosen,) else chosen
 
     def _read(self, listener: Listener, key: str) -> None:
-        """Start reading what is missing, unless that is under way."""
+        """Start reading the history and the selected older value, where still needed."""
         if listener.stored is None:
             return
         if self._read_at != self._change and not self._reading:
@@ -140,8 +144,11 @@ class KeyDetail(Vertical):
             self._start(partial(self._read_older, listener, key, chosen.slot), "older")
 
     def _start(self, read: Callable[[], Coroutine[None, None, None]], group: str) -> None:
-        """Run ``read`` in place of the last one of ``group``. It may be cancelled before it has
-        begun, so it is passed as a function: a coroutine would warn."""
+        """Run ``read`` in a worker that replaces the previous worker of ``group``.
+
+        ``read`` is a function, because a coroutine that is cancelled before starting would cause a
+        warning.
+        """
         _: Worker[None] = self.run_worker(read, group=group, exclusive=True)
 
     async def _read_past(self, listener: Listener, key: str) -> None:
@@ -204,7 +211,7 @@ class KeyDetail(Vertical):
         self._note.put(self._wrapped(words, "warn" if self._failure else "dim"))
 
     def _shown(self, key: str) -> KeyWritten | str:
-        """The value to show, or the reason why there is none."""
+        """The value to show, or the reason why there is no value."""
         chosen, entry = self._chosen, self._state.config.get(key)
         if chosen is not None:
             return self._deleted(chosen.slot) if chosen.op == "delete" else self._older

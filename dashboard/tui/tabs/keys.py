@@ -32,7 +32,7 @@ COLUMNS: Final = (
     Column("value", "value", 16, rank=1, grows=PREVIEW_CHARS),
 )
 INDENTS_MAX: Final = 6
-"""A deeper row is not indented further, and shows its depth as a number."""
+"""A deeper row is not indented further, and shows the depth as a number."""
 WHEEL_ROWS: Final = 3
 """The number of rows by which the mouse wheel moves the cursor."""
 NO_KEYS: Final = "There are no configuration keys. `trex config put KEY VALUE` writes one."
@@ -80,7 +80,7 @@ class KeyTable(RowTable[int]):
         self._changed()
 
     def action_open(self) -> None:
-        """Open the prefix, or move into it."""
+        """Open the prefix, or move into a prefix that is already open."""
         self._keys.open()
         self._changed()
 
@@ -98,13 +98,13 @@ class KeyTable(RowTable[int]):
             self.action_open()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """On a key, leave Enter to the application, which explains it."""
+        """If the cursor is on a key, leave Enter to the application, which explains the key."""
         if action == "toggle_prefix":
             return self._keys.cursor is not None and self._keys.cursor.is_prefix
         return super().check_action(action, parameters)
 
     def on_click(self, event: events.Click) -> None:
-        """Open or close a prefix that is clicked while it is selected."""
+        """Open or close the selected prefix when that row is clicked."""
         if event.y == self._cursor + 1:
             event.prevent_default()
             self.action_toggle_prefix()
@@ -119,7 +119,7 @@ class KeyTable(RowTable[int]):
 
 
 class KeysPane(Pane):
-    """The tab that shows the configuration keys, and the value and history of one."""
+    """The tab that shows the configuration keys, and the value and history of one key."""
 
     TITLE = "Keys"
     HELP = """\
@@ -174,7 +174,7 @@ all keys at a past slot, use the slider of the SQL tab.
     # --- what is shown
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """Whether there is a key."""
+        """True if there is a configuration key."""
         return bool(feed.listener.state.config)
 
     def show(self, view: View, feed: Feed) -> None:
@@ -189,7 +189,7 @@ all keys at a past slot, use the slider of the SQL tab.
         self._draw()
 
     def _search_on(self) -> bool:
-        """Do one step of the search for the newest filter and keys. Returns whether it is done."""
+        """Do one step of the search for the newest filter and keys. True if the search is done."""
         found = self._search.step(self._state.keys, self._filter.value)
         if found is not None:
             self._keys.show(found, self._filter.value)
@@ -220,7 +220,8 @@ all keys at a past slot, use the slider of the SQL tab.
         elif not listener.ready and not self._state.keys:
             self._detail.show_words("", CATCHING_UP if listener.tip else NO_STREAM)
         elif text:
-            self._detail.show_key(text, listener, self._now_ms)  # it may be a deleted key
+            # The filter text may name a deleted key.
+            self._detail.show_key(text, listener, self._now_ms)
         else:
             self._detail.show_words("", NO_KEYS)
 
@@ -291,11 +292,11 @@ all keys at a past slot, use the slider of the SQL tab.
         self._filter.ask()
 
     def action_whole(self) -> None:
-        """Give the value the whole tab, or take it back."""
+        """Let the value fill the whole tab, or restore the normal layout."""
         self._show_whole(whole=not self.has_class("-whole") and self._detail.has_class("-key"))
 
     def action_back(self) -> None:
-        """Return to the tree. From there, or from the filter, clear the filter."""
+        """Return to the tree. If the tree or the filter has the focus, also clear the filter."""
         if not self._detail.has_focus_within:
             self._filter.forget()
         self._show_whole(whole=False)

@@ -13,20 +13,23 @@ from trex_paxos.dashboard.tui.widgets.rows import RowTable, line_of
 
 
 class FilterInput(Input):
-    """A one-line ``Input`` beside a list, hidden while it is empty and not being edited. Enter
-    returns the focus and keeps the text. Escape, which the pane handles, clears it."""
+    """A one-line ``Input`` beside a list, hidden while empty and not being edited.
+
+    Enter returns the focus to the list and keeps the text. Escape, which the pane handles, clears
+    the text.
+    """
 
     def __init__(self, placeholder: str) -> None:
         super().__init__(placeholder=placeholder, compact=True)
         self.display = False
 
     def ask(self) -> None:
-        """Show the line and focus it."""
+        """Show and focus the input line."""
         self.display = True
         self.focus()
 
     def settle(self) -> None:
-        """Keep the typed text, or hide the line if it is empty."""
+        """Keep the typed text, or hide an empty input line."""
         self.display = bool(self.value)
 
     def forget(self) -> None:

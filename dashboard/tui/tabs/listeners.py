@@ -1,8 +1,8 @@
 """The Listeners tab: the state of every listener.
 
 A few listeners are shown in a table sorted by lag, hundreds in a heat map with one character each.
-The data is each listener's last report, received directly or through a voter, together with its
-age.
+The data is each listener's last report, received directly or through a voter, together with the
+report's age.
 """
 
 from __future__ import annotations
@@ -51,8 +51,11 @@ STALE_INTERVALS: Final = 2
 
 
 class Standing(msgspec.Struct, frozen=True, gc=False):
-    """A listener's state for display. ``rank`` rises with severity, ``mark`` is its character on
-    the map, and ``stale`` means that its report is old."""
+    """A listener's state for display.
+
+    ``rank`` rises with severity, ``mark`` is the character on the map, and ``stale`` means that the
+    listener's report is old.
+    """
 
     rank: int
     mark: str
@@ -80,7 +83,7 @@ def silent_ms(known: int) -> int:
 
 
 def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
-    """The state of ``listener`` at ``now_ms``. It is silent after ``limit_ms`` without a report."""
+    """The state of ``listener`` at ``now_ms``: silent after ``limit_ms`` without a report."""
     report = listener.report
     unheard_ms = now_ms - listener.heard_ms
     stale = unheard_ms * SILENT_INTERVALS > limit_ms * STALE_INTERVALS
@@ -101,7 +104,7 @@ def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
 
 
 def lag_slots(listener: ListenerView) -> int:
-    """The number of slots that it lacked at its last report."""
+    """The number of slots that the listener lacked at the last report."""
     return max(0, listener.report.tip - listener.report.applied)
 
 
@@ -150,7 +153,7 @@ def ordered(
 
 
 class HeatMap(ScrollView, can_focus=True):
-    """A map with one character for each listener. It is sorted by name, so positions are stable."""
+    """A map with one character for each listener, sorted by name so that positions are stable."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1, 0)", "Left", show=False),
@@ -198,7 +201,7 @@ class HeatMap(ScrollView, can_focus=True):
         return self._keys[self._cursor] if self._cursor < len(self._keys) else None
 
     def select(self, key: Key) -> None:
-        """Put the cursor on ``key``, if it is there."""
+        """Put the cursor on ``key``, if that listener is on the map."""
         if key in self._keys:
             self._go(self._keys.index(key))
 
@@ -351,7 +354,7 @@ One character for each listener, in order of name, so that each keeps its place:
         self._version = ""
         """The version that most listeners run."""
         self._chosen: bool | None = None
-        """Whether the operator chose the map; None: the number of listeners decides."""
+        """True if the operator chose the map, False for the table; None: no choice was made."""
         self._mapped = False
         self._seen: tuple[object, ...] = ()
 
@@ -397,7 +400,7 @@ One character for each listener, in order of name, so that each keeps its place:
         everyone = {
             key: standing(listener, now_ms, limit_ms) for key, listener in view.listeners.items()
         }
-        # A silent one does not count: a node that was killed returns under the same name.
+        # A silent listener does not count: a killed process returns under the same name.
         live = Counter(name for (name, _), each in everyone.items() if 0 < each.rank < 6)
         self._twice = frozenset(name for name, times in live.items() if times > 1)
         versions = Counter(each.report.version for each in view.listeners.values())

@@ -27,7 +27,7 @@ NO_HOLDERS: Final = "Nobody holds a lock or an election."
 
 
 class LocksPane(Pane):
-    """The tab that lists all claims by name, each queue in the order in which it is served."""
+    """The tab that lists all claims by name, and the claims of one name in serving order."""
 
     TITLE = "Locks"
     HELP = """\
@@ -47,8 +47,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         self._table: Final[RowTable[int]] = RowTable(COLUMNS)
         self._claims: Claims = NO_CLAIMS
         self._turns: dict[int, int] = {}
-        """The position of each claim: 0 if it holds the lock, else its place in the queue from
-        1."""
+        """The position of each claim: 0 for a holder, else the place in the queue, from 1."""
         self._rows: tuple[int, ...] = ()
         self._words = ""
 
@@ -58,7 +57,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         yield self._table
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """Whether a lock or an election is held."""
+        """True if a lock or an election is held."""
         return bool(feed.listener.state.claims.rows)
 
     def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002

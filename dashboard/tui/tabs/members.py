@@ -60,7 +60,7 @@ DETAIL_LINES: Final = 7
 FINDINGS_LINES_MIN: Final = 5
 """The findings may take this many lines, or a quarter of the tab if that is more."""
 WIDE_COLUMNS: Final = 110
-"""From this screen width on, the picture takes a third of it."""
+"""From this screen width on, the picture takes a third of the width."""
 
 STATES: Final = {
     "down": ("✗", "bad"),
@@ -116,7 +116,7 @@ def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> 
 
 
 class MembersPane(ListPane):
-    """The tab that shows one ring at a time: its members and the moves on it."""
+    """The tab that shows the members and the data moves of one ring at a time."""
 
     TITLE = "Members"
     ORDERS = ("share", "id", "state")
@@ -245,11 +245,11 @@ selected. A click on the band selects the first owner there.
         self._thread.close()
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """Whether there is a member or a named ring."""
+        """True if there is a member or a named ring."""
         return bool(feed.listener.state.members or feed.listener.state.rings)
 
     def show(self, view: View, feed: Feed) -> None:
-        """Draw the members and the ring of the newest state, as soon as its layout is computed."""
+        """Draw the members and the ring of the newest state, as soon as the layout is computed."""
         self._view = view
         if feed.listener.state is not self._state:
             had_rings, self._state = bool(self._state.rings), feed.listener.state
@@ -258,7 +258,7 @@ selected. A click on the band selects the first owner there.
             self._draw_summary()
         self._work()
         self._findings.follow(self._placement, self._state, view.now_ms)
-        if self._placement.has_nodes:  # the times that are shown go on
+        if self._placement.has_nodes:  # the durations in the table keep growing
             self._fill_table()
             self._draw_findings()
 
@@ -269,8 +269,11 @@ selected. A click on the band selects the first owner there.
 
     @property
     def _ring_name(self) -> str:
-        """The ring to show: the chosen one while it exists, or else the first that has nodes, or
-        else the first that has members."""
+        """The name of the ring to show.
+
+        That is the chosen ring while it exists, or else the first ring with nodes, or else the
+        first ring with members.
+        """
         state = self._state
         if self._chosen is not None and self._chosen in ("", *state.rings):
             return self._chosen
@@ -366,7 +369,7 @@ selected. A click on the band selects the first owner there.
         )
 
     def _status_cell(self, member: Member) -> Cell:
-        """A node that is reported must not look healthy, although it is still current."""
+        """The member's status cell. A reported node must not look healthy, even while current."""
         found = self._findings.of(self._placement)
         wait = found.nodes.get(member.id) if found else None
         if wait is None or wait.status != "current":
@@ -412,7 +415,7 @@ selected. A click on the band selects the first owner there.
         self._summary.put((*self._ring_title(), tuple(line), words))
 
     def _ring_title(self) -> Sequence[Line]:
-        """The line that names the ring on the screen, if there are several."""
+        """The line that names the ring on the screen, if there are several rings."""
         name, rings = self._placement.name, self._placement.state.rings
         if not rings:
             return ()
@@ -452,7 +455,7 @@ selected. A click on the band selects the first owner there.
         lines: list[Line] = []
         moving = [(placement.leaving, "draining"), (placement.joining, "joining")]
         if (found := self._findings.of(placement)) and found.planned.ranges:
-            moving = [(found.planned, "plan")]  # joining nodes must wait for it
+            moving = [(found.planned, "plan")]  # joining nodes must wait for this plan
         for passing, word in moving:
             if passing.ranges:
                 lines += _flow_lines(passing, f"{word}: {_to_copy(passing)}", width)
@@ -588,7 +591,7 @@ selected. A click on the band selects the first owner there.
         self.call_after_refresh(self._draw)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Offer the next ring only if there are several."""
+        """Offer the next ring only if there are several rings."""
         if action == "ring":
             return bool(self._state.rings)
         return super().check_action(action, parameters)
@@ -611,7 +614,7 @@ selected. A click on the band selects the first owner there.
         self.call_after_refresh(self._draw)
 
     def action_back(self) -> None:
-        """Close the key lookup if it is open; otherwise clear the filter."""
+        """Close an open key lookup; otherwise clear the filter."""
         if self._key.display:
             self._key.forget()
         else:

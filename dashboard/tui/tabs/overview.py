@@ -54,19 +54,22 @@ LOG_LINES_ROOMY: Final = 12
 
 
 def is_silent(view: View, voter: VoterView) -> bool:
-    """Whether the heartbeat of ``voter`` is overdue."""
+    """True if the heartbeat of ``voter`` is overdue."""
     return voter.heard_ms is None or view.now_ms - voter.heard_ms > silent_after_ms(voter)
 
 
 def voter_addresses(feed: Feed) -> dict[int, str]:
-    """Where clients reach each voter: as the log has it, or else as the cluster file does."""
+    """Each voter's address for clients, from the log or else from the cluster file."""
     places: list[VoterEntry | Seat] = [*feed.cluster.voters, *replica_of(feed.listener).seats]
     return {at.id: one_line(with_port(at.host, at.client_port)) for at in places if at.host}
 
 
 def voter_columns(address_width: int, width: int) -> tuple[Column, ...]:
-    """COLUMNS for a table of ``width``. An address is shown whole or not at all, and one that does
-    not fit takes no room from other columns."""
+    """COLUMNS for a table of ``width``.
+
+    An address is shown whole or not at all, and an address that does not fit takes no room from
+    other columns.
+    """
     at = next(at for at, column in enumerate(COLUMNS) if column.name == "address")
     columns = list(COLUMNS)
     columns[at] = msgspec.structs.replace(COLUMNS[at], width=max(COLUMNS[at].width, address_width))

@@ -1,4 +1,4 @@
-"""The Partitions tab: the groups of workers, and their partitions that are not simply owned."""
+"""The Partitions tab: the groups of workers, and their partitions that need attention."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NO_GROUPS: Final = "There is no group of workers."
 STATE_ROWS_MAX: Final = 8
 """The most rows for one state of a group, so that a large group does not hide the others."""
 DETAIL_LINES: Final = 4
-"""The height of the text below the table, which is on the selected group."""
+"""The height of the text about the selected group, below the table."""
 _STATES: Final[dict[str, Level]] = {
     "unowned": "warn",
     "does not stop": "warn",
@@ -53,7 +53,7 @@ class _Row(NamedTuple):
 
 
 class PartitionsPane(Pane):
-    """The tab that lists the groups, each with its partitions that need attention."""
+    """The tab that lists the groups, each with the partitions that need attention."""
 
     TITLE = "Partitions"
     HELP = """\
@@ -90,7 +90,7 @@ group are those that are not simply owned, up to 8 of each kind:
         yield self._detail
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """Whether there is a group."""
+        """True if there is a group of workers."""
         return bool(view.groups)
 
     def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
@@ -148,7 +148,7 @@ def _findings_on(group: str, view: View) -> list[Finding]:
 
 
 def _rows_of(group: GroupInfo) -> Iterator[tuple[_Key, _Row]]:
-    """The row of ``group``, and then those of its partitions that need attention."""
+    """The row of ``group``, and then the rows of the partitions that need attention."""
     troubled = {name: "fails" for each in group.workers for name in each.troubles.failing}
     troubled |= {name: "returned" for each in group.workers for name in each.troubles.returned}
     troubled |= {name: "stalled" for each in group.workers for name in each.troubles.stalled}

@@ -1,7 +1,8 @@
 """What the Members tab says about the health of a ring: missing copies, zones, and who waits.
 
 Pure. The figures come from ``core.metadata.nodes.health``. :class:`RingExaminer` visits every range
-after a change of the ring, so it runs in a thread. Putting its findings into words is cheap.
+after a change of the ring, and therefore runs in a thread. Putting the findings into words is
+cheap.
 """
 
 from __future__ import annotations
@@ -32,14 +33,16 @@ from trex_paxos.dashboard.tui.placement import (
 from trex_paxos.dashboard.tui.widgets.lines import Piece
 
 SIGNS: Final = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
-"""The sign at the beginning of a finding, by its style."""
+"""The sign at the beginning of a finding, by style."""
 KEPT_MS: Final = 1000
-"""The interval at which it looks again why removals are held back."""
+"""The interval at which the reasons for held-back removals are computed again."""
 
 
 class CopyShares(msgspec.Struct, frozen=True):
-    """The shares of a ring that lack copies: ``now``, and without each of its ``zones``. Of the
-    share ``crowded``, one zone holds more copies than it must."""
+    """The shares of a ring that lack copies: ``now``, and after losing each of the ``zones``.
+
+    ``crowded`` is the share for which one zone holds more copies than necessary.
+    """
 
     now: ShortShares
     zones: dict[str, ShortShares]
@@ -57,33 +60,35 @@ class RingFindings(msgspec.Struct, frozen=True):
     nodes: dict[str, NodeWait]
     """The nodes that are not current or are reported, by id."""
     reports: dict[str, str]
-    """The words for those that are reported, by id."""
+    """The description of each reported node, by id."""
     absent: Sequence[str]
-    """The ids that have a report, and are no members of any ring."""
+    """The ids that have a report, and are not members of any ring."""
     planned: Passing
-    """What the started plan of its nodes moves, unless that is a join."""
+    """The data that the started plan of the ring's nodes moves; nothing for a join."""
     other_zones: dict[str, str]
-    """The nodes that run in another zone than their own, each with that zone."""
+    """The actual zone of each node that runs in another zone than the recorded one."""
     kept: Sequence[str]
     """Why automatic removals are held back, as of ``now_ms``."""
     now_ms: int
 
     def is_outdated(self, now_ms: int) -> bool:
-        """Whether time alone may have changed :attr:`kept`."""
+        """True if time alone may have changed :attr:`kept`."""
         removes = remove_after_s_of(self.view.config, self.view.name) is not None
         has_down = any(each.status == "down" for each in self.nodes.values())
         return removes and has_down and abs(now_ms - self.now_ms) >= KEPT_MS
 
     def describes(self, placement: ShownRing) -> bool:
-        """Whether the shares hold for ``placement``, which may be newer."""
+        """True if the computed shares also hold for ``placement``, which may be newer."""
         own = self.placement
         is_same_ring = own.name == placement.name and own.ring.places_as(placement.ring)
         return is_same_ring and own.not_up == placement.not_up
 
 
 class RingExaminer:
-    """Examines one state after another, and keeps what is slow to compute. Only one thread may use
-    it at a time."""
+    """Examines one state after another, and keeps what is slow to compute.
+
+    Only one thread may use an examiner at a time.
+    """
 
     def __init__(self) -> None:
         self._views = KeptViews()
@@ -137,7 +142,7 @@ class RingExaminer:
 
 
 def in_words(findings: RingFindings, now_ms: int) -> list[Piece]:
-    """The findings, each with its sign and style. What needs an operator comes first."""
+    """The findings, each with a sign and a style. What needs an operator comes first."""
     waits = [*_reports(findings, now_ms), *_waits(findings, now_ms)]
     waits.sort(key=lambda each: each[1] != "bad")
     elsewhere = ring_sentences.in_other_zones(findings.view, findings.other_zones)
@@ -149,12 +154,12 @@ def in_words(findings: RingFindings, now_ms: int) -> list[Piece]:
 
 
 def lasted(since_ms: int, now_ms: int) -> str:
-    """How long ago ``since_ms`` was; "?" if the log has no time for it."""
+    """How long ago ``since_ms`` was; "?" if that time is unknown (0)."""
     return age(now_ms - since_ms) if since_ms else "?"
 
 
 def why_waiting(wait: PlanWait | NodeWait) -> str:
-    """Why a plan or a node waits, with the members that it waits for."""
+    """Why a plan or a node waits, with the names of the awaited members."""
     if wait.members and named(wait.members) not in wait.why:
         return f"{wait.why} (waits for {named(wait.members)})"
     return wait.why
@@ -188,7 +193,7 @@ def _reports(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
 
 
 def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
-    """One finding for the nodes that are down, one for each reason of a return, one for a plan."""
+    """One finding for all nodes that are down, one for each reason of a return, one per plan."""
     down: list[NodeWait] = []
     returns: dict[tuple[str, bool], list[NodeWait]] = {}
     for each in sorted(findings.nodes.values(), key=lambda each: each.since_slot):

@@ -1,4 +1,4 @@
-"""The Service tab, while it is empty. The add-on for services draws the figures in it."""
+"""The frame of the Service tab. The add-on for services draws the figures in the tab."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _figures() -> _Figures | None:
 
 
 def service_name(view: View) -> str:
-    """The name of the service that the voters run; "" if none reports one."""
+    """The name of the service that the voters run; "" if no voter reports a service."""
     machines = (each.digest.machine for each in view.voters if each.digest is not None)
     found = next((each for each in machines if each.startswith(SERVICE_PREFIX)), "")
     return one_line(found.removeprefix(SERVICE_PREFIX))
@@ -61,7 +61,7 @@ def headline(view: View, width: int) -> Line:
 
 
 class ServicePane(Pane):
-    """The tab that shows the service, as its leader and its read replicas report it."""
+    """The tab that shows the service, as reported by the leader and the read replicas."""
 
     TITLE = "Service"
     HELP = """\
@@ -91,7 +91,7 @@ arriving, `·` it is elsewhere. The calls for a bucket wait while it moves. If a
         yield self._table
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """Whether the cluster runs a service."""
+        """True if the cluster runs a service."""
         return bool(service_name(view))
 
     def show(self, view: View, feed: Feed) -> None:

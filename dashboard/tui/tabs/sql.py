@@ -168,7 +168,7 @@ class Questions(ModalScreen[Question | None]):
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,f2,q", "dismiss", "Close")]
 
     def compose(self) -> ComposeResult:
-        """Create the list of queries and the preview of the highlighted one."""
+        """Create the list of queries and the preview of the highlighted query."""
         with Vertical(id="sql-questions"):
             yield OptionList(*(Option(each.title) for each in QUESTIONS), markup=False)
             yield Static(id="sql-question", markup=False)
@@ -265,7 +265,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self._ticking: Timer | None = None
         self._scrubbing: Timer | None = None
         self._moved = False
-        """Whether the slider has moved since the query last ran."""
+        """True if the slider has moved since the query last ran."""
         self._outcome: Line = ()
         self._hints: Line = ()
         self._error = ""
@@ -581,7 +581,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self._run(self._last)
 
     def action_questions(self) -> None:
-        """Let the operator choose a ready-made query, and run it."""
+        """Let the operator choose a ready-made query, and run that query."""
 
         def chosen(question: Question | None) -> None:
             if question is not None:
@@ -591,7 +591,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self.app.push_screen(Questions(), chosen)
 
     def action_value(self) -> None:
-        """Switch between the cell's whole value and its beginning."""
+        """Switch between the cell's whole value and the value's beginning."""
         self._expanded = not self._expanded
         self._draw_cell()
 
@@ -607,7 +607,10 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
 
 
 def _newest_slot(listener: Listener) -> int:
-    """The slot that a query would see now: it has the applied slots stored first, if it can."""
+    """The slot that a query would see now.
+
+    Before a query runs, the listener stores all applied slots, unless the store has failed.
+    """
     if listener.stored is None:
         return 0
     return listener.stored if listener.status.store_error else listener.applied
@@ -625,7 +628,7 @@ async def _schema_of(listener: Listener) -> Schema:
     for name, parameters in found.rows:
         macros[str(name)] = tuple(map(str, parameters))
         columns[str(name)] = ()
-        with suppress(SqlError):  # one that is not about slots
+        with suppress(SqlError):  # fails for a macro whose parameters are not slots
             slots = ", ".join(now for _ in parameters)
             empty = await listener.sql(f"FROM {name}({slots}) LIMIT 0", deadline_s=DEADLINE_S)
             columns[str(name)] = empty.columns
@@ -651,8 +654,10 @@ def _took(seconds: float) -> str:
 
 
 def _hints_picture(candidates: tuple[str, ...], chosen: int, width: int) -> Line:
-    """The completions in one line of ``width`` columns. The one that is or will be inserted is
-    highlighted."""
+    """The completions in one line of ``width`` columns.
+
+    The completion that is or will be inserted is highlighted.
+    """
     pieces: list[tuple[str, str]] = []
     first = max(0, chosen - 2)
     for at, each in enumerate(candidates[first:], first):
@@ -670,7 +675,7 @@ def _hints_picture(candidates: tuple[str, ...], chosen: int, width: int) -> Line
 
 
 def _error_picture(error: str, width: int) -> tuple[Line, ...]:
-    """The error text. Its line breaks are kept, so that position markers stay aligned."""
+    """The error text. Line breaks are kept, so that position markers stay aligned."""
     lines: list[Line] = []
     for number, line in enumerate(error.split("\n")):
         if line.startswith("→"):

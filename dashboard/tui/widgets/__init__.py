@@ -1,1 +1,4 @@
-"""The widgets of ``trex-dash``. They draw a view and never change it."""
+"""The widgets of ``trex-dash``, which draw a view and never change the view.
+
+Start with ``lines``, on which most widgets are built, and ``pane``, the base class of the tabs.
+"""

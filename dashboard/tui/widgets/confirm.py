@@ -21,11 +21,11 @@ from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Lines
 
 Offer: TypeAlias = tuple[str, str, Action]
-"""One choice: (label, description of its effect, action)."""
+"""One choice: (label, description of the effect, action)."""
 
 
 class Options(Lines, can_focus=True):
-    """A list of options, in which ● marks the chosen one."""
+    """A list of options, in which ● marks the chosen option."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "choose(-1)", show=False),
@@ -93,7 +93,7 @@ class Choice(ModalScreen[Action | None]):
         self._offers = offers
 
     def compose(self) -> ComposeResult:
-        """Create the title, the options, the description of the chosen one, and two buttons."""
+        """Create the title, the options, the description of the chosen option, and two buttons."""
         with Vertical(id="choice"):
             yield Label(self._title, id="choice-title", markup=False)
             yield Options(tuple(label for label, _, _ in self._offers), id="choices")
@@ -111,7 +111,7 @@ class Choice(ModalScreen[Action | None]):
         self.query_one("#choice-words", Label).update(self._offers[event.at][1])
 
     def on_button_pressed(self, event: Button.Pressed) -> None:
-        """Close the dialog with the chosen action, or with None if it was cancelled."""
+        """Close the dialog with the chosen action, or with None after Cancel."""
         chosen = self._offers[self.query_one(Options).at][2]
         self.dismiss(chosen if event.button.id == "confirm" else None)
 

@@ -1,6 +1,6 @@
 """The event log widget, with the newest event at the bottom.
 
-It follows new events until the operator selects one, and then stays at that one.
+The widget follows new events until the operator selects an event, and then stays there.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WRAP_LINES_MAX: Final = 4
 
 
 def event_lines(event: LogLine, width: int, *, chosen: bool) -> Picture:
-    """The lines of one event: its time, level, subject and text."""
+    """The lines of one event: the time, level, subject and text."""
     style = STYLES.get(event.level, "note")
     columns = max(10, width - TIME_COLUMNS - 1)
     subject = visible(event.subject).replace("\n", "\\n")
@@ -63,7 +63,7 @@ def log_picture(
 
 
 class EventLog(Lines, can_focus=True):
-    """The event log. The arrow keys, the page keys and the mouse wheel scroll it."""
+    """The event log, which scrolls with the arrow keys, the page keys and the mouse wheel."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "move(-1)", "Older", show=False),
@@ -82,7 +82,7 @@ class EventLog(Lines, can_focus=True):
         self._drawn: tuple[object, ...] = ()
 
     def show(self, view: View) -> None:
-        """Draw the log of ``view``, if it changed."""
+        """Draw the log of ``view``, if the log has changed."""
         self._log = view.log
         self.draw()
 
@@ -93,13 +93,13 @@ class EventLog(Lines, can_focus=True):
         if not size.width or state == self._drawn:
             return
         self._drawn = state
-        self._held = self._log  # keep a reference, so that its id is not reused
+        self._held = self._log  # keep a reference, so that the id is not reused
         chosen = self._chosen is not None and self.has_focus
         self.put(log_picture(self._log, self._last, size.width, size.height, chosen=chosen))
 
     @property
     def _last(self) -> int:
-        """The event at the bottom; the oldest, if the chosen one is no longer kept."""
+        """The index of the event at the bottom; 0 if the chosen event is no longer kept."""
         if self._chosen is None:
             return len(self._log) - 1
         for at in range(len(self._log) - 1, -1, -1):
@@ -129,7 +129,7 @@ class EventLog(Lines, can_focus=True):
         self.action_move(-len(self._log))
 
     def action_newest(self) -> None:
-        """Scroll to the newest event, and follow new ones."""
+        """Scroll to the newest event, and follow new events."""
         self._chosen = None
         self.draw()
 

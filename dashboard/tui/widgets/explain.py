@@ -1,6 +1,6 @@
 """The text dialogs: Explain, Help and Go to.
 
-Their text is refreshed every second while they are open.
+The text of an open Explain or Help dialog is refreshed every second.
 """
 
 from __future__ import annotations
@@ -26,8 +26,10 @@ NEW_WORDS_S: Final = 1.0
 
 
 def explain(view: View, subject: Subject | None) -> str:
-    """Explain ``subject`` in Markdown: its state, the meaning and any advice. None is the
-    cluster."""
+    """Explain ``subject`` in Markdown: the state, the meaning and any advice.
+
+    None stands for the whole cluster.
+    """
     if subject is None or subject.kind == "verdict":
         return _explain_all(view)
     name = subject.name
@@ -60,7 +62,7 @@ def _explain_all(view: View) -> str:
 
 
 def subject_of(words: str) -> Subject | None:
-    """Parse "0.17.3" (a ballot), "12486" (a slot) or "voter 3". None if it is none of these."""
+    """Parse "0.17.3" (a ballot), "12486" (a slot) or "voter 3". None for any other text."""
     kind, _, name = words.strip().replace(",", "").lower().rpartition(" ")
     if not (name.isascii() and name.replace(".", "").isdigit()):
         return None
@@ -73,7 +75,7 @@ def subject_of(words: str) -> Subject | None:
 
 
 class Words(ModalScreen[None]):
-    """A dialog that shows Markdown. Esc closes it, and the arrow keys scroll."""
+    """A dialog that shows Markdown. Esc closes the dialog, and the arrow keys scroll."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape,q,e,enter,question_mark", "dismiss", "Close"),
@@ -108,8 +110,10 @@ class Words(ModalScreen[None]):
                 await words.update(text)
 
     def action_scroll(self, lines: int) -> None:
-        """Scroll by ``lines``. A key may arrive before the dialog is drawn, or after it has
-        closed."""
+        """Scroll by ``lines``.
+
+        A key may arrive before the dialog is drawn, or after the dialog has closed.
+        """
         for words in self.query("#words").results(VerticalScroll):
             words.scroll_relative(y=lines, animate=False)
 
@@ -127,7 +131,7 @@ class GoTo(ModalScreen[Subject | None]):
             yield Label("", id="goto-wrong")
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
-        """Close with the subject that was typed, or show that it was not understood."""
+        """Close with the subject that was typed, or show that the input was not understood."""
         found = subject_of(event.value)
         if found is not None:
             self.dismiss(found)

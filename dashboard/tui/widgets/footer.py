@@ -8,15 +8,15 @@ from textual.app import ComposeResult
 from textual.widgets import Footer
 
 PADDING_COLUMNS: Final = 3
-"""The spaces around a key and its description."""
+"""The number of spaces around a key and the key's description."""
 
 
 class FittedFooter(Footer):
     """A footer that shows a key whole or not at all. The help and the palette have the rest."""
 
     def compose(self) -> ComposeResult:
-        """Yield the first keys that fit, and the last one, which opens the palette."""
-        keys: list[Any] = list(super().compose())  # their class is not public
+        """Yield the first keys that fit, and the last key, which opens the palette."""
+        keys: list[Any] = list(super().compose())  # Textual's class for these keys is not public
         widths = [len(key.key_display + key.description) + PADDING_COLUMNS for key in keys]
         while len(keys) > 1 and sum(widths) > self.app.size.width:
             del keys[-2], widths[-2]

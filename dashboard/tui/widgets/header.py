@@ -27,20 +27,23 @@ from trex_paxos.dashboard.tui.widgets.lines import (
 LINES_MAX: Final = 3
 """Maximum number of lines of a verdict."""
 TIGHT_COLUMNS: Final = 100
-"""In a narrower window, one space instead of two separates the tabs."""
+"""In a window narrower than this, one space instead of two separates the tabs."""
 NOW_MS: Final = 1_500
 """Data younger than this counts as live. Followers send a heartbeat every 900 ms."""
 
 
 def whole_age(ms: int) -> str:
-    """An age in seconds or larger units: "8 s", "12 min". It changes at most once a second."""
+    """An age in seconds or larger units: "8 s", "12 min".
+
+    The text changes at most once a second.
+    """
     if ms < 1_000:
         return "<1 s"
     return age(ms) if ms >= 10_000 else f"{ms // 1000} s"
 
 
 def verdict_picture(verdict: Verdict, width: int) -> Picture:
-    """The verdict with its symbol, wrapped to ``width``."""
+    """The verdict with the level's symbol, wrapped to ``width``."""
     return message_picture(verdict.level, verdict.words, width)
 
 
@@ -61,9 +64,11 @@ def right_sides(
     replay: tuple[str, ...] = (),
     late_ms: int = 0,
 ) -> tuple[Line, ...]:
-    """The variants of the tab bar's right side, from the longest to the shortest. They show the
-    cluster's name, the age of the data ("live", "2 s old" or "STALE 8 s") and the position of a
-    replay. ``late_ms`` is how late frames arrive over a slow connection."""
+    """The variants of the tab bar's right side, from the longest to the shortest.
+
+    The variants show the cluster's name, the age of the data ("live", "2 s old" or "STALE 8 s") and
+    the position of a replay. ``late_ms`` is how late frames arrive over a slow connection.
+    """
     if age_ms is None:
         old: Piece = ("nothing heard yet ", "warn")
     elif stale:
@@ -79,13 +84,15 @@ def right_sides(
         ((f"{words} ", "key"), (" " if old[0] else "", ""), old) for words in replay
     ]
     lines: list[Line] = [(name, *line) for line in positions[:2]]
-    short: Piece = (f"{cut(cluster, 17)} ", "strong")  # with "live", it fits 80 columns
+    short: Piece = (f"{cut(cluster, 17)} ", "strong")  # with "live", this fits into 80 columns
     return (*lines, *(positions[1:] or [(name, old), (short, old)]), (old,))
 
 
 def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[str, ...]:
-    """The state of a replay, in ever shorter forms of "REPLAY file 00:12/00:31 ×2". The
-    speed reads "paused" if it is 0."""
+    """The state of a replay, in ever shorter forms of "REPLAY file 00:12/00:31 ×2".
+
+    A speed of 0 is shown as "paused".
+    """
     played, whole = (f"{ms // 60_000:02}:{ms // 1000 % 60:02}" for ms in progress)
     rate = "paused" if speed <= 0 else f"×{speed:g}"
     where, file = f"{played}/{whole} {rate}", cut(visible(name), 24)
@@ -117,14 +124,20 @@ class Tabs(Lines):
         self._titles = titles
         self.active = 0
         self.empty = set(range(len(titles)))
-        """The tabs that have had nothing to show so far. One that had stays, so none flickers."""
+        """The tabs that have had no content so far.
+
+        A tab never returns to this set, so that the tab bar does not flicker.
+        """
         self._rights: tuple[Line, ...] = ()
         self._labels: list[tuple[int | None, Piece]] = []
-        """The pieces that are shown on the left, each with its tab."""
+        """The pieces that are shown on the left, each with the index of the tab."""
 
     def show(self, rights: Sequence[Line]) -> None:
-        """Draw the tabs, the empty ones last, and the longest of ``rights`` that fits. To make it
-        fit, shorten the empty tabs to their numbers, and then all inactive ones."""
+        """Draw the tabs, with empty tabs last, and the longest of ``rights`` that fits.
+
+        To make room, first the empty tabs and then all inactive tabs are shortened to their
+        numbers.
+        """
         self._rights = tuple(rights)
         width, every = self.size.width, set(range(len(self._titles)))
         tries = [(set[int](), right) for right in self._rights[:1] if width >= TIGHT_COLUMNS]

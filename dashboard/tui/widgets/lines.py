@@ -1,7 +1,7 @@
 """Cheap line-based drawing: styled text turned into Textual strips.
 
 A picture is a tuple of lines, and a line is a tuple of pieces. A piece is a text and the name of a
-style ("" is plain; "lead cursor" combines two). Plain functions build pictures, so they can be
+style ("" is plain; "lead cursor" combines two). Plain functions build pictures, so pictures can be
 tested without a screen. Only the lines that changed are redrawn.
 """
 
@@ -51,9 +51,11 @@ STYLES: Final = {
     "owner-6": "#000000 on #cc79a7",
     "owner-7": "#000000 on #bbbbbb",
 }
-"""The named styles for levels, roles and other uses, in Textual's syntax. Colours with a "$" come
-from the theme. They are not in the style sheet, because Textual would compute those for every
-widget, used or not."""
+"""The named styles for levels, roles and other uses, in Textual's syntax.
+
+Colours with a "$" come from the theme. The styles are not in the style sheet, because Textual would
+then compute them for every widget, used or not.
+"""
 OWNERS: Final = sum(name.startswith("owner-") for name in STYLES)
 """The number of owner colours."""
 
@@ -103,7 +105,7 @@ def wrap(words: str, width: int, lines_max: int) -> tuple[str, ...]:
 
 
 class Lines(Widget):
-    """A widget that shows a picture. Subclasses build one and pass it to :meth:`put`."""
+    """A widget that shows a picture. Subclasses build the picture and call :meth:`put`."""
 
     def __init__(self, *, id: str | None = None, classes: str | None = None) -> None:  # noqa: A002
         self._picture: Picture = ()
@@ -131,7 +133,7 @@ class Lines(Widget):
             self.refresh(*changed)
 
     def text(self) -> str:
-        """The picture without its styles."""
+        """The picture as plain text."""
         return "\n".join("".join(words for words, _ in line) for line in self._picture)
 
     def get_content_height(self, container: Size, viewport: Size, width: int) -> int:

@@ -12,9 +12,12 @@ from trex_paxos.dashboard.tui.feed import Feed
 
 
 class Subject(msgspec.Struct, frozen=True):
-    """The thing that Explain is asked about. ``kind`` is "voter", "ballot", "slot", "listener",
-    "member", "claim", "key", "prefix", "group" or "verdict". ``name`` is its id as text.
-    ``instance`` is a listener's instance, else 0."""
+    """The thing that Explain is asked about.
+
+    ``kind`` is "voter", "ballot", "slot", "listener", "member", "claim", "key", "prefix", "group"
+    or "verdict". ``name`` is the subject's id as text. ``instance`` is a listener's instance, else
+    0.
+    """
 
     kind: str
     name: str
@@ -22,20 +25,23 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class Pane(Widget):
-    """One tab. The application calls :meth:`show` when the tab becomes visible, and then about four
-    times a second at most while it stays visible."""
+    """One tab.
+
+    The application calls :meth:`show` when the tab becomes visible, and then about four times a
+    second at most while the tab stays visible.
+    """
 
     TITLE: ClassVar[str]
     """The label of the tab: one or two words."""
     HELP: ClassVar[str]
-    """The Markdown that ``?`` shows: what the tab contains and how to read it."""
+    """The Markdown that ``?`` shows: what the tab contains and how to read the tab."""
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw ``view``. Cheap when nothing changed: only what changed is refreshed."""
         raise NotImplementedError
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """Whether the tab has anything to show. Until it has, it steps back in the tab bar."""
+        """True if the tab has anything to show. Until then, the tab bar lists the tab as empty."""
         return True
 
     def subject(self) -> Subject | None:
@@ -43,5 +49,5 @@ class Pane(Widget):
         return None
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """The tab's own explanation of ``subject`` in Markdown; None selects the standard one."""
+        """The tab's own explanation of ``subject`` in Markdown; None selects the standard text."""
         return None

@@ -45,8 +45,10 @@ class Prompt(TextArea):
             self.sql: Final = sql
 
     class Hinted(Message):
-        """The completions of the word at the cursor have changed. ``chosen`` is the index of the
-        one just inserted, or -1."""
+        """The completions of the word at the cursor have changed.
+
+        ``chosen`` is the index of the completion just inserted, or -1.
+        """
 
         def __init__(self, candidates: tuple[str, ...], chosen: int) -> None:
             super().__init__()
@@ -69,8 +71,7 @@ class Prompt(TextArea):
         self.past: Final = past
         self.schema = Schema()
         self._cycle: tuple[Completion, int, Location] | None = None
-        """The completion that Tab cycles through, the index of the inserted candidate, and where it
-        ends."""
+        """The completion that Tab cycles through, the inserted candidate's index, and its end."""
         self._hinted: tuple[tuple[str, ...], int] = ((), -1)
         self._quiet = ""
         """A text that was loaded or run. No completions are offered until the text changes."""
@@ -99,8 +100,11 @@ class Prompt(TextArea):
         )
 
     async def on_key(self, event: events.Key) -> None:
-        """Run the query on Enter, and handle the prompt's other keys at once. If they bubbled up to
-        the application first, later characters of the same burst would overtake them."""
+        """Run the query on Enter, and handle the prompt's other keys at once.
+
+        If those keys bubbled up to the application first, later characters of the same burst would
+        overtake them.
+        """
         if event.key == "enter":
             self._quiet = self.text
             self._update_hints()

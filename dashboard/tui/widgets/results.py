@@ -1,4 +1,4 @@
-"""The table for the result of a query. Only the visible rows are drawn, so it can have any size."""
+"""The table for a query's result. Only visible rows are drawn, so the result can be large."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trex_paxos.dashboard.tui.widgets.table import CursorTable, cursor_style
 from trex_paxos.listeners.sql.queries import QueryResult
 
 CELL_COLUMNS: Final = 40
-"""If the table is too wide, its columns are narrowed, but not below this width."""
+"""If the table is too wide, the columns are narrowed, but not below this width."""
 CELL_COLUMNS_MAX: Final = 200
 """Maximum width of a column."""
 WIDTH_ROWS: Final = 400
@@ -49,11 +49,11 @@ class ResultTable(CursorTable):
         self._longest: tuple[int, ...] = ()
         self._widths: tuple[int, ...] = ()
         self._starts: tuple[int, ...] = ()
-        """The start of each column, followed by the end of the last one."""
+        """The start of each column, followed by the end of the last column."""
         self._column = 0
 
     def show(self, result: QueryResult) -> None:
-        """Show ``result``. The cursor keeps its position if the columns are unchanged."""
+        """Show ``result``. The cursor stays in place if the columns are unchanged."""
         if result.columns != self._result.columns:
             self._cursor = self._column = 0
             self.scroll_to(0, 0, animate=False, force=True)

@@ -1,7 +1,7 @@
 """The picture of the ring: which member owns which part of the token space.
 
 Tokens run clockwise from the top. If the ranges are large enough to distinguish, each cell of the
-outer band has the letter and colour of the member that owns the token at its angle. The next band
+outer band has the letter and colour of the member that owns the token at that angle. The next band
 has the zone's digit, and the innermost band marks where the selected member holds data. Otherwise
 the band shows the shares of members or zones, the largest first.
 """
@@ -28,7 +28,7 @@ from trex_paxos.dashboard.tui.widgets.lines import OWNERS, cut, look
 from trex_paxos.dashboard.tui.widgets.rows import line_of
 
 LETTERS: Final = string.ascii_uppercase + string.ascii_lowercase
-"""The letters for members. With more members than letters, none gets one."""
+"""The letters for members. With more members than letters, no member gets a letter."""
 NO_LETTER: Final = "·"
 OTHERS: Final = "…"
 """The symbol for all members or zones that have no arc of their own."""
@@ -57,8 +57,10 @@ class _Spot(msgspec.Struct, frozen=True, gc=False):
 
 @functools.lru_cache(maxsize=8)
 def spots(width: int, height: int) -> tuple[_Spot, ...]:
-    """The cells of the four outermost bands of the largest circle that fits this size. A cell is
-    assumed to be twice as high as it is wide."""
+    """The cells of the four outermost bands of the largest circle that fits this size.
+
+    A cell is assumed to be twice as high as wide.
+    """
     radius = min(height / 2, width / 4)
     found = []
     for y in range(height):
@@ -72,14 +74,16 @@ def spots(width: int, height: int) -> tuple[_Spot, ...]:
 
 
 class Letters:
-    """Assigns a letter to each member that owns something, if there are enough letters. A member
-    keeps its letter."""
+    """Assigns a letter to each member that owns something, if there are enough letters.
+
+    A member keeps the same letter.
+    """
 
     def __init__(self) -> None:
         self._of: dict[str, str] = {}
 
     def give(self, members: Iterable[str]) -> None:
-        """Assign letters to ``members``, and release those of all other members."""
+        """Assign letters to ``members``, and release the letters of all other members."""
         wanted = sorted(members)
         kept = set(wanted)
         self._of = {name: letter for name, letter in self._of.items() if name in kept}
@@ -108,8 +112,11 @@ def colour(index: int) -> str:
 
 
 class Group(msgspec.Struct, frozen=True):
-    """One arc of a picture of shares. It is drawn with ``letter`` and ``style``, and ``name``
-    labels it in the legend. ``kind`` is "member", "zone" or "rest"."""
+    """One arc of a picture of shares.
+
+    The arc is drawn with ``letter`` and ``style``, and ``name`` is the label in the legend.
+    ``kind`` is "member", "zone" or "rest".
+    """
 
     kind: str
     letter: str
@@ -119,14 +126,17 @@ class Group(msgspec.Struct, frozen=True):
 
 
 def crowded(placement: ShownRing, width: int, height: int) -> bool:
-    """Whether the ranges are too small to distinguish on a circle of this size."""
+    """True if the ranges are too small to distinguish on a circle of this size."""
     cells = sum(spot.depth == 0 for spot in spots(width, height))
     return placement.ring.members > len(LETTERS) or placement.ring.tokens > CROWDED * cells
 
 
 def groups(placement: ShownRing, letters: Letters) -> tuple[Group, ...]:
-    """The shares to draw: one for each member if there are few, else one for each zone, or with a
-    single zone for the largest members. A last group holds the rest."""
+    """The shares to draw.
+
+    With few members, each member has a share. Otherwise each zone has a share, or, if there is only
+    one zone, each of the largest members. A last group holds the rest.
+    """
     owners = len(placement.holdings)
     if owners <= GROUPS_MAX:
         return tuple(
@@ -290,7 +300,7 @@ def legend(
 
 
 class RingPicture(Widget):
-    """The widget that draws the ring as large as it fits. A click on the band selects an owner."""
+    """Draws the ring as large as space allows. A click on the band selects an owner."""
 
     class Picked(Message):
         """The arc of ``member`` was clicked."""
@@ -365,7 +375,7 @@ class RingPicture(Widget):
         return own or (OTHERS, "dim")
 
     def text(self) -> str:
-        """The picture without its styles."""
+        """The picture as plain text."""
         return "\n".join("".join(letter for letter, _ in line) for line in self._lines)
 
     def render_line(self, y: int) -> Strip:

@@ -27,7 +27,7 @@ from trex_paxos.dashboard.tui.widgets.table import CursorTable, cursor_style
 K = TypeVar("K", bound=Hashable)
 
 Cell: TypeAlias = tuple[str, str]
-"""A text and the name of its style in ``lines``."""
+"""A text, and the name of a style from the module ``lines``."""
 GUTTER: Final = "▸"
 """The mark in front of the selected row."""
 GAP_COLUMNS: Final = 1
@@ -35,9 +35,11 @@ GAP_COLUMNS: Final = 1
 
 
 class Column(msgspec.Struct, frozen=True):
-    """A column that is at least ``width`` cells wide. If not all columns fit, those with the
-    highest ``rank`` are dropped first. Spare width goes to the columns in order, up to ``grows``
-    cells each."""
+    """A column that is at least ``width`` cells wide.
+
+    If not all columns fit, the columns with the highest ``rank`` are dropped first. Spare width
+    goes to the columns in order, up to ``grows`` cells each.
+    """
 
     name: str
     title: str
@@ -53,7 +55,7 @@ def line_of(text: str) -> str:
 
 
 def fitted(text: str, width: int, *, right: bool = False) -> str:
-    """``text`` in exactly ``width`` cells, cut with an ellipsis where it is longer."""
+    """``text`` padded to exactly ``width`` cells, or cut with an ellipsis if too long."""
     length = cell_len(text)
     if length > width:
         return set_cell_size(text, width - 1) + "…" if width else ""
@@ -78,8 +80,11 @@ def arranged(columns: Sequence[Column], width: int) -> tuple[tuple[int, int], ..
 
 
 class RowTable(CursorTable, Generic[K]):
-    """A table whose rows are identified by keys. When the rows are reordered, the cursor follows
-    its key, except that a cursor on the first row stays there."""
+    """A table whose rows are identified by keys.
+
+    When the rows are reordered, the cursor follows the selected key, except that a cursor on the
+    first row stays there.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "move(-1)", "Up", show=False),
@@ -112,7 +117,7 @@ class RowTable(CursorTable, Generic[K]):
         self._arranged_for = -1
         self._plain: Style | None = None
         self._key: K | None = None
-        """The key that the cursor follows; None: it stays on the first row."""
+        """The key that the cursor follows; None keeps the cursor on the first row."""
         self._sorted = ("", False)
 
     # --- what is shown
@@ -166,7 +171,7 @@ class RowTable(CursorTable, Generic[K]):
         return len(self._rows)
 
     def select(self, key: K) -> None:
-        """Put the cursor on ``key``, if it is there."""
+        """Put the cursor on ``key``, if the table has such a row."""
         if key in self._rows:
             self._go(self._rows.index(key))
 

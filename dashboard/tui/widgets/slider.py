@@ -1,4 +1,4 @@
-"""The slider that selects a past slot, by keys, by mouse or by typing its number."""
+"""The slider that selects a past slot, by keys, by mouse or by typing the slot's number."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ PAGE_SLOTS: Final = 100
 
 
 class Moment(msgspec.Struct, frozen=True):
-    """The stored facts about a slot: when it was proposed (milliseconds; None: unknown), under
-    which ballot, and what it holds."""
+    """The stored facts about a slot.
+
+    ``time_ms`` is when the slot was proposed (None: unknown), ``ballot`` is the ballot of that
+    proposal, and ``what`` describes the content.
+    """
 
     slot: int
     time_ms: int | None
@@ -29,8 +32,10 @@ class Moment(msgspec.Struct, frozen=True):
 
 
 class SlotSlider(Lines, can_focus=True):
-    """A slider that selects a past slot, or "now", which follows the newest slot. The line below it
-    describes the selection."""
+    """A slider that selects a past slot, or "now", which follows the newest slot.
+
+    The line below the slider describes the selection.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1)", "A slot back", show=False),
@@ -66,7 +71,7 @@ class SlotSlider(Lines, can_focus=True):
 
     @property
     def typing(self) -> bool:
-        """Whether a slot is being typed."""
+        """True while the user types a slot number."""
         return self._typing is not None
 
     def show(self, low: int, high: int, now_ms: int) -> None:
@@ -157,7 +162,7 @@ class SlotSlider(Lines, can_focus=True):
         self._to(self._low)
 
     def action_now(self) -> None:
-        """Select the newest slot, and follow it."""
+        """Select "now", which follows the newest slot."""
         self._to(None)
 
     def action_type(self) -> None:

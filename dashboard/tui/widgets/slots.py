@@ -20,18 +20,18 @@ HALF: Final = "◑"
 MOST: Final = "◕"
 FIXED: Final = "●"
 QUIET_MS: Final = 2_000
-"""After this time without a fixed slot, the lane shows how long it has been idle."""
+"""After this time without a commit, the lane shows how long the cluster has been idle."""
 BARS: Final = "▁▂▃▄▅▆▇█"
 BARS_MIN: Final = 10
-"""The maximum is left out if fewer bars than this would remain beside it."""
+"""The maximum is left out if fewer bars than this would remain on the line."""
 SECONDS_SHOWN: Final = 300
 """Maximum number of seconds that are drawn and searched for the maximum."""
 NOTHING: Final = "·"
-"""The symbol for a second in which nothing was fixed."""
+"""The symbol for a second in which nothing was committed."""
 
 
 class Lane(Lines, can_focus=True):
-    """The base class of one-line widgets with a cursor. It holds their key bindings."""
+    """The base class of one-line widgets with a cursor, which defines their key bindings."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1)", "Older", show=False),
@@ -54,7 +54,7 @@ def accepted_by(view: View, slot: int) -> tuple[int, ...]:
 
 
 def fixed_to(view: View) -> int:
-    """The highest slot known to be fixed."""
+    """The highest slot known to be ``fixed`` (committed)."""
     return max(view.tip_slot, view.slots[-1].slot if view.slots else 0)
 
 
@@ -65,8 +65,10 @@ def proposed_to(view: View) -> int:
 
 
 def slot_sign(view: View, slot: int) -> str:
-    """The symbol for the state of ``slot``: ○ proposed, ◔ ◑ ◕ accepted by few, half or most voters,
-    ● fixed."""
+    """The symbol for the state of ``slot``.
+
+    ○ is proposed, ◔ ◑ ◕ are accepted by few, half or most voters, and ● is committed.
+    """
     if slot <= fixed_to(view):
         return FIXED
     accepted, voters = len(accepted_by(view, slot)), len(view.voters)
@@ -102,8 +104,10 @@ def _seen(slots: Sequence[SlotSeen], slot: int) -> SlotSeen | None:
 
 
 def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]:
-    """The picture of the lane with its description below, and the lane's first slot. ``cursor`` is
-    the selected slot."""
+    """The picture of the lane with a description below, and the lane's first slot.
+
+    ``cursor`` is the selected slot.
+    """
     newest = max(proposed_to(view), fixed_to(view))
     if not newest:
         nothing: Picture = ((("  slots  none is known yet", "dim"),), ())
@@ -170,7 +174,7 @@ class SlotLane(Lane):
 
     @property
     def selected(self) -> int:
-        """The slot under the cursor; initially the newest fixed slot."""
+        """The slot under the cursor; initially the newest committed slot."""
         newest = max(proposed_to(self._view), fixed_to(self._view))
         if self._cursor is None:
             return fixed_to(self._view) or newest
@@ -188,7 +192,7 @@ class SlotLane(Lane):
         self.draw()
 
     def action_newest(self) -> None:
-        """Select the newest fixed slot, and follow it."""
+        """Select the newest committed slot, and follow new commits."""
         self._cursor = None
         self.draw()
 
@@ -223,8 +227,10 @@ def bars(values: Sequence[int], highest: int) -> str:
 def spark_line(
     label: str, now: str, values: Sequence[int], figure: Callable[[int], str], width: int
 ) -> Line:
-    """One sparkline: ``label``, the current value ``now``, the bars with the newest on the right,
-    and their maximum if it fits."""
+    """One sparkline: ``label``, the current value ``now``, and the bars, newest on the right.
+
+    The maximum follows if there is room.
+    """
     left: Line = ((f"  {label} ", ""), (f"{now} ", "strong"))
     space = width - width_of(left) - 1
     top = f" max {figure(max(values))}" if any(values) else ""
@@ -257,12 +263,12 @@ class Sparks(Lines):
     """The widget that shows the sparklines of commit rate and latency."""
 
     terse = False
-    """Whether both share one line."""
+    """True if both sparklines share one line."""
     _view = View()
     _drawn: tuple[object, ...] = ()
 
     def show(self, view: View) -> None:
-        """Draw ``view``, if a second passed."""
+        """Draw ``view``, if another second has been completed."""
         self._view = view
         self.draw()
 

@@ -20,8 +20,11 @@ def cursor_style(widget: Widget) -> Style:
 
 
 class CursorTable(ScrollView, can_focus=True):
-    """A table whose first line is the heading. This class moves the cursor and keeps it in sight.
-    A subclass holds the rows and draws them."""
+    """A table whose first line is the heading.
+
+    This class moves the cursor and keeps the cursor in sight. A subclass holds the rows and draws
+    them.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("pageup", "page(-1)", "Page up", show=False),

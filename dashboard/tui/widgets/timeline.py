@@ -1,8 +1,8 @@
 """The ballot timeline: the role of each voter over time.
 
 Each voter has a lane. Time runs from left to right, and a column covers a fixed period. A column
-shows the most significant role in its period, so a candidacy is never hidden by what followed it.
-Each role has its own character, and colour only repeats that information.
+shows the most significant role in that period, so a candidacy is never hidden by a later role. Each
+role has its own character, and colour only repeats that information.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ TICKS_MS: Final = (
     *(1_000, 2_000, 5_000, 10_000, 15_000, 30_000, 60_000, 120_000, 300_000, 600_000, 900_000),
     *(1_800_000, 3_600_000, 7_200_000, 14_400_000, 43_200_000, 86_400_000),
 )
-"""The possible intervals between two labels. They fall on round times of day."""
+"""The possible intervals between two labels. The labels fall on round times of day."""
 
 
 def lane(
@@ -145,7 +145,7 @@ def axis(first: int, columns: int, column_ms: int) -> str:
 
 
 def span_words(span: Span, now_ms: int) -> str:
-    """Describe a span: the voter, its role, the ballot, the time and the reason."""
+    """Describe a span: the voter, the role, the ballot, the time and the reason."""
     lasts = span.to_ms is None
     verb = (DOES if lasts else DID).get(span.role, span.role)
     under = "" if span.role in ("down", "polling") or not span.ballot.round else f" {span.ballot}"
@@ -180,7 +180,7 @@ class Timeline(Lines, can_focus=True):
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
         self.terse = False
-        """Whether the description is hidden unless the timeline has the focus."""
+        """True if the description is hidden unless the timeline has the focus."""
         self._view = View()
         self._zoom = ZOOM
         self._lane = 0
@@ -213,7 +213,7 @@ class Timeline(Lines, can_focus=True):
         if state == self._drawn:
             return
         self._drawn = state
-        self._spans = view.spans  # keep a reference, so that its id is not reused
+        self._spans = view.spans  # keep a reference, so that the id is not reused
         self._lanes = self._lanes_of(view.spans)
         self.put(self._make(focused=focused, worded=worded))
 
@@ -320,7 +320,7 @@ class Timeline(Lines, can_focus=True):
     # --- moving ---------------------------------------------------------------------------------
 
     def _go(self, column: int) -> None:
-        """Move the cursor to an absolute column, and scroll to it."""
+        """Move the cursor to an absolute column, and scroll that column into view."""
         column = max(min(self._oldest, self._now), column)
         if column >= self._now:
             self._cursor = self._end = None
@@ -363,12 +363,12 @@ class Timeline(Lines, can_focus=True):
         self._go(self._oldest)
 
     def action_newest(self) -> None:
-        """Move to the current time, and follow it."""
+        """Move to the current time, and keep following the present."""
         self._cursor = self._end = None
         self.draw()
 
     def action_lane(self, by: int) -> None:
-        """Move to another lane. Past the first or last one, focus the neighbouring widget."""
+        """Move to another lane. Past the first or last lane, focus the neighbouring widget."""
         at = self._lane + by
         if 0 <= at < len(self._view.voters):
             self._lane = at
