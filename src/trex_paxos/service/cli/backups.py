@@ -12,14 +12,15 @@ from trex_paxos.service.cli.groups import GroupResults, read_groups
 from trex_paxos.service.cli.shard_views import survey
 
 SETS_MAX: Final = 3
-"""How often the backups of all groups are taken before a move is reported."""
+"""How many attempts to back up all groups are made before a move is reported."""
 
 
 def save_groups(call: Call, folder: Path, save: Callable[[Call, Path], None]) -> None:
     """Save each group into ``folder``. ``save`` writes the backup of one group to a file.
 
-    Places only ever advance, so if the tables are the same before and after, no bucket is missing
-    from the backups or is served by two of them."""
+    A bucket's entry in a group's table only ever advances. So if the tables are the same before and
+    after, no bucket is missing from the backups or is served in two backups.
+    """
     found, files = read_groups(call), dict[str, Path]()
     for at, path in enumerate(call.groups, 1):
         label = path.absolute().parent.name if path.stem == "cluster" else path.stem

@@ -1,4 +1,4 @@
-"""``trex call``: call a method of the cluster's service, without its class.
+"""``trex call``: call a method of the cluster's service, without the service's class.
 
 The cluster knows the signatures, and turns the words of the command line into arguments.
 """
@@ -33,7 +33,7 @@ app = typer.Typer()
 
 
 class _CallCommand(Subcommand):
-    """Takes an unknown ``--NAME VALUE`` for a named argument, and ``-5`` for a value."""
+    """Parses an unknown ``--NAME VALUE`` as a named argument, and ``-5`` as a value."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
         own = {flag: each for each in self.get_params(ctx) for flag in each.opts if flag[0] == "-"}
@@ -175,7 +175,7 @@ async def _call(
 
 
 async def _first_to_answer(groups: list[ShardGroup]) -> ShardGroup:
-    """A group that can describe the service. Raises the first group's error if none can."""
+    """A group that can describe the service. Raises the first group's error if all fail."""
     import asyncio
 
     if len(groups) == 1:
@@ -184,7 +184,7 @@ async def _first_to_answer(groups: list[ShardGroup]) -> ShardGroup:
     for task in asking:
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
     left = set(asking)
-    while left:  # the other questions end with their drivers
+    while left:  # the other requests end when their drivers close
         done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
         if answered := [task for task in done if task.exception() is None]:
             return asking[answered[0]]
@@ -194,7 +194,7 @@ async def _first_to_answer(groups: list[ShardGroup]) -> ShardGroup:
 async def _send(
     groups: list[ShardGroup], request: bytes, ends: float, *, is_command: bool
 ) -> Outcome | Answer | list[Answer]:
-    """Send a call to the one cluster, or to the groups of its buckets if the class is sharded."""
+    """Send a call to the only cluster or, if sharded, to the groups with the call's buckets."""
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
@@ -233,7 +233,10 @@ def _unknown(name: str, names: list[str]) -> NoReturn:
 
 
 def _print(result: bytes, *, as_json: bool) -> None:
-    """Print a result as JSON. Without ``as_json``, print text as it is, and nothing for None."""
+    """Print a result as JSON.
+
+    Without ``as_json``, print a string unquoted, and nothing for None.
+    """
     import json
 
     import msgspec

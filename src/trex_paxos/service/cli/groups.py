@@ -1,5 +1,7 @@
-"""The option ``--group``: reading the groups of a sharded service, and running a command of one
-cluster for each of them, one after the other."""
+"""The option ``--group``, which names the groups of a sharded service.
+
+This module reads the groups' files, and runs a single-cluster command for each group in turn.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +52,7 @@ def read_groups(call: Call) -> list[GroupFile]:
 
 
 class GroupResults:
-    """What the groups of ``call`` gave: their JSON rows, and the exit code of each that failed."""
+    """The results of the groups of ``call``: the JSON rows, and each failed group's exit code."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
@@ -58,7 +60,7 @@ class GroupResults:
         self.failed: dict[str, int] = {}
 
     def run(self, work: Work, *, headings: bool = True) -> None:
-        """Call ``work`` for each group, with its credentials. An error ends only that call."""
+        """Call ``work`` for each group, with that group's credentials. Errors affect one group."""
         from trex_paxos.dashboard.fmt import visible
 
         for at, (name, _, folder) in enumerate(read_groups(self.call)):

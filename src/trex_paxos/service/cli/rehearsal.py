@@ -1,7 +1,7 @@
-"""The rehearsal of a deployment: what a voter with this code would make of a backup.
+"""The rehearsal of a deployment: how a voter with new code would start from a backup.
 
-It does what a start does, by the same functions: it restores the snapshot, replays the calls after
-it, and writes the next snapshot, with its trial. It writes no file, and joins no cluster.
+A rehearsal uses the same functions as a real start. It restores the snapshot, replays the later
+calls, and captures and verifies the next snapshot. No file is written, and no cluster is joined.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from trex_paxos.voters.recovery.restore import MachineNeeded, Replayed, check_ma
 from trex_paxos.voters.storage.results import ResultFiles
 
 WayBack: TypeAlias = Literal["yes", "until_raise", "unknown", "no"]
-"""Whether the old code can load the snapshots of the new one."""
+"""Whether the old code can load the snapshots of the new code."""
 
 _WAYS_BACK: Final[tuple[WayBack, ...]] = ("yes", "until_raise", "unknown", "no")
-"""From the best to the worst."""
+"""The values of ``WayBack``, from the best to the worst."""
 _EFFECTS: Final = {
     "added": "added",
     "renamed": "renamed",
@@ -74,16 +74,17 @@ _NO_SOURCE: Final = (
 
 
 class Rehearsed(msgspec.Struct):
-    """What a rehearsal has found. Its fields are the keys of the JSON.
+    """What a rehearsal has found. The fields are the keys of the JSON.
 
-    The code ``starts`` if there are no ``faults``. ``calls`` says how it would misread calls that
-    the old code accepts, so that the two must not run side by side. ``outdated`` are attributes
-    that it would load with another class than it expects. ``unchecked`` says what the backups
-    cannot show.
+    ``starts`` is True if there are no ``faults``. ``calls`` says how the new code would misread
+    calls that the old code accepts, so that the two must not run side by side. ``outdated`` lists
+    attributes that would be loaded with another class than the new code expects. ``unchecked`` says
+    what the backups cannot show.
 
-    The ``verdict`` says whether the fingerprints are those in the snapshots. ``edited_code`` names
-    the parts that differ, and ``taken_as_is`` their stored classes and constants. ``results`` says
-    how callers with the old code may misread what the methods return.
+    ``verdict`` says whether the new code's fingerprints equal those in the snapshots.
+    ``edited_code`` names the parts of the code that differ, and ``taken_as_is`` the stored classes
+    and constants of those parts. ``results`` says how callers with the old code may misread what
+    the methods return.
     """
 
     starts: bool = False
@@ -102,7 +103,7 @@ class Rehearsed(msgspec.Struct):
 
 
 def names_commands(seed: Seed) -> bool:
-    """Whether a backup has the commands of the code that wrote it."""
+    """True if a backup describes the commands of the code that wrote the backup."""
     try:
         head, _, _ = split_state(seed.snapshot.machine)
     except StateError:
@@ -117,9 +118,9 @@ class Rehearsal:
         self._service: Final = service_of(cls)
         self._found: Final = Rehearsed()
         self._changes: Final[Counter[tuple[str, str, str, bool]]] = Counter()
-        """The number of objects, by class, attribute, effect, and whether the hook did it."""
+        """The number of changed objects, by (class, attribute, effect, changed by the hook)."""
         self._taken: Final[Counter[tuple[str, str]]] = Counter()
-        """The number of objects, by "class" or "constant", and the name."""
+        """The number of objects that are taken as they are, by ("class" or "constant", name)."""
         self._can_tell = True
         self._ways_back: Final[set[WayBack]] = set()
         self._buckets: Final[set[int]] = set()
@@ -129,9 +130,12 @@ class Rehearsal:
         )
 
     def add(self, seed: Seed, commands: Mapping[str, StoredCommand] | None = None) -> bytes:
-        """Rehearse against one backup. ``commands`` are those of its cluster, for a backup that
-        does not name them. Returns the backup that the new code would write; b"" if it would not
-        start. Raises ``ServiceError``."""
+        """Rehearse against one backup.
+
+        ``commands`` are the commands that the backup's cluster reports, and are used if the backup
+        does not describe any. Returns the backup that the new code would write, or b"" if the new
+        code would not start. Raises ``ServiceError``.
+        """
         machine = machine_for(self._service.cls)
         try:
             written = self._started(machine, seed, commands or {})
@@ -247,7 +251,11 @@ class Rehearsal:
     def _way_back(
         self, old: StateHead | None, changes: Counter[Change], *, is_same: bool
     ) -> WayBack:
-        """The old code is not at hand. It surely loads the bytes that it has written itself."""
+        """Judge whether the old code could load the new code's snapshot.
+
+        The old code is not available here. The only certainty is that the old code loads the bytes
+        that it has written itself.
+        """
         if old is None:
             return "unknown"
         is_newer = self._service.level_known > old.level_known
@@ -269,7 +277,7 @@ class Rehearsal:
 
 
 def _next_backup(seed: Seed, done: Replayed, machine: ServiceMachine) -> tuple[bytes, bytes]:
-    """A backup with the next snapshot, and the state in it. Raises ``StateUnwritable``."""
+    """A backup with the next snapshot, and that snapshot's state. Raises ``StateUnwritable``."""
     captured = done.replica.capture()
     state = b"".join(captured.machine)
     snapshot = msgspec.structs.replace(captured, machine=[state]).encode()
@@ -278,5 +286,5 @@ def _next_backup(seed: Seed, done: Replayed, machine: ServiceMachine) -> tuple[b
 
 
 def _extend(texts: list[str], *more: str) -> None:
-    """Add those that are new. Several groups usually give the same ones."""
+    """Append the texts that are not in ``texts`` yet. Groups usually report the same texts."""
     texts.extend(text for text in dict.fromkeys(more) if text not in texts)

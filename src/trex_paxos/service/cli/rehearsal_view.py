@@ -1,4 +1,4 @@
-"""The result of `trex service rehearse`, for a person."""
+"""Prints the result of `trex service rehearse` as text for a person."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _SIDE_BY_SIDE: Final = (
 
 
 def show_rehearsal(service: str, found: Rehearsed, *, is_after_stop: bool) -> None:
-    """Print ``found``, which is of the class ``service``."""
+    """Print ``found``, the result of rehearsing the class named ``service``."""
     if not found.starts:
         _line(f"{service} would not start.")
     elif found.outdated:

@@ -1,4 +1,4 @@
-"""Commands for a service's state: print it as JSON, make a seed from that, or try new code."""
+"""``trex service``: dump a service's state as JSON, make a seed from a dump, try new code."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ service_app = typer.Typer(
 )
 
 ROUNDS_MAX: Final = 4
-"""How often a dump asks all groups, if buckets move between their answers."""
+"""How many times a dump asks all groups, if buckets move between the groups' answers."""
 
 
 @service_app.command()
@@ -95,7 +95,7 @@ def dump(
 
 
 def _taken(call: Call, what: str = "a dump") -> list[Seed]:
-    """A new backup of each group. ``what`` it is for stands in an error."""
+    """Take a new backup of each group. ``what`` names the purpose in error messages."""
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
@@ -311,7 +311,7 @@ def _rehearsed(call: Call, service: str, backups: list[Path], outs: list[Path]) 
 
 
 def _commands_of(call: Call) -> dict[str, dict[str, StoredCommand]]:
-    """What each group says about its commands, by the group's name."""
+    """The commands that each group reports, by the group's name."""
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX

@@ -28,16 +28,16 @@ from trex_paxos.service.shards.mover import BucketProgress, Mover
 from trex_paxos.voters.driver.errors import TrexError
 
 RANGES_SHOWN: Final = 6
-"""A table shows this many ranges of a group. JSON has all."""
+"""A table shows this many ranges of a group. The JSON output has all ranges."""
 SILENCE_S: Final = 10.0
-"""A mover that has taken no step for this many seconds says so."""
+"""After this many seconds without a step, the progress line says that the move is waiting."""
 BAR_COLUMNS: Final = 20
 LINE_S: Final = 60.0
-"""Without a terminal, progress gets a line for each quarter, and one after this many seconds."""
+"""Without a terminal, progress is printed at each quarter, and after this many quiet seconds."""
 
 
 def ranges_of(buckets: Iterable[int]) -> list[list[int]]:
-    """The first and the last of each run of consecutive buckets."""
+    """The first and the last bucket of each run of consecutive buckets."""
     runs: list[list[int]] = []
     for bucket in sorted(buckets):
         if runs and runs[-1][1] == bucket - 1:
@@ -67,11 +67,11 @@ class ShardSurvey:
 
     @property
     def is_refused(self) -> bool:
-        """Whether a group has failed for another reason than being down."""
+        """True if a group has failed for another reason than being down."""
         return any(not getattr(error, "retry_safe", False) for error in self.errors.values())
 
     def rows(self, *, as_json: bool, sizes: bool = True) -> Rows:
-        """A row for each group. In JSON, one more without a group for each kind of fault."""
+        """A row for each group. JSON has an extra row, without a group, for each kind of fault."""
         rows = [self._row(group, as_json=as_json) for group in self.groups]
         for buckets, why in self._kinds_of_faults() if as_json else ():
             fault = {"buckets": len(buckets), "ranges": ranges_of(buckets), "problem": why}
@@ -116,7 +116,10 @@ class ShardSurvey:
         }
 
     def _kinds_of_faults(self) -> list[tuple[list[int], str]]:
-        """The faulty buckets whose places are alike in all groups, with the first one's fault."""
+        """The faulty buckets, grouped by their status and destination in all groups' tables.
+
+        Each list of buckets is paired with the fault of the first bucket.
+        """
         alike = defaultdict(list)
         for bucket in sorted(self.faults):
             places = (group.table.places[bucket] for group in self.groups)
@@ -125,7 +128,7 @@ class ShardSurvey:
 
 
 async def survey(files: Sequence[GroupFile], deadline_s: float, sizes: bool = True) -> ShardSurvey:
-    """Ask all groups, and go on without those that do not answer. Raises ConfigError."""
+    """Ask all groups, and skip the groups that do not answer. Raises ConfigError."""
     async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
         found, mover = ShardSurvey(groups), Mover(groups, deadline_s)
 
@@ -149,7 +152,7 @@ async def survey(files: Sequence[GroupFile], deadline_s: float, sizes: bool = Tr
 
 
 async def repair_plan(mover: Mover) -> list[str]:
-    """What ``mover.repair`` would do, and what is lost by it. Raises ConfigError."""
+    """What ``mover.repair`` would do, and which data would be lost. Raises ConfigError."""
     plan, names = defaultdict(list), {group.id: group.name for group in mover.groups}
     for bucket in await mover.faults():
         holder, place = newest(mover.groups, bucket)
@@ -172,7 +175,9 @@ async def repair_plan(mover: Mover) -> list[str]:
 
 class ProgressLine:
     """A mover's progress on stderr: a bar on a terminal, and else a few lines.
-    ``total`` is the number of buckets that will move, if it is known."""
+
+    ``total`` is the number of buckets that will move, or 0 if unknown.
+    """
 
     def __init__(self) -> None:
         self.total = 0

@@ -33,7 +33,7 @@ shards_app = typer.Typer()
 MOVE_S: Final = 3600.0
 """Default deadline of the commands that change something, in seconds."""
 REACH_S: Final = 15.0
-"""Without ``--deadline``, they begin only if all groups answer within this many seconds."""
+"""Without ``--deadline``, a change begins only if all groups answer within this many seconds."""
 AGAIN: Final = "Give the same command again to go on. Until then, calls for a moving bucket wait"
 
 
@@ -89,7 +89,7 @@ def balance(call: Call) -> None:
 
 
 def _excess(counts: list[int]) -> int:
-    """How many buckets must move to level these ascending counts."""
+    """How many buckets must move to even out ``counts``, which are in ascending order."""
     total, groups = sum(counts), len(counts)
     return sum(max(0, count - (total + at) // groups) for at, count in enumerate(counts))
 
@@ -178,7 +178,8 @@ def _replace(call: Call, found: list[GroupFile], lost: str, *, yes: bool) -> Non
 
     async def look(mover: Mover) -> None:
         await mover.look()
-        if all(group.table.group != lost for group in mover.groups):  # else it is done already
+        # Otherwise the group has been replaced already.
+        if all(group.table.group != lost for group in mover.groups):
             plan.append(
                 f"{(await mover.successor_of(lost)).name} takes the place of the group {lost}, "
                 "whose data is given up. Never start that group again"
@@ -209,8 +210,10 @@ def _run(
     *,
     needs_all: bool = True,
 ) -> None:
-    """Run ``work``, which returns a summary and the number of buckets to put into it. ``to_move``
-    says how many will move, from the number that each group serves."""
+    """Run ``work``, which returns a summary's template and the number of buckets to fill in.
+
+    ``to_move`` computes how many buckets will move, from the number that each group serves.
+    """
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
