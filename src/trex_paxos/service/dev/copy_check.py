@@ -1,8 +1,9 @@
-"""Whether a command's use of a clock or chance matters, for ``trex dev`` and the test clusters.
+"""Checks whether a command's use of a clock or randomness changes the outcome.
 
-If the watch sees such a use, the command runs on two copies of the state as it was before. They are
-made in another process. If they end differently, the caller gets an error. Only its reply is
-changed: the result in the log stays, so a voter without this check replays the same.
+``trex dev`` and the test clusters use this check. If the watch sees such a use, the command runs
+again on two copies of the previous state, in another process. If the two runs end differently, the
+caller gets an error. Only the caller's reply is changed: the result in the log stays, so a voter
+without this check replays the log in the same way.
 """
 
 from __future__ import annotations
@@ -18,26 +19,26 @@ from trex_paxos.service.definition.service import Service
 from trex_paxos.service.machine import ServiceMachine
 
 CALLS_MAX: Final = 100
-"""A method is no longer checked after this many calls in a row without a clock or chance."""
+"""A method is no longer checked after this many calls in a row without a clock or randomness."""
 REPLIES_MAX: Final = 1024
 """The number of replies that are kept for a leader that applies their slots later."""
 
 
 class _Before(NamedTuple):
-    """A command, the replica that is about to run it, and the snapshot of its instance."""
+    """A command, the replica that is about to run the command, and a snapshot of the instance."""
 
     command: bytes
     machine: ServiceMachine
     chunks: Iterator[bytes]
-    """They cost little unless they are read."""
+    """The snapshot's chunks, which cost little unless they are read."""
 
 
 class CopyCheck:
-    """Checks replicas that run in one thread. The first that applies a slot checks it for all."""
+    """Checks replicas that run in one thread. The first replica to apply a slot checks for all."""
 
     def __init__(self) -> None:
         self.replies: Final[dict[int, bytes]] = {}
-        """For ``ServiceMachine.replies``."""
+        """The error replies by slot, for ``ServiceMachine.replies``."""
         self._slot = 0
         self._before: _Before | None = None
         self._calls: Counter[str] = Counter()
@@ -50,7 +51,7 @@ class CopyCheck:
         if slot <= self._slot or self._calls[method.name] >= CALLS_MAX:
             return
         self._slot = slot
-        with suppress(Exception):  # the check of the state reports it
+        with suppress(Exception):  # StateCheck reports a state that cannot be captured
             capturer = self._capturer = self._capturer or ServiceMachine(machine.service.cls)
             _set_levels(capturer, machine.level, machine.service_level)
             capturer.instance = instance

@@ -1,4 +1,4 @@
-"""The service of ``trex dev``: its voters, its buckets, its faults, and a first call to try."""
+"""The service of ``trex dev``: the voters, the buckets, fault reports, and a sample call."""
 
 from __future__ import annotations
 
@@ -25,8 +25,11 @@ SAMPLES: Final = {"str": "a", "int": 1, "float": 1.5, "bool": True, "date": "203
 
 
 class ServiceInDev(DevService):
-    """The class that ``path`` names as ``MODULE:CLASS``. With ``check_state``, its voters check the
-    state after each command. Raises :class:`ConfigError`."""
+    """The class that ``path`` names as ``MODULE:CLASS``.
+
+    With ``check_state``, the voters check the state after each command. Raises
+    :class:`ConfigError`.
+    """
 
     def __init__(self, path: str, *, check_state: bool) -> None:
         try:
@@ -38,7 +41,7 @@ class ServiceInDev(DevService):
         self.voter_module = "trex_paxos.service.dev.voter" if check_state else "trex_paxos.voters"
 
     def prepare(self, cluster: DevCluster) -> None:
-        """Give a sharded class its buckets. Raises :class:`DevFailedError`."""
+        """Assign the buckets if the class is sharded. Raises :class:`DevFailedError`."""
         if self._service.keys:
             asyncio.run(_take_buckets(cluster))
 
@@ -47,16 +50,19 @@ class ServiceInDev(DevService):
         return _Warnings()
 
     def sample_call(self) -> str:
-        """A call that needs no arguments and changes nothing; or else the one that lists all."""
+        """The ``trex`` command for a query without arguments, or else for listing all methods."""
         methods = self._service.methods.values()
         plain = (each for each in methods if not (each.is_command or each.parameters))
         return " ".join(("call", *(each.name for each in plain))[:2])
 
     def sample_post(self) -> tuple[str, str]:
-        """The path and the options of curl for a query that a new instance answers without an
-        exception; or else for the document that lists all methods."""
+        """The path and the curl options of a sample request over HTTP.
+
+        The sample is a query that a new instance answers without an exception, or else a request
+        for the document that lists all methods.
+        """
         for method in sorted(self._service.methods.values(), key=lambda each: len(each.required)):
-            with suppress(Exception):  # it has no sample, or the method refuses that
+            with suppress(Exception):  # a type has no sample, or the method raises
                 given = {
                     name: SAMPLES[method.parameters[name].name] for name in sorted(method.required)
                 }

@@ -22,10 +22,12 @@ from trex_paxos.service.snapshots import state
 SMALL_BYTES: Final = 16_000
 """The size up to which a state, or a bucket, is checked after each command."""
 SMALL_DATABASE_BYTES: Final = 256_000
-"""The same for a class with a SQLite database, where an empty table takes 4,096 bytes."""
+"""As ``SMALL_BYTES``, for a class with a SQLite database. An empty table takes 4,096 bytes."""
 CHECKS_MAX: Final = 50
-"""All checks together read at most this many times that size, which keeps long runs fast.
-Each counts as at least half that size, because it starts two processes."""
+"""All checks together read at most this multiple of the size limit, to keep long runs fast.
+
+Each check counts as at least half the size limit, because a check starts two processes.
+"""
 
 
 class StateCheck:
@@ -41,7 +43,7 @@ class StateCheck:
         self._copies = CopyCheck()
         self._has_reported = False
         self._unchecked: dict[int, tuple[object, int]] = {}
-        """The instances that are no longer checked, by id, each with its last checked slot."""
+        """The instances that are no longer checked, by id, each with the last checked slot."""
 
     def machine(self) -> ServiceMachine:
         """A new replica that is checked."""
@@ -69,7 +71,7 @@ class StateCheck:
         self._copies.after(method, slot)
         if self._has_reported or id(instance) in self._unchecked:
             return
-        if is_first := slot > self._slot:  # else another replica has checked it
+        if is_first := slot > self._slot:  # else another replica has checked this slot
             self._slot = slot
             self._check(instance, f"{method.title}, in slot {slot},", notices)
         with suppress(Exception):  # whatever the user's objects raise
@@ -83,7 +85,7 @@ class StateCheck:
             return
         try:
             why = state.why_not_restorable(self._service, instance, notices)
-        except StateUnwritable as error:  # the trial was aborted
+        except StateUnwritable as error:  # the verification was aborted
             why = str(error)
         if why:
             self._has_reported = True
