@@ -1,11 +1,11 @@
-"""JSON as ``showing`` writes it, checked against a class and made into its values.
+"""Checks the JSON that ``showing`` writes against a class, and builds the values.
 
 The JSON is first turned into the *wire form* that a snapshot would decode to: see ``values.kinds``.
-Objects are then built from that as at a restore, so no hook of the user's changes a value.
+Objects are then built from the wire form as at a restore, so no user hook changes a value.
 
-A fault does not end the reading, so that the user can mend several at once. Code that knows the
-place calls :meth:`JsonReader.fault`. Other code raises ``ValueError`` with a reason, which may be
-empty, and the nearest ``_wire`` notes it with the expected type.
+A fault does not end the reading, so that the user can correct several faults at once. Code that
+knows the place calls :meth:`JsonReader.fault`. Other code raises ``ValueError`` with a reason,
+which may be empty, and the nearest ``_wire`` records the fault with the expected type.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _MARKS: Final = ("$int", "$float", "$base64", "$fold")
 """The keys by which a JSON object stands for a single value."""
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]*")
 _MSGSPEC_MISFIT: Final = re.compile(r"Expected `.*`, got `.*")
-"""This reason of msgspec would only repeat what our own message says."""
+"""Matches the error texts of msgspec that would only repeat our own message."""
 _DEQUE_KEYS: Final = ("$maxlen", "$items")
 _KINDS_OF_MAPS: Final = (ObjectKind, TypedDictKind, DictKind, DequeKind)
 """The kinds whose values are JSON objects."""
@@ -85,7 +85,7 @@ def _object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def parsed(data: bytes) -> object:
-    """JSON in UTF-8, 16 or 32. :class:`JsonReader` finds repeated keys and NaN."""
+    """Parse JSON in UTF-8, 16 or 32. :class:`JsonReader` later reports repeated keys and NaN."""
     try:
         return json.loads(data, object_pairs_hook=_object_of)
     except UnicodeDecodeError as error:
@@ -95,7 +95,7 @@ def parsed(data: bytes) -> object:
 
 
 class JsonReader:
-    """Collects the faults of one file. Its methods return None for a value with a fault."""
+    """Reads values and collects the faults of one file. A value with a fault is read as None."""
 
     def __init__(self) -> None:
         self.faults: Final[list[str]] = []
@@ -103,10 +103,10 @@ class JsonReader:
         """The paths of the values whose JSON hides their class."""
         self._fields: dict[ValueKind, dict[str, ValueKind]] = {}
         self._required: dict[ValueKind, set[str]] = {}
-        """These two are filled by :meth:`_learn`, once for each class."""
+        """``_fields`` and ``_required`` are filled by :meth:`_learn`, once for each class."""
 
     def fault(self, place: Place, text: str) -> None:
-        """Note a fault. Raises :class:`DumpError` when there are enough."""
+        """Record a fault. Raises :class:`DumpError` once there are ``FAULTS_MAX`` faults."""
         self.faults.append(f"{path_of(place) or '.'}: {text}")
         if len(self.faults) >= FAULTS_MAX:
             raise DumpError(*self.faults, "there may be more faults")
@@ -123,7 +123,10 @@ class JsonReader:
         known: Collection[str] | None = None,
         required: Iterable[str] = (),
     ) -> dict[str, Any]:
-        """The ``known`` entries of what must be an object."""
+        """The ``known`` entries of ``value``, which must be a JSON object.
+
+        Records a fault for a repeated key, each unknown key, and each missing ``required`` key.
+        """
         if not isinstance(value, dict):
             self._misfit(place, "an object", value)
             return {}
@@ -150,7 +153,7 @@ class JsonReader:
         with unpacking_state():
             wire = self._wire(kind, value, place)
             if len(self.faults) > faults_before:
-                return None  # the wire form has holes
+                return None  # the wire form is incomplete
             try:
                 return kind.unpack([wire])[0]
             except Exception as error:  # noqa: BLE001 - whatever a field's default raises
@@ -158,7 +161,7 @@ class JsonReader:
                 return None
 
     def _misfit(self, place: Place, wanted: str, value: object, why: str = "") -> Any:  # noqa: ANN401
-        """Note that ``value`` is not what is ``wanted``. Returns None, to stand in its place."""
+        """Record that ``value`` is not what is ``wanted``. Returns None as a placeholder."""
         if isinstance(value, list):
             found = "a list"
         elif isinstance(value, dict):
@@ -173,12 +176,12 @@ class JsonReader:
     # would lower the depth to which a recursive class can be loaded.
 
     def _wire(self, kind: ValueKind, value: Any, place: Place, *, is_key: bool = False) -> Any:  # noqa: ANN401
-        """The wire form for any JSON, or None after noting why there is none."""
+        """The wire form of any JSON value, or None after recording a fault."""
         why = ""
         try:
             if type(kind) is ScalarKind:
                 made = _single(kind, value)
-                if self.exact and not is_key:  # a key has no path, and says its class itself
+                if self.exact and not is_key:  # a key has no path; the key's text shows the class
                     return self._exactly(kind, made, place)
                 return made
             if type(kind) in (UnionKind, ClassUnionKind):
@@ -187,11 +190,11 @@ class JsonReader:
                 if isinstance(value, dict):
                     return self._reader_of_map(kind)(kind, value, place)
             elif isinstance(kind, TextKind):
-                kind.unpack([_single(_STR, value)])  # it raises for a bad text
+                kind.unpack([_single(_STR, value)])  # raises for an invalid text
                 return value
             elif type(value) is list:
                 return self._array(kind, value, place)
-        except DumpError:  # a ValueError too, but it means that there are enough faults
+        except DumpError:  # also a ValueError, but means that FAULTS_MAX is reached
             raise
         except (ValueError, OverflowError) as error:
             first_line, _, _ = str(error).partition("\n")
@@ -206,7 +209,7 @@ class JsonReader:
         return self._object
 
     def _exactly(self, kind: ScalarKind, value: Any, place: Place) -> Any:  # noqa: ANN401
-        """``value`` with the class that it had, if its path is listed and it still fits that."""
+        """Restore the class of ``value``, if the path is in ``exact`` and the value still fits."""
         cls = type(value)
         may_be_int = cls is float and kind.keeps_ints and value.is_integer()
         has_offset = cls in (dt.datetime, dt.time) and type(value.tzinfo) is dt.timezone
@@ -217,7 +220,7 @@ class JsonReader:
         return value
 
     def _union(self, kind: ValueKind, value: Any, place: Place) -> Any:  # noqa: ANN401
-        """The wire form by the one member that takes JSON of this shape."""
+        """The wire form according to the one member of the union that takes JSON of this shape."""
         members = _members_of(kind)
         member = _member_for(value, members)
         wire = self._wire(member, value, place)
@@ -253,7 +256,10 @@ class JsonReader:
             seen.add(value)
 
     def _deque(self, kind: DequeKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
-        """The wire form of a deque. With too many items, it would silently drop the first."""
+        """The wire form of a deque.
+
+        Too many items are a fault: a deque would drop them silently.
+        """
         given = self.entries(value, place, known=_DEQUE_KEYS, required=_DEQUE_KEYS)
         items = given.get("$items", [])
         limit = given.get("$maxlen")
@@ -294,7 +300,7 @@ class JsonReader:
     def _from_texts(
         self, kind: DictKind, value: dict[str, Any], place: Place, *, is_number: bool
     ) -> _DictColumns:
-        """The entries of a plain JSON object. It is emptied meanwhile, to free its memory."""
+        """The entries of a plain JSON object. ``value`` is emptied on the way, to free memory."""
         places: list[Place] = []
         keys = []
         items = []
@@ -321,7 +327,7 @@ class JsonReader:
         name = _type_of(kind)
         if given.get("$type", name) != name:
             raise ValueError(f'"$type" must be "{name}"')
-        field_keys = islice(fields, len(kind.fields))  # the marks come after them
+        field_keys = islice(fields, len(kind.fields))  # the marks come after the fields
         row = [wires.get(key, UNSET) for key in field_keys]  # UNSET will get the default
         if not kind.is_array:
             has_marks = len(wires) < len(given)
@@ -329,7 +335,7 @@ class JsonReader:
         return kind.wire(*row)
 
     def _learn(self, kind: Any) -> dict[str, ValueKind]:  # noqa: ANN401
-        """The kind of each field of an object by its key. Each mark has the object's own."""
+        """The kind of each field of an object, by key. Each mark maps to the object's own kind."""
         if isinstance(kind, ObjectKind):
             keys = [field.key for field in kind.fields]
             required = [field.key for field in kind.fields if field.default is None]
@@ -367,7 +373,7 @@ class JsonReader:
         return encode_unsorted(encoded["$other"])
 
     def _named(self, value: object, place: Place) -> object:
-        """The value of an attribute without an annotation. Its JSON names the class."""
+        """The value of an attribute without an annotation. The JSON names the value's class."""
         given = self.entries(value, place, known=(*SCALARS, *CONTAINERS, *LOCALS))
         if len(given) != 1:
             return self._misfit(place, 'one class and its value, as in {"int": 1}', value)
@@ -395,7 +401,10 @@ class JsonReader:
 
 
 def _members_of(union: ValueKind) -> dict[ValueKind, ValueKind]:
-    """Each member of a union, with what writes it: itself, or the union of classes around it."""
+    """Each member of a union, with the kind that encodes that member.
+
+    That kind is the member itself, or the enclosing union of classes.
+    """
     members: dict[ValueKind, ValueKind] = {}
     holders = union.parts if type(union) is UnionKind else [union]
     for holder in holders:
@@ -409,7 +418,7 @@ def _members_of(union: ValueKind) -> dict[ValueKind, ValueKind]:
 def _member_for(value: object, members: Collection[ValueKind]) -> ValueKind:
     """The member of a union that JSON of this shape stands for. Raises ``ValueError``.
 
-    No member needs to be tried: an annotation is refused unless its members differ in JSON.
+    No member needs to be tried: an annotation is refused unless the union's members differ in JSON.
     """
     if type(value) is list:
         fitting = [kind for kind in members if type(kind) in (ItemsKind, TupleKind)]
@@ -446,8 +455,8 @@ def _type_of(kind: ObjectKind) -> str:
 
 
 def _marks_of(kind: ObjectKind) -> tuple[str, ...]:
-    """The keys that the JSON of an object may have beside its fields."""
-    if kind.is_array:  # its wire form has no place for more
+    """The keys that the JSON of an object may have besides the fields."""
+    if kind.is_array:  # an array's wire form has no room for more
         return ("$type",)
     if isinstance(kind, ModelKind):
         return ("$type", *OF_MODEL)
@@ -455,7 +464,10 @@ def _marks_of(kind: ObjectKind) -> tuple[str, ...]:
 
 
 def _is_mark(key: str) -> bool:
-    """Whether a key is ours. A user's key that begins with ``$`` is written with ``$$``."""
+    """True if a key is a mark of the dump format.
+
+    A user's key that begins with ``$`` is written with ``$$``.
+    """
     return key[:1] == "$" and key[:2] != "$$"
 
 
@@ -467,7 +479,7 @@ def _is_pair(value: object) -> bool:
 
 
 def _key_in(text: str, *, is_number: bool) -> object:
-    """The key of a JSON object, as the JSON that the same value has anywhere else."""
+    """Convert the key of a JSON object to the JSON that the same value has outside a key."""
     if is_number and _INTEGER.fullmatch(text):
         return {"$int": text}
     if not _is_mark(text):
@@ -477,10 +489,10 @@ def _key_in(text: str, *, is_number: bool) -> object:
 
 
 def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
-    """A value that holds no others. Raises ``ValueError``.
+    """Convert a scalar value. Raises ``ValueError``.
 
-    First it reads what msgspec would not, and refuses what may have been rounded. Then msgspec
-    converts the value, and checks its type and its limits.
+    This function first reads the forms that msgspec cannot read, and refuses numbers that may have
+    been rounded. Then msgspec converts the value, and checks the type and the limits.
     """
     cls = type(value)
     if cls is str:
@@ -496,7 +508,7 @@ def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
         value = _marked(value)
         if type(value) is int and kind.keeps_ints:  # an int in a float stays an int
             if kind.wire is not float:
-                msgspec.convert(value, kind.wire)  # it checks the limits
+                msgspec.convert(value, kind.wire)  # checks the limits
             return value
 
     if type(value) is kind.wire:
@@ -508,18 +520,18 @@ def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
 
 
 def _from_text(text: str, classes: tuple[Any, ...]) -> object:
-    """What a JSON text stands for among ``classes``, or the text itself if msgspec can read it."""
+    """What a JSON string stands for among ``classes``. Strings that msgspec reads are kept."""
     takes_times = dt.datetime in classes or dt.time in classes
     if takes_times and has_unusual_zone(text):
         return time_in(text)
 
-    data = text.encode()  # it raises for half a surrogate pair
+    data = text.encode()  # raises for half a surrogate pair
     takes_bytes = bytes in classes or bytearray in classes or memoryview in classes
     value = data if takes_bytes else text
     if str in classes:
         return value
     for cls in classes:
-        # An enum's member may be given by its name, unless that is also the value of a member.
+        # An enum's member may be given by name, unless that name is also the value of a member.
         is_name = issubclass(cls, enum.Enum) and value in cls.__members__
         if is_name and value not in cls._value2member_map_:
             value = cls[value].value
@@ -530,10 +542,10 @@ def _marked(value: dict[str, Any]) -> object:
     """The value of an object with one of :data:`_MARKS`, such as ``{"$int": "1"}``."""
     mark, text = next(iter(value.items()), ("", ""))
     if mark not in _MARKS:
-        # It may be a user's key, which _key_in has taken for a mark.
+        # This may be a user's key, which _key_in has mistaken for a mark.
         why = "write a key that begins with $ with $$" if mark.startswith("$") else ""
         raise ValueError(why)
-    has_one_entry = type(value) is dict and len(value) == 1  # a _Repeated had more
+    has_one_entry = type(value) is dict and len(value) == 1  # a _Repeated had several entries
     if not has_one_entry or type(text) is not str:
         raise ValueError("")
 

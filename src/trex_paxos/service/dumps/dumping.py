@@ -1,7 +1,7 @@
-"""A dump: the JSON text for the backup of a cluster, or for those of all groups.
+"""A dump: the JSON text for the backup of one cluster, or for the backups of all groups.
 
-Beside the state, it has each backup without the service's state, so that a load can carry over the
-metadata, the sessions and the slot.
+Besides the state, a dump contains each backup without the service's state, so that a load can carry
+over the metadata, the sessions and the slot.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ FORMAT: Final = 1
 OWN: Final = "$snapshot"
 """The only attribute in the dump of a class that has its own ``snapshot``."""
 FORM: Final = "form"
-"""The key that only the dump of a state has which is kept as objects."""
+"""The key that is present only in the dump of a state that is kept as objects."""
 EXACT: Final = "exact"
-"""The key of the paths of values whose JSON hides their class. Most dumps lack it."""
+"""The key that lists the paths of values whose JSON hides their class. Usually absent."""
 
 _MISFITS: Final = (ValueError, LookupError, TypeError, AttributeError, RuntimeError, OverflowError)
 """What the views raise for bytes that are damaged, or that do not fit their layout."""
 _piece: Final = msgspec.msgpack.Decoder(tuple[str, memoryview, msgspec.Raw])
-"""A piece of a state begins with the name of an attribute, and one part of its value."""
+"""Decodes a piece of a state, which begins with an attribute's name and one part of the value."""
 _json: Final = msgspec.json.Encoder().encode
 _CONTROLS: Final = re.compile("[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
-"""JSON allows them in a text, but a terminal acts on them."""
+"""Control characters that JSON allows in a string, but that a terminal would act on."""
 
 
 class DumpError(ValueError):
@@ -57,7 +57,7 @@ def seed_with(seed: Seed, state: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _checked_head(seed: Seed, head: StateHead | None) -> StateHead:
-    """``head``, if the state can be shown without its class. Else raises :class:`DumpError`."""
+    """Return ``head`` if the state can be shown without the class; else raise ``DumpError``."""
     restore = "`trex init DIR --seed FILE --service MODULE:CLASS`, and dump DIR/life.seed"
     if commands_in(merge([seed]).values):
         raise DumpError(f"{seed.name} has commands that no snapshot holds yet. Run {restore}")
@@ -103,21 +103,21 @@ class SavedService:
 
         emptied = joined_state(head, [metadata], [without_buckets])
         self.rest: Final = b"".join(seed_with(seed, emptied))
-        """The backup without the service's state. A dump carries it for a later load."""
+        """The backup without the service's state, which a dump includes for a later load."""
         self._objects: dict[int, ObjectView | None] = {}
 
     def parts(self, bucket: int, name: str) -> list[Any]:
-        """The stored parts of one attribute. A large container has several."""
+        """The stored parts of one attribute. A large container has several parts."""
         if name == OWN:
             return [self.states[bucket]]
         return [data for owner, data, _ in self._pieces(bucket) if owner == name]
 
     def objects(self, bucket: int) -> ObjectView | None:
-        """The state of a bucket, if it is kept as objects."""
+        """The state of a bucket, or None unless the state is kept as objects."""
         if bucket not in self._objects:
             try:
                 pieces = self.parts(bucket, OBJECTS)
-            except ValueError:  # the bytes are a class's own
+            except ValueError:  # the bytes come from the class's own snapshot method
                 pieces = []
             self._objects[bucket] = ObjectView(map(bytes, pieces)) if pieces else None
         return self._objects[bucket]
@@ -127,13 +127,13 @@ class SavedService:
         objects = self.objects(bucket)
         if objects is None:
             return list(self.view.attributes) or [OWN]
-        # A database is not in the table of objects. It has pieces under its own name.
+        # A database is not in the table of objects, but has pieces under the attribute's name.
         stored_names = {name for name, _, _ in self._pieces(bucket)}
         databases = stored_names - {OBJECTS}
         return [*objects.attributes, *databases]
 
     def has_only_keys_of(self, bucket: int, name: str) -> bool:
-        """Whether an attribute is a dict all of whose keys belong to ``bucket``."""
+        """True if an attribute is a dict all of whose keys belong to ``bucket``."""
         if self.objects(bucket):
             return False
         stored = self.parts(bucket, name)
@@ -153,13 +153,16 @@ class ServiceDump:
     def __init__(self) -> None:
         self._sources: Sequence[SavedService] = ()
         self._holders: dict[int, SavedService] = {}
-        """For each bucket that was found, the backup from which it is taken."""
+        """For each bucket that was found, the backup from which the bucket is taken."""
         self._exact: list[str] = []
-        """The paths for :data:`EXACT`. They are collected while the state is written."""
+        """The paths for :data:`EXACT`, collected while the state is written."""
 
     def add(self, sources: Sequence[SavedService]) -> list[int]:
-        """Take the buckets that are still missing from one backup of each group. Returns those that
-        are missing afterwards: they may have moved between two of the backups."""
+        """Take the buckets that are still missing from one backup of each group.
+
+        Returns the buckets that are still missing afterwards. Those buckets may have moved between
+        two of the backups.
+        """
         if len(sources) > 1 and not _are_one_service(sources):
             names = ", ".join(source.name for source in sources)
             raise DumpError(f"{names} are not the groups of one sharded service. Name each once")
@@ -202,13 +205,12 @@ class ServiceDump:
         return any(source.objects(bucket) for bucket, source in self._holders.items())
 
     def _whole(self, names: list[str]) -> Iterator[bytes]:
-        """The whole document. It is written in pieces, so that a large state is never in memory
-        as one text."""
+        """The whole document, in pieces, so that a large state is never in memory as one text."""
         heads = [source.head for source in self._sources]
         yield b'{\n  "format": %d,\n  "service": %b,\n' % (FORMAT, _json(heads[0].name))
         if self._has_objects():
             yield b'  %b: "objects",\n' % _json(FORM)
-        # The groups may differ in both. Neither may go back for any bucket after a load.
+        # The groups may differ in level and time. Neither may go back for any bucket after a load.
         yield b'  "level": %d,\n' % max(head.level for head in heads)
         yield b'  "time_ms": %d,\n  "state": ' % max(head.time_ms for head in heads)
 
@@ -225,10 +227,10 @@ class ServiceDump:
         yield b"\n}"
 
     def _attribute(self, name: str, indent: bytes) -> Iterator[bytes]:
-        """The JSON of one attribute, from all buckets that have it.
+        """The JSON of one attribute, from all buckets that have the attribute.
 
-        The buckets' values are joined into one if a load can take that apart again, by its keys.
-        Else each is listed under ``$buckets``, with the number of its bucket.
+        The buckets' values are joined into one value if a load can split that value again by key.
+        Otherwise each value is listed under ``$buckets``, with the bucket's number.
         """
         holders = sorted(self._holders.items())
         held = [(bucket, source) for bucket, source in holders if name in source.names(bucket)]
@@ -244,7 +246,7 @@ class ServiceDump:
     def _by_bucket(
         self, name: str, held: list[tuple[int, SavedService]], place: Place, indent: bytes
     ) -> Iterator[tuple[str, Iterator[bytes]]]:
-        """The number of each bucket as a key, with the JSON of its value."""
+        """The number of each bucket as a key, with the JSON of the bucket's value."""
         for bucket, source in held:
             key = str(bucket)
             parts = self._shown(name, bucket, source, (place, key))
@@ -268,7 +270,7 @@ class ServiceDump:
 
 
 def _are_one_service(sources: Sequence[SavedService]) -> bool:
-    """Whether the backups are of different groups of the same sharded service."""
+    """True if the backups are of different groups of the same sharded service."""
     ids = {source.id for source in sources}
     names = {source.head.name for source in sources}
     founders = {source.table.founders for source in sources if source.table.founders}
@@ -295,7 +297,7 @@ def _holder_of(bucket: int, sources: Sequence[SavedService]) -> SavedService | N
     place = holder.table.places[bucket]
     if place.status == "serving":
         return holder
-    # Only the group that a frozen bucket goes to knows whether it has arrived.
+    # Only the destination group of a frozen bucket knows whether the bucket has arrived.
     ids = {source.id for source in sources}
     if place.status == "frozen" and place.to in ids:
         return holder
@@ -310,7 +312,7 @@ def _as_escape(control: re.Match[str]) -> str:
 
 
 def _members(members: Iterable[tuple[str, Iterable[bytes]]], indent: bytes) -> Iterator[bytes]:
-    """A JSON object. Each member has a name, and its JSON in pieces. There may be none."""
+    """A JSON object from ``members``, which may be empty. Each is a name and JSON in pieces."""
     yield b"{"
     before = b""
     for name, chunks in members:
@@ -321,10 +323,10 @@ def _members(members: Iterable[tuple[str, Iterable[bytes]]], indent: bytes) -> I
 
 
 def _joined(shown: Iterable[Any], indent: bytes) -> Iterator[bytes]:
-    """The JSON of a value that comes in parts, with one line for each of its items.
+    """The JSON of a value that comes in parts, with one line for each item.
 
-    All parts have the same shape, and each has some of the items. So the first part decides what
-    stands around them.
+    All parts have the same shape, and each part has some of the items. So the first part decides
+    which brackets enclose the items.
     """
     parts = iter(shown)
     first = next(parts)
@@ -348,8 +350,10 @@ def _joined(shown: Iterable[Any], indent: bytes) -> Iterator[bytes]:
 
 
 def _mark_of_items(part: list[Any] | dict[str, Any]) -> str | None:
-    """The last key of a wrapper around a list, such as ``{"$maxlen": 3, "$items": [...]}``. None
-    if the part holds its items itself, or is an object, which comes in one part."""
+    """The last key of a wrapper around a list, such as ``{"$maxlen": 3, "$items": [...]}``.
+
+    None if the part holds the items directly, or is an object, which comes in one part.
+    """
     if not isinstance(part, dict):
         return None
     mark = "$pairs" if "$pairs" in part else "$items"
@@ -360,7 +364,7 @@ def _mark_of_items(part: list[Any] | dict[str, Any]) -> str | None:
 
 
 def _brackets(first: Any, mark: str | None) -> tuple[bytes, bytes]:  # noqa: ANN401
-    """What stands before the first item, and after the last."""
+    """The JSON text before the first item, and the text after the last item."""
     if mark:
         empty_wrapper = _json(first | {mark: []})
         return empty_wrapper.removesuffix(b"]}"), b"]}"

@@ -1,7 +1,8 @@
-"""A load: the seed for a dump that fits a class.
+"""A load: builds a seed from a dump that fits a class.
 
-The JSON is checked against the class, and its values are put into new instances. A machine of that
-class then writes its snapshot as any voter does, so a seed never holds bytes of another making.
+The JSON is checked against the class, and the values are put into new instances. A machine of that
+class then writes a snapshot as any voter does, so the state in a seed is always encoded by the
+normal code.
 """
 
 from __future__ import annotations
@@ -54,16 +55,19 @@ class _Carried(NamedTuple):
     """What a load takes over from the dumped clusters."""
 
     seed: Seed
-    """The backup of the group whose metadata and sessions go on."""
+    """The backup of the group whose metadata and sessions are kept."""
     metadata: bytes
     feature_level: int
     tables: list[GroupTable]
-    """The table of each group. There are none if the service was not sharded."""
+    """The table of each group; empty if the service was not sharded."""
 
 
 def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iterator[bytes]:
-    """The seed with the state in ``document``, which is used up. ``metadata_of`` counts its
-    clusters from 1. Raises :class:`DumpError` and ``ServiceError``."""
+    """The seed with the state in ``document``. The document is emptied on the way.
+
+    ``metadata_of`` chooses the cluster whose metadata is kept, counted from 1. Raises
+    :class:`DumpError` and ``ServiceError``.
+    """
     machine = machine_for(cls)
     service = machine.service
     reader = JsonReader()
@@ -99,7 +103,7 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
 
 
 def _top_entries(reader: JsonReader, document: object) -> dict[str, Any]:
-    """The entries of a whole dump. Raises :class:`DumpError` for one that cannot be loaded."""
+    """The entries of a whole dump. Raises :class:`DumpError` if the dump cannot be loaded."""
     if not isinstance(document, dict) or not {"format", "clusters"} & document.keys():
         raise DumpError(
             "it is no whole dump, so a load would lose the other attributes and the metadata. Run "
@@ -115,8 +119,10 @@ def _top_entries(reader: JsonReader, document: object) -> dict[str, Any]:
 
 
 def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> dict[str, Any]:
-    """The values for :data:`_HEAD`, checked against the class. It also tells ``reader`` the paths
-    of the values whose JSON hides their class."""
+    """The values for :data:`_HEAD`, checked against the class.
+
+    Also gives ``reader`` the paths of the values whose JSON hides their class.
+    """
     paths = given.get(EXACT, [])
     exact = reader.value(Codec(list[str]).kind, paths, (None, EXACT))
     reader.exact = set(exact or ())
@@ -127,7 +133,7 @@ def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> d
             kind = Codec(annotation).kind
             head[name] = reader.value(kind, given[name], (None, name))
 
-    # A value that is missing or None has its fault already.
+    # For a value that is missing or None, a fault has been recorded already.
     if head.get("service") not in (None, service.name):
         why = f"the class is the service {service.name!r}. Name another class, or change this"
         reader.fault((None, "service"), why)
@@ -159,7 +165,10 @@ def _carried(texts: list[str], chosen: int | None) -> _Carried:
 
 
 def _index_of_kept(states: list[MetadataState], chosen: int | None) -> int:
-    """Which group's metadata goes on. If a choice loses something, only the user may make it."""
+    """The index of the group whose metadata is kept.
+
+    If data would be lost, the user must choose.
+    """
     used = [
         number
         for number, metadata in enumerate(states, 1)
@@ -180,7 +189,7 @@ def _index_of_kept(states: list[MetadataState], chosen: int | None) -> int:
 
 
 class _StateReader:
-    """Reads the ``state`` of a dump, and gives each bucket its share. Faults go to ``reader``."""
+    """Reads the ``state`` of a dump, and splits the state by bucket. Faults go to ``reader``."""
 
     def __init__(self, reader: JsonReader, service: Service, *, was_sharded: bool) -> None:
         self._reader = reader
@@ -196,7 +205,7 @@ class _StateReader:
             codec = codecs[name]
             kind = codec.kind if codec else _BYTES  # of a database, or of the class's own snapshot
             place = (STATE_PLACE, name)
-            value = attributes.pop(name)  # so that the JSON's memory is freed once it is read
+            value = attributes.pop(name)  # frees the JSON's memory after reading
             if isinstance(value, dict) and "$buckets" in value:
                 self._read_buckets(name, kind, value, place)
                 continue
@@ -229,7 +238,7 @@ class _StateReader:
             attributes[name] = reader.value(kind, given, (inner_place, number))
 
     def _spread(self, name: str, kind: DictKind, entries: dict[Any, Any], place: Place) -> None:
-        """Put each entry of a dict into the bucket of its key."""
+        """Put each entry of a dict into the bucket that the entry's key belongs to."""
         is_newly_spread = bool(entries) and not self._was_sharded
         if is_newly_spread and kind.key.classes[0] not in _key_classes(self._service):
             why = f"no method has a key of the type {kind.key.name}, so no call would find"
@@ -245,7 +254,11 @@ class _StateReader:
             self._reader.fault(place, str(error))
 
     def _differs_from_new(self, name: str, value: object) -> bool:
-        """A value that a new instance has anyway need not be spread: each bucket begins with it."""
+        """True if ``value`` differs from the attribute's value in a new instance.
+
+        An initial value need not be spread over the buckets, because each bucket begins with that
+        value.
+        """
         new_instance = self._service.cls()
         return bool(value != getattr(new_instance, name))
 
@@ -297,19 +310,22 @@ def _check_database(database: Any) -> None:  # noqa: ANN401 - of sqlite3
 
 
 def _table_for_all_buckets(carried: _Carried) -> GroupTable:
-    """The table of the one group that a seed starts. A group that had all buckets keeps its own."""
+    """The table of the one group that a seed starts.
+
+    If a single dumped group served all buckets, that group's table is kept.
+    """
     if len(carried.tables) == 1:
         table = carried.tables[0]
         if all(place.status == "serving" for place in table.places):
             return table
-    # From the chain and not by chance, so that the same dump always gives the same seed.
+    # Derived from the chain, not random, so that the same dump always gives the same seed.
     group = hashlib.blake2b(carried.seed.snapshot.chain, digest_size=16).hexdigest()
     return founded(group, (group,))
 
 
 def _written_state(machine: ServiceMachine, feature_level: int) -> bytes:
     """The service's part of the machine's snapshot."""
-    if feature_level > machine.level:  # it decides which forms the state may have
+    if feature_level > machine.level:  # the level decides which forms the state may have
         machine.apply(1, machine.level_command(feature_level))
     try:
         _, _, own = split_state(b"".join(machine.snapshot()))
@@ -319,7 +335,7 @@ def _written_state(machine: ServiceMachine, feature_level: int) -> bytes:
 
 
 def _with_new_chain(seed: Seed, own: bytes, machine_name: str) -> Seed:
-    """With a chain of its own, `trex init` cannot take it and the backup for the same data."""
+    """Give the seed a new chain, so that `trex init` cannot mistake the seed for the backup."""
     chain = hashlib.blake2b(own, digest_size=CHAIN_BYTES).digest()
     snapshot = replace(seed.snapshot, chain=chain)
     tail = replace(seed.tail, chains=(), machine=machine_name)

@@ -1,10 +1,11 @@
-"""A state that is kept as objects, as JSON and without its class. It is only for reading.
+"""Shows a state that is kept as objects as JSON, without the class. Such JSON cannot be loaded.
 
-An object in several places is shown at the first, with ``$id``. The others have ``$ref``.
+An object that occurs in several places is shown at the first place, with ``$id``. The other places
+have ``$ref``.
 
-The state is a table of *rows*: see ``service.snapshots.objects.table``. A row is the number of its
-shape, followed by its *parts*. A part is a single value, a row in its place, or the *key* of
-another row: its kind, which is negative, and its number.
+The state is a table of *rows*: see ``service.snapshots.objects.table``. A row is the number of a
+shape, followed by the row's *parts*. A part is a single value, an inline row, or the *key* of
+another row. A key consists of the row's kind, which is negative, and the row's number.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ from trex_paxos.service.dumps.showing import escaped, single
 from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 DEPTH_MAX: Final = 40
-"""Objects that lie deeper are listed under ``$deeper``, because readers of JSON recurse."""
+"""Objects nested deeper than this are listed under ``$deeper``, because JSON parsers recurse."""
 
 
 class ObjectView:
-    """Shows the table in ``pieces``. Raises ``ValueError``, ``LookupError`` or ``TypeError`` if it
-    is damaged."""
+    """Shows the table in ``pieces``.
+
+    Raises ``ValueError``, ``LookupError`` or ``TypeError`` if the table is damaged.
+    """
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         table = ObjectTable()
@@ -33,14 +36,14 @@ class ObjectView:
         self.attributes: Final[dict[str, Any]] = self._parts_of_service()
         """The part for each attribute."""
         self._uses = Counter(self._all_references())
-        """How often each row is referred to. With one use, it needs no ``$id``."""
+        """How often each row is referred to. A row with one reference needs no ``$id``."""
         self._shown: set[tuple[int, int]] = set()
         """The rows that the current attribute has shown so far."""
         self._deeper: deque[list[Any]] = deque()
-        """The keys of rows that lay too deep, and are still to be shown."""
+        """The keys of rows that were nested too deeply, and are still to be shown."""
 
     def attribute(self, name: str) -> object:
-        """The value of an attribute. It has every object that it refers to."""
+        """The value of an attribute, including every object that the value refers to."""
         self._shown = {(OBJECT, 0)}  # a reference to the service must not show the whole state
         value = self._part(self.attributes[name], 0)
         deeper = []
@@ -48,7 +51,7 @@ class ObjectView:
             part = self._deeper.popleft()
             kind, number = part
             if (kind, number) not in self._shown:
-                self._uses[kind, number] += 1  # so that it gets the $id that its $ref names
+                self._uses[kind, number] += 1  # so that the row gets an $id for the $ref
                 deeper.append(self._part(part, 0))
         if deeper:
             return {"$value": value, "$deeper": deeper}
@@ -61,7 +64,7 @@ class ObjectView:
         parts = root[1:]
         attributes = dict(zip(shape.attributes, parts, strict=False))
         if shape.base:
-            # The service itself is a container. Its items are shown as one more attribute, for
+            # The service itself is a container. The items are shown as one more attribute, for
             # which we make up the row of a plain list, set or dict.
             plain = Shape("memory", "inline", f"builtins:{shape.base}", shape.base)
             items = parts[len(shape.attributes) :]
@@ -80,14 +83,14 @@ class ObjectView:
             return part.encode(errors="backslashreplace").decode()
         if type(part) is not list:
             return single(part)
-        if part[0] >= 0:  # the number of a shape, so the row stands right here
+        if part[0] >= 0:  # a shape's number, so the row is inline
             return self._row(part, depth)
 
         kind, number = part[0], part[1]
         key = (kind, number)
         row = self._rows[kind][number]
         if kind == VALUE and not any(_keys_in(row)):
-            # It cannot change and leads nowhere else, so a copy is easier to read than a $ref.
+            # The value is immutable and refers to no row, so a copy is clearer than a $ref.
             return self._row(row, depth)
 
         label = str(number) if kind == OBJECT else f"value {number}"
@@ -97,7 +100,7 @@ class ObjectView:
             self._deeper.append(part)
             return {"$ref": label}
 
-        self._shown.add(key)  # before its parts, which may lead back to it
+        self._shown.add(key)  # before the row's parts, which may refer back to the row
         shown = self._row(row, depth)
         if self._uses[key] == 1:
             return shown
@@ -106,7 +109,7 @@ class ObjectView:
         return {"$id": label, "$items": shown}
 
     def _row(self, row: list[Any], depth: int) -> Any:  # noqa: ANN401
-        """A row as JSON. The recipe of its shape says what its parts mean."""
+        """A row as JSON. The recipe of the row's shape says what the parts mean."""
         shape = self._shapes[row[0]]
         parts = [self._part(part, depth + 1) for part in row[1:]]
         class_name = shape.name.rpartition(":")[2]
@@ -123,7 +126,7 @@ class ObjectView:
 
 
 def _keys_in(row: list[Any]) -> Iterator[tuple[int, int]]:
-    """The keys of the rows that ``row`` refers to, also from the rows that stand within it."""
+    """The keys of the rows that ``row`` refers to, directly or from inline rows."""
     for part in row:
         if type(part) is not list:
             continue
@@ -134,7 +137,7 @@ def _keys_in(row: list[Any]) -> Iterator[tuple[int, int]]:
 
 
 def _from_memory(shape: Shape, class_name: str, parts: list[Any]) -> object:
-    """An object whose parts are its attributes, and then its items if it is a container."""
+    """Show an object whose parts are the attributes, followed by the items of a container."""
     names = map(escaped, shape.attributes)
     shown: dict[str, Any] = {"$class": class_name}
     shown.update(zip(names, parts, strict=False))
@@ -155,10 +158,10 @@ def _from_memory(shape: Shape, class_name: str, parts: list[Any]) -> object:
 
 
 def _from_call(class_name: str, parts: list[Any]) -> object:
-    """An object that a call makes again, as with ``__reduce__``.
+    """Show an object that is restored by a call, as with ``__reduce__``.
 
-    Its parts are: what is called, the number of arguments, the arguments, the state, the number of
-    items, the items, and then keys and values in turn.
+    The parts are: the callable, the number of arguments, the arguments, the state, the number of
+    items, the items, and then alternating keys and values.
     """
     arguments_end = 2 + parts[1]
     state, item_count, *rest = parts[arguments_end:]
@@ -173,8 +176,11 @@ def _from_call(class_name: str, parts: list[Any]) -> object:
 
 
 def _entries(items: list[Any]) -> dict[str, object]:
-    """A dict, from its keys and values in turn. It is a plain JSON object if no two keys would
-    have the same text, as 1 and "1" have."""
+    """Show a dict, given as alternating keys and values.
+
+    The result is a plain JSON object if the keys are distinct, and are all strings or all integers.
+    Otherwise two keys could have the same text, as 1 and "1" do.
+    """
     keys, values = items[::2], items[1::2]
     pairs = list(zip(keys, values, strict=True))
     if not pairs:

@@ -1,10 +1,12 @@
-"""Stored values as JSON, by the layout of their snapshot and without their class.
+"""Shows stored values as JSON, using the layout in the snapshot instead of the user's class.
 
-A key that begins with ``$`` marks what plain JSON would lose, also on its way through jq, which
-keeps each number as a float. A user's key that begins with ``$`` gets a second one.
+A key that begins with ``$`` is a *mark*. Marks preserve what plain JSON would lose, also when
+passed through jq, which keeps each number as a float. A user's key that begins with ``$`` gets a
+second ``$``.
 
-A number stays a number, and a time with an offset a plain text, even if that hides its class: an
-int in a float, or pydantic's class of offsets. A whole dump lists the paths of such values.
+A number stays a number, and a time with an offset stays a plain string, even if that hides the
+value's class: an int stored in a float field, or pydantic's class of offsets. A whole dump lists
+the paths of such values.
 """
 
 from __future__ import annotations
@@ -32,24 +34,26 @@ from trex_paxos.service.values.packing import (
 from trex_paxos.service.values.zones import ZONED_CODE
 
 EXACT_MAX: Final = 1 << 53
-"""Up to here, a float holds each integer."""
+"""A float represents every integer up to this one exactly."""
 OF_MODEL: Final = ("$unset", "$extra", "$private", "$other")
-"""What a pydantic model holds beside its fields. Other objects have only the last."""
+"""The marks for what a pydantic model holds besides fields. Other objects have only ``$other``."""
 Place: TypeAlias = "tuple[Place, str | int] | None"
-"""The way to a value: that to its parent, and its key or index. It becomes a text only where
-one is needed, which is seldom."""
+"""The path to a value: the parent's path, and the value's key or index.
+
+A path is turned into text only when needed, which is seldom.
+"""
 STATE_PLACE: Final[Place] = (None, "state")
 
 _SEQUENCES: Final = ("list", "set", "frozenset", "tuple")
 _OBJECTS: Final = ("object", "array", "as_")
 _MAPS: Final = ("dict", "typed dict", "deque")
-"""How the sorts of stored forms begin. Some go on with a tag or a length: ``tuple of 2``."""
+"""Prefixes of the ``sort`` of stored forms. A tag or a length may follow: ``tuple of 2``."""
 _BYTES_KIND: Final = 1
 """The number that a layout has for a database, which is stored as plain bytes."""
 
 
 def path_of(place: Place) -> str:
-    """A path as jq takes it."""
+    """A path in jq's syntax."""
     if place is None:
         return ""
     parent, step = place
@@ -61,27 +65,27 @@ def path_of(place: Place) -> str:
 
 
 def escaped(key: str) -> str:
-    """A user's key or field, as the JSON has it."""
-    if key == CONTENT:  # the only field of a RootModel, which pydantic calls so
+    """A user's key or field name, escaped for the JSON."""
+    if key == CONTENT:  # the only field of a RootModel, which pydantic calls "root"
         return "root"
-    if key[:1] == "$":  # with one $, a load would take it for a mark
+    if key[:1] == "$":  # with one $, a load would read the key as a mark
         return f"${key}"
     return key
 
 
 def has_text_keys(key: Sequence[StoredForm]) -> bool:
-    """Whether a dict whose keys have these forms is a plain JSON object."""
+    """True if a dict whose keys have these forms is a plain JSON object."""
     others = (*_SEQUENCES, *_OBJECTS, "float", "bool", "NoneType")
     return len(key) == 1 and not key[0].sort.startswith(others)
 
 
 def is_spread(key: Sequence[StoredForm]) -> bool:
-    """Whether keys with these forms belong to buckets."""
+    """True if keys with these forms can be hashed to buckets."""
     return len(key) == 1 and key[0].sort in ("str", "bytes", "int", "UUID")
 
 
 def single(value: Any) -> Any:  # noqa: ANN401
-    """A value that holds no others. It gets a mark only if plain JSON would lose something."""
+    """Show a scalar value. The value gets a mark only if plain JSON would lose something."""
     cls = type(value)
     if cls is int and abs(value) > EXACT_MAX:
         return {"$int": str(Decimal(value))}  # str() alone refuses more than 4,300 digits
@@ -105,13 +109,15 @@ def single(value: Any) -> Any:  # noqa: ANN401
 
 
 def _folded(text: str, fold: int) -> object:
-    """ISO 8601 cannot say that a local time comes for the second time, so a mark says it."""
+    """Mark the second occurrence of an ambiguous local time, which ISO 8601 cannot express."""
     return {"$fold": text} if fold else text
 
 
 class _Listed:
-    """A value that is shown ``plain``, and whose path is listed. A key has no path of its own, so
-    it is shown ``whole``."""
+    """A value that is shown ``plain``, and whose path is listed.
+
+    As a dict's key, the value has no path, and is shown ``whole``.
+    """
 
     def __init__(self, plain: object, whole: object = None) -> None:
         self.plain = plain
@@ -119,8 +125,10 @@ class _Listed:
 
 
 def _has_listed(shown: object) -> bool:
-    """Whether ``shown`` holds a :class:`_Listed`. The encoder calls its hook for nothing else, and
-    is much quicker than a walk in Python."""
+    """True if ``shown`` holds a :class:`_Listed`.
+
+    The encoder calls ``enc_hook`` for nothing else, and is much quicker than a walk in Python.
+    """
     found: list[object] = []
     msgspec.json.encode(shown, enc_hook=found.append)
     return bool(found)
@@ -129,7 +137,7 @@ def _has_listed(shown: object) -> bool:
 def _plain(shown: Any, place: Place, paths: list[str], start: int = 0) -> Any:  # noqa: ANN401
     """``shown`` with the plain value for each :class:`_Listed`, whose path is added to ``paths``.
 
-    ``shown`` may be a later part of its attribute. So its outermost list goes on at the index
+    ``shown`` may be a later part of an attribute, so the indexes of the outermost list begin at
     ``start``.
     """
     cls = type(shown)
@@ -144,7 +152,7 @@ def _plain(shown: Any, place: Place, paths: list[str], start: int = 0) -> Any:  
 
 
 def _extension(code: int, data: memoryview) -> object:
-    """A time with a zone stays a text, because its zone may need pydantic."""
+    """Decode an extension. A time with a zone stays text, because the zone may need pydantic."""
     if code == ZONED_CODE:
         return ZonedText(bytes(data))
     return extension_value(code, data)
@@ -154,44 +162,47 @@ _decoder: Final = msgspec.msgpack.Decoder(ext_hook=_extension)
 
 
 def decode_stored(data: bytes) -> object:
-    """Decode a part of a state without its class."""
+    """Decode a part of a state without the user's class."""
     return decode_untyped(data, _decoder)
 
 
 class _Choice:
-    """The forms of one kind, sorted by how a stored value selects one."""
+    """The forms of one kind, indexed by how a stored value selects a form."""
 
     def __init__(self, forms: list[StoredForm]) -> None:
         self.forms = forms
         self.sorts = {form.sort: form for form in forms}
         self.has_text_keys = has_text_keys(forms)
-        """Whether a dict with keys of this kind is a plain JSON object."""
+        """True if a dict with keys of this kind is a plain JSON object."""
         shown_as_objects = _forms_among(forms, _OBJECTS + _MAPS)
         self.is_typed = len(shown_as_objects) > 1
-        """Whether an object needs ``$type``, so that a load can tell which member it is."""
+        """True if an object needs ``$type``, so that a load can tell the union's members apart."""
         self.has_ints = "int" in self.sorts or "enum of int" in self.sorts
         self.keeps_ints = "float" in self.sorts and not self.has_ints
-        """Whether a stored integer is an int in a float."""
+        """True if a stored integer is an int in a field that is annotated as float."""
         self.names = self._member_names()
-        """The name to show for an integer, if it is an enum's value."""
+        """The name to show for each integer that is the value of an enum's member."""
         arrays = _forms_among(forms, (*_SEQUENCES, "array"))
         self.array = arrays[0] if arrays else None
-        """The form of a stored array, unless a tag in that selects another."""
+        """The form of a stored array, unless a tag in the array selects another form."""
         maps = _forms_among(forms, (*_MAPS, "object"))
         self.map = maps[0] if maps else None
-        """The form of a stored map, unless a tag or a wrapper selects another."""
+        """The form of a stored map, unless a tag or a wrapper selects another form."""
 
     def _member_names(self) -> dict[int, str]:
-        """Only an enum that stands alone has names: in a union, a name might be read as a text."""
+        """The names of an int enum's members.
+
+        Empty in a union, where a name might be read as text.
+        """
         if self.sorts.keys() - {"NoneType", "UnsetType"} != {"enum of int"}:
             return {}
         members = self.sorts["enum of int"].members
-        # Backwards, so that a member's first name wins over its aliases.
+        # Backwards, so that a member's first name wins over aliases.
         return {value: name for name, value in reversed(members.items())}
 
     @property
     def may_have_equal_values(self) -> bool:
-        """Whether different values are equal once stored, as an enum's 1 is to True and 1.0."""
+        """True if different values can be equal once stored, as an enum's 1 is to True and 1.0."""
         sorts = self.sorts
         return "enum of int" in sorts and ("bool" in sorts or "float" in sorts)
 
@@ -210,7 +221,7 @@ class _Entries(dict[Any, Any]):
 
 
 def _with_all_entries(data: bytes) -> object:
-    """As :func:`decode_stored`, but it loses no entry whose key equals another. It is slower."""
+    """As :func:`decode_stored`, but slower, and keeps entries whose keys are equal."""
     found = split(data)
     if found is None:
         return decode_stored(data)
@@ -222,8 +233,11 @@ def _with_all_entries(data: bytes) -> object:
 
 
 class JsonView:
-    """Shows the values that were stored with ``layout``. Its methods raise ``ValueError``,
-    ``LookupError``, ``TypeError`` or ``AttributeError`` for bytes that do not fit it."""
+    """Shows the values that were stored with ``layout``.
+
+    The methods raise ``ValueError``, ``LookupError``, ``TypeError`` or ``AttributeError`` for bytes
+    that do not fit the layout.
+    """
 
     def __init__(self, layout: bytes) -> None:
         table = msgspec.convert(decode_untyped(layout), list[list[StoredForm]])
@@ -236,7 +250,7 @@ class JsonView:
         self._has_equal_keys = any(kind.may_have_equal_values for kind in self._kinds)
 
     def is_spread(self, name: str) -> bool:
-        """Whether an attribute is a dict whose keys belong to buckets."""
+        """True if an attribute is a dict whose keys can be hashed to buckets."""
         number = self.attributes.get(name, 0)
         form, *others = self._kinds[number].forms
         if form.sort != "dict" or others:
@@ -247,8 +261,11 @@ class JsonView:
     def parts(
         self, name: str, stored: Iterable[bytes], place: Place, paths: list[str]
     ) -> Iterator[object]:
-        """The parts of the attribute that is shown at ``place``. A database, or the bytes of a
-        class's own, have only one. It adds to ``paths`` those of values that hide their class."""
+        """Show the parts of the attribute at ``place``.
+
+        A database has only one part, as do the bytes from a class's own ``snapshot``. The paths of
+        values whose JSON hides their class are added to ``paths``.
+        """
         items_before = 0
         for data in stored:
             shown = self._part(name, bytes(data))
@@ -266,7 +283,7 @@ class JsonView:
         return self._shown(number, decode(data))
 
     def _shown(self, number: int, value: Any) -> Any:  # noqa: ANN401
-        """A decoded value of the kind ``number``, as JSON has it.
+        """A decoded value of the kind ``number``, in the form for JSON.
 
         This runs for every value of a state, so the most common classes come first.
         """
@@ -276,7 +293,7 @@ class JsonView:
         kind = self._kinds[number]
         if cls is int:
             if kind.keeps_ints and abs(value) <= EXACT_MAX:
-                return _Listed(value)  # a load would make a float of it
+                return _Listed(value)  # a load would turn the int into a float
             return kind.names.get(value) or single(value)
         if isinstance(value, dict):
             return self._map(kind, value)
@@ -295,7 +312,7 @@ class JsonView:
         if form.sort.startswith("tuple"):
             positions = zip(form.parts.values(), items, strict=True)
             return [self._shown(number, item) for number, item in positions]
-        if form.sort != "array":  # its first item is a tag, which selects the class
+        if form.sort != "array":  # the first item is a tag, which selects the class
             form = kind.sorts[f"array {items[0]}"]
             items = items[1:]
         names = [step[1:] for step in form.parts]
@@ -320,7 +337,7 @@ class JsonView:
             return {"$maxlen": single(value[HIDDEN]), "$items": items}
 
         entries = iter(value.items())
-        if form.sort.startswith("object "):  # its first entry is a tag, which selects the class
+        if form.sort.startswith("object "):  # the first entry is a tag that selects the class
             _, tag = next(entries)
             form = kind.sorts[f"object {tag}"]
         elif form.members:  # a union without tags, whose later classes are wrapped: {"as_B": ...}
@@ -349,7 +366,7 @@ class JsonView:
 
 
 def _length_of_list(shown: Any) -> int:  # noqa: ANN401
-    """How many indexes a part of an attribute takes: the length of the list that it is or wraps."""
+    """The length of the list that a part of an attribute is or wraps; 0 if there is no list."""
     if type(shown) is dict:
         shown = shown.get("$pairs") or shown.get("$items")
     return len(shown) if type(shown) is list else 0
@@ -361,7 +378,7 @@ def _text_of(key: object) -> str:
         key = key.whole
     if isinstance(key, dict):
         ((mark, text),) = key.items()
-        if mark == "$int":  # a key is a text anyway, which nothing rounds
+        if mark == "$int":  # a key is a string anyway, so nothing rounds the number
             return str(text)
         return f"{mark}:{text}"
     if isinstance(key, str) and key[:1] == "$":
@@ -370,8 +387,8 @@ def _text_of(key: object) -> str:
 
 
 def _hidden(stored: Any) -> dict[str, object]:  # noqa: ANN401
-    """What an object holds beside its fields, under the marks of :data:`OF_MODEL`."""
-    if isinstance(stored, dict):  # it is no model, so it has only other attributes
+    """What an object holds besides the fields, under the marks of :data:`OF_MODEL`."""
+    if isinstance(stored, dict):  # not a pydantic model, so there is only "$other"
         stored = ((), {}, {}, stored)
     unset, *groups = stored
     shown = [unset]
@@ -383,7 +400,7 @@ def _hidden(stored: Any) -> dict[str, object]:  # noqa: ANN401
 
 
 def _named(data: bytes) -> object:
-    """An attribute without an annotation, as an object with the name of its class as the key."""
+    """Show an attribute without an annotation, as an object whose key is the class's name."""
     stored: Any = decode_untyped(data)
     class_name, items = stored
     if class_name in (*_SEQUENCES, "dict"):

@@ -1,4 +1,4 @@
-"""Times with a zone as texts.
+"""Converts times with a zone to text for a dump, and back for a load.
 
 A time that has only an offset is plain ISO 8601. Anything more follows in brackets, as in RFC 9557:
 ``[Asia/Tokyo]`` for a ``ZoneInfo``, ``[name=JST]`` for a named offset, and ``[class=TzInfo]`` for
@@ -40,7 +40,7 @@ class ZonedText:
 
 @lru_cache(maxsize=1024)
 def _shown_zone(data: bytes) -> tuple[dt.tzinfo, str]:
-    """A stored zone, and the brackets that follow a time in it. Many times share few zones."""
+    """A stored zone, and the brackets for a time in that zone. Cached, since zones repeat."""
     stored = decode_zone(data)
     if stored.sort == "TzInfo":  # a dump needs no pydantic
         return zone_of(replace(stored, sort="timezone")), OF_PYDANTIC
@@ -52,7 +52,7 @@ def _shown_zone(data: bytes) -> tuple[dt.tzinfo, str]:
 
 
 def has_unusual_zone(text: str) -> bool:
-    """Whether a time has brackets, or an offset with seconds. msgspec reads all others."""
+    """True if a time has brackets, or an offset with seconds. msgspec reads all other times."""
     return bool(_MORE_THAN_MSGSPEC.search(text))
 
 
@@ -67,7 +67,7 @@ def time_in(text: str, *, fold: int = 0) -> AnyTime:
     offset = given.utcoffset()
     stored = _zone_in(bracket + rest, offset)
     value = given.replace(tzinfo=zone_of(stored))
-    # Somebody may have edited the date, and overlooked that it is now in summer time.
+    # Somebody may have edited the date, and overlooked that the new date is in summer time.
     if offset is not None and offset != value.utcoffset():
         name = rest.removesuffix("]")
         raise ValueError(f"{name} has another offset at that time. Leave the offset out")
@@ -75,7 +75,7 @@ def time_in(text: str, *, fold: int = 0) -> AnyTime:
 
 
 def _zone_in(brackets: str, offset: dt.timedelta | None) -> StoredZone:
-    """The zone that the brackets after a time name. Only a ``ZoneInfo`` knows its own offset."""
+    """The zone named by the brackets after a time. All but a ``ZoneInfo`` need ``offset``."""
     name = brackets.removeprefix("[").removesuffix("]")
     if "=" not in name:
         return StoredZone("ZoneInfo", name=name)
