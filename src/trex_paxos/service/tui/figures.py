@@ -37,7 +37,7 @@ def _rate(per_s: float) -> str:
 
 
 def _fitting(pieces: list[Piece], width: int) -> Line:
-    """The first of ``pieces`` that fit whole, and "…" for the others."""
+    """The leading ``pieces`` that fit whole, and "…" in place of the rest."""
     ends = accumulate(cell_len(words) for words, _ in pieces)
     line = [piece for piece, end in zip(pieces, ends, strict=True) if end < width - 1]
     return tuple(line) if line == pieces else (*line, (" …", "dim"))
@@ -61,7 +61,7 @@ def headline(view: View, width: int) -> Line:
 
 
 def _facts(view: View, service: ServiceView, width: int) -> Iterator[tuple[str, list[Piece]]]:
-    """The lines between the headline and the table, each with its label."""
+    """The lines between the headline and the table, each with a label."""
     figures = service.figures
     ago = plural(max(0, view.tip_slot - figures.state_slot), "slot")
     state = f"{size(figures.state_bytes)} encoded, measured {ago} ago"
