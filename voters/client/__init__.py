@@ -1,7 +1,7 @@
 """The client of the metadata service: keys, members, leases, locks and plans.
 
-Start with ``api``, which has :class:`Client`. Its plain requests are in ``base``, and the other
-modules build on those. ``blocking`` has the same client for threaded programs.
+Start with ``api``, which has :class:`Client`. The client's plain requests are in ``base``, and the
+other modules build on these requests. ``blocking`` has the same client for threaded programs.
 """
 
 from typing import TYPE_CHECKING
@@ -29,7 +29,7 @@ from trex_paxos.voters.driver.pipeline import Ticket
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
-else:  # an asyncio program does not need them
+else:  # an asyncio program does not need the blocking client
     __getattr__ = lazily(
         __name__, ("BlockingClient", "connect_blocking"), ("voters.client.blocking",)
     )

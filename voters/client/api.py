@@ -1,10 +1,10 @@
 """The client of the metadata service.
 
-Use ``async with connect(cluster) as client`` in an asyncio program, and ``with
-connect_blocking(cluster) as client`` in a threaded one. Every result carries its slot. Every call
-takes a deadline in seconds. A call that fails raises a :class:`~trex_paxos.voters.TrexError`, whose
-``retry_safe`` shows whether it is safe to repeat. Reads are linearizable unless you ask for a
-faster kind.
+Use ``async with connect(cluster) as client`` in an asyncio program, and
+``with connect_blocking(cluster) as client`` in a threaded one. Every result carries its slot. Every
+call takes a deadline in seconds. A call that fails raises a :class:`~trex_paxos.voters.TrexError`,
+whose ``retry_safe`` shows whether the call is safe to repeat. Reads are linearizable unless you ask
+for a faster kind.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ class Client(BaseClient):
     Every method raises Unavailable or NoQuorum (both: surely not done) and Rejected (with a
     reason). Writes also raise OutcomeUnknown (see :meth:`resolve`) and TooLarge.
 
-    With ``read="local"`` (or ``linearizable=False``), any voter answers, as of the slot that it has
-    applied, which takes load off the leader. With ``at_least``, the answer is as of that slot or a
-    later one. Pass this client's :attr:`slot` to read your own writes and never go back in time, or
-    a slot that you got from another client.
+    With ``read="local"`` (or ``linearizable=False``), any voter answers, as of the slot that this
+    voter has applied, which takes load off the leader. With ``at_least``, the answer is as of that
+    slot or a later one. Pass this client's :attr:`slot` to read your own writes and never go back
+    in time, or a slot that you got from another client.
 
     A value is a ``str``, or ``bytes`` from feature level 3 on. Bytes that are UTF-8 are kept as
     text. A distant or busy cluster needs only a longer ``deadline_s``: a first write takes up to
@@ -60,7 +60,8 @@ class Client(BaseClient):
     def lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """Hold the lock ``name`` for the block. Waiters get it in the order of their requests.
+        """Hold the lock ``name`` for the block. Waiters get the lock in the order of their
+        requests.
 
         ``deadline_s`` limits the wait (None: no limit; 0: do not wait for other holders), after
         which NotGranted is raised. If the lock is lost, the block is cancelled and ends with
@@ -74,7 +75,7 @@ class Client(BaseClient):
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
         """As :meth:`lock`, but shared with other readers. A :meth:`write_lock` of the same name
-        excludes them all."""
+        excludes all readers."""
         return hold(
             self, self._keeper, "lock", name, shared=True, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
@@ -103,21 +104,21 @@ class Client(BaseClient):
         )
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
-        """The barrier ``name``. ``async with`` closes it for the block, and its ``wait()`` waits
-        until it is open."""
-        from trex_paxos.voters.client.recipes import Barrier  # few programs need it
+        """The barrier ``name``. ``async with`` closes the barrier for the block, and ``wait()``
+        waits until the barrier is open."""
+        from trex_paxos.voters.client.recipes import Barrier  # few programs need recipes
 
         return Barrier(self, name, partial(self.read_lock, name, ttl_ms=ttl_ms))
 
     def counter(self, name: str) -> Counter:
         """The integer counter at the configuration key ``name``, with ``add()`` and ``value()``."""
-        from trex_paxos.voters.client.recipes import Counter  # few programs need it
+        from trex_paxos.voters.client.recipes import Counter  # few programs need recipes
 
         return Counter(self, name)
 
     @property
     def partitions(self) -> Partitions:
-        """Shares work among workers, so that each partition of it has one owner."""
+        """Shares work among workers, so that each partition of the work has one owner."""
         from trex_paxos.voters.client.partitions.groups import Partitions
 
         return Partitions(self, self._keeper)
@@ -139,16 +140,18 @@ class Client(BaseClient):
         on_lost: Callback | None = None,
         deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[Registration]:
-        """Be ``member`` for the block: join on a lease, join again whenever that is lost, and leave
-        at the end. A member that another client removes stays out. The block is never cancelled.
+        """Keep ``member`` registered during the block: join on a lease, join again whenever the
+        lease is lost, and leave at the end. A member that another client removes stays out. The
+        block is never cancelled.
 
-        ``on_lost`` is called after each loss, and the next join waits for it. ``on_joined`` is
-        called after each join. Both get the registration, and may be async.
+        ``on_lost`` is called after each loss, and the next join waits until that call returns.
+        ``on_joined`` is called after each join. Both get the registration, and may be async.
 
         If the id is on another lease, the first join waits for the end of that lease, or for
         ``deadline_s``. Rejected: exists. Raises ``ValueError`` if ``ttl_ms`` is too short.
         """
-        # Not at the top: it loads the rules of nodes and plans, and slows every command's start.
+        # Not imported at the top: the module loads the rules of nodes and plans, which would slow
+        # every command's start.
         from trex_paxos.voters.client.registration import registered
 
         join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
@@ -164,8 +167,8 @@ class Client(BaseClient):
 
     @property
     def plans(self) -> Plans:
-        """Plans: step-by-step changes of the ring, so that data can move before its
-        owners change."""
+        """Plans: step-by-step changes of the ring, so that data can move before the data's owners
+        change."""
         from trex_paxos.voters.client.plans.api import Plans
 
         return Plans(self)
@@ -206,9 +209,10 @@ class Client(BaseClient):
         ``via`` is one address or several to fail over between (default: TREX_VIA). ``since``,
         ``kind``, ``progress`` and the deliveries are those of ``Listener.changes``.
 
-        ``async with`` waits until it follows. Reading raises Unavailable if no port has served it
-        for ``deadline_s`` seconds (default: the client's deadline at first, later a minute),
-        Unauthorized, ``CompactedError``, and ConfigError if no address is of any use.
+        ``async with`` waits until the watch follows the prefix. Reading raises Unavailable if no
+        port has served the watch for ``deadline_s`` seconds (default: the client's deadline at
+        first, later a minute), Unauthorized, ``CompactedError``, and ConfigError if no address is
+        of any use.
         """
         from trex_paxos.voters.client.watch.watches import watch_of
 
@@ -226,8 +230,8 @@ class Client(BaseClient):
 
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
-        supports, and the level of its service too). Returns the resulting feature level. Rejected
-        names the voters and listeners that are too old."""
+        supports, and the level of the cluster's service too). Returns the resulting feature level.
+        Rejected names the voters and listeners that are too old."""
         return await self.driver.raise_level(level, deadline_s)
 
     async def change_voters(
@@ -254,10 +258,10 @@ async def connect(
 ) -> AsyncIterator[Client]:
     """Open a client of ``cluster``: the result of ``read_cluster``, a configuration, the path of a
     cluster file, or None for the file that TREX_CONFIG names. ``credentials`` is the folder of the
-    client's certificate. It defaults to the folder that TREX_CREDENTIALS names, or else
+    client's certificate. The default is the folder that TREX_CREDENTIALS names, or else
     ``credentials/admin`` beside the cluster file. Raises ConfigError. A cluster that is down is
-    only noticed at the first call, and so is one that runs a ``Machine`` of your own: there, all
-    but the administrative calls raise :class:`Rejected`."""
+    only noticed at the first call, and so is a cluster that runs a ``Machine`` of your own: there,
+    all but the administrative calls raise :class:`Rejected`."""
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     driver = Driver(cluster, folder, deadline_s, in_flight_max, machine=METADATA)
     keeper = LeaseKeeper(driver)

@@ -1,7 +1,7 @@
 """The requests of the metadata service: keys, members, leases and transactions.
 
 Locks, recipes, rings, plans and partitions are built on :class:`BaseClient`, and ``api.Client``
-offers them all. So they need not import the class that imports them.
+offers them all. So those modules need not import the class that imports them.
 """
 
 from __future__ import annotations
@@ -88,12 +88,13 @@ _PAGING: Final[dict[type, tuple[type[_Page], attrgetter[Any], attrgetter[Any]]]]
     LeaseList: (LeasePage, attrgetter("leases"), attrgetter("id")),
     ClaimList: (ClaimPage, attrgetter("claims"), attrgetter("name", "id")),
 }
-"""For each list: the type of its pages, a page's rows, and the ``after`` that follows a row."""
+"""For each list: the type of the list's pages, a page's rows, and the ``after`` that follows a
+row."""
 
 
 class Rows(msgspec.Struct, Generic[T], frozen=True):
-    """The rows of a list, as of ``slot``. A long list is read page by page; then ``slot`` is that
-    of the last page."""
+    """The rows of a list, as of ``slot``. A long list is read page by page; then ``slot`` is the
+    slot of the last page."""
 
     slot: int
     rows: tuple[T, ...]
@@ -112,7 +113,7 @@ def done(outcome: Outcome) -> Done:
             return result
         case rows.RejectedResult(reason=reason, detail=detail, slot=slot):
             raise Rejected(reason, detail, slot)
-        case other:  # of a command of etcd's
+        case other:  # the result of a command of etcd's API
             return Done(other.slot)
 
 
@@ -133,17 +134,17 @@ class BaseClient:
     @property
     def state(self) -> ConnectionState:
         """Whether the leader answers, and whether this client still has its session and leases.
-        Once this has been read, the client also watches the leader while it is idle.
+        Once this property has been read, the client also watches the leader while idle.
 
-        It then asks every 10 seconds. With the default ``[timing]`` it notices a silent leader
-        within 12 seconds, and a broken connection at once. A new client is SUSPENDED. Time alone
-        never makes a client LOST that keeps no lease."""
+        The client then asks the leader every 10 seconds. With the default ``[timing]``, the client
+        notices a silent leader within 12 seconds, and a broken connection at once. A new client is
+        SUSPENDED. A client that keeps no lease never becomes LOST through time alone."""
         self._keeper.drop_overdue()
         return self.driver.state
 
     def states(self) -> States:
-        """The current state, and then each new one, until the client is closed. A slow reader gets
-        the newest, but never misses a LOST."""
+        """The current state, and then each new state, until the client is closed. A slow reader
+        gets the newest state, but never misses a LOST."""
         self._keeper.drop_overdue()
         return self.driver.states()
 
@@ -169,8 +170,8 @@ class BaseClient:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> ConfigEntry | None:
-        """The entry of ``key`` (its ``slot`` is its version), or None. If the value is not UTF-8
-        text, ``value`` is None. ``raw`` always has the bytes."""
+        """The entry of ``key``, or None. The entry's ``slot`` is the key's version. If the value is
+        not UTF-8 text, ``value`` is None. ``raw`` always has the bytes."""
         reply, _ = await self._ask(ConfigGet(key), deadline_s, read, at_least, linearizable)
         assert reply is None or isinstance(reply, ConfigEntry), _odd(reply)
         return reply
@@ -188,8 +189,8 @@ class BaseClient:
         deadline_s: float | None = None,
     ) -> Done:
         """Compare and set: write ``value`` (None: remove the key) if the version of ``key`` is
-        ``expected_slot`` (0: if it is absent). Rejected: cas_failed, whose ``slot`` is the version
-        found; not_found if the key is to be removed and is absent as expected."""
+        ``expected_slot`` (0: if the key is absent). Rejected: cas_failed, whose ``slot`` is the
+        version found; not_found if the key is to be removed and is absent as expected."""
         return await self.execute(cas_of(key, expected_slot, value), deadline_s=deadline_s)
 
     async def list(
@@ -232,7 +233,7 @@ class BaseClient:
         lease: int = 0,
         deadline_s: float | None = None,
     ) -> Done:
-        """Add a member. With ``lease``, it leaves when that lease ends. Rejected: exists,
+        """Add a member. With ``lease``, the member leaves when that lease ends. Rejected: exists,
         lease_not_found."""
         command = MemberJoin(
             member, address, zone, weight, state, dict(attributes or {}), tokens, lease
@@ -253,7 +254,7 @@ class BaseClient:
         deadline_s: float | None = None,
     ) -> Done:
         """Change the fields of a member that are not given as None. ``attributes`` replaces all
-        attributes. An empty ``address`` or ``zone`` removes it. Rejected: not_found,
+        attributes. An empty ``address`` or ``zone`` removes that field. Rejected: not_found,
         lease_not_found."""
         given = None if attributes is None else dict(attributes)
         command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
@@ -286,8 +287,8 @@ class BaseClient:
         deadline_s: float | None = None,
         ring: str | None = None,
     ) -> Rows[Member]:
-        """All members, or those of one ``ring`` ("": the default ring), sorted by id. Rejected:
-        not_found."""
+        """All members, or the members of one ``ring`` ("": the default ring), sorted by id.
+        Rejected: not_found."""
         if ring is not None:
             with _without_rings(ring):
                 question = RingMembers(ring)
@@ -318,18 +319,20 @@ class BaseClient:
     # --- leases -----------------------------------------------------------------------------
 
     async def grant(self, ttl_ms: int, *, deadline_s: float | None = None) -> Done:
-        """Grant a lease. The slot of the result is its id. It is not renewed: see :meth:`lease`."""
+        """Grant a lease. The slot of the result is the lease's id. The lease is not renewed: see
+        :meth:`lease`."""
         return await self.execute(LeaseGrant(ttl_ms), deadline_s=deadline_s)
 
     async def revoke(self, lease: int, *, deadline_s: float | None = None) -> Done:
-        """End a lease now; its members leave. Rejected: lease_not_found. A writer with prefixes
-        gets Unauthorized if the lease holds anything outside them."""
+        """End a lease now. The members on the lease leave. Rejected: lease_not_found. A writer with
+        prefixes gets Unauthorized if the lease holds anything outside those prefixes."""
         if not (prefixes := grant_held_by(self.driver).prefixes):
             return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
         try:
             return await revoke_within(self, lease, prefixes, deadline_s)
         except Rejected as error:
-            # The command is well formed, so a leader can have "refused" it only for its level.
+            # The command is well formed, so a leader can have "refused" the command only because of
+            # the feature level.
             refusals = rows.Reason.DENIED, rows.Reason.LEVEL, rows.Reason.MALFORMED, "refused"
             if error.reason not in refusals:
                 raise
@@ -342,7 +345,7 @@ class BaseClient:
     async def renew(
         self, leases: tuple[int, ...], *, deadline_s: float | None = None
     ) -> tuple[int, ...]:
-        """Renew leases once; returns those that are alive."""
+        """Renew leases once. Returns the leases that are alive."""
         return await self.driver.renew(leases, deadline_s)
 
     async def lease_info(self, lease: int, *, deadline_s: float | None = None) -> Lease | None:
@@ -359,9 +362,9 @@ class BaseClient:
     async def lease(
         self, ttl_ms: int, *, deadline_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
-        """Hold a lease for the block: it is renewed meanwhile and revoked at the end. If the block
-        raises, or no voter can be reached at the end, the lease is left to expire. Check ``held``
-        or wait for ``lost``. After the block, ``held`` is false."""
+        """Hold a lease for the block. The lease is renewed meanwhile and revoked at the end. If the
+        block raises, or no voter can be reached at the end, the lease is left to expire. Check
+        ``held`` or wait for ``lost``. After the block, ``held`` is false."""
         self._keeper.check_ttl(ttl_ms)
         sent_s = clock_s()
         granted = await self.grant(ttl_ms, deadline_s=deadline_s)
@@ -377,9 +380,10 @@ class BaseClient:
     async def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
-        """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before its
-        grant was requested. Without that, the lease is renewed first, and its own time to live
-        applies if that is shorter than ``ttl_ms``. Raises Fenced if it is gone."""
+        """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before the
+        grant was requested. Without ``sent_s``, the lease is renewed first, and the lease's own
+        time to live applies if that is shorter than ``ttl_ms``. Raises Fenced if the lease is
+        gone."""
         if sent_s is None:
             sent_s = clock_s()
             if lease not in await self.driver.renew((lease,)):
@@ -414,9 +418,9 @@ class BaseClient:
         slot.
 
         Build comparisons with the functions of ``trex_paxos.voters.when``, and operations with
-        those of ``trex_paxos.voters.do``. An operation sees the effects of those before it. In the
-        result, ``held`` is whether the comparisons held, and ``results`` has an item for each
-        operation that ran. If any operation would be rejected, none is applied: this raises
+        those of ``trex_paxos.voters.do``. An operation sees the effects of the earlier operations.
+        In the result, ``held`` is True if the comparisons held, and ``results`` has an item for
+        each operation that ran. If any operation would be rejected, none is applied: this raises
         Rejected, whose ``detail`` names the operation.
         """
         command = Txn(tuple(compare), tuple(then), tuple(otherwise))
@@ -448,7 +452,7 @@ class BaseClient:
     async def _revoking(
         self, data: bytes, revoked: Sequence[set[int]], deadline_s: float | None
     ) -> Done:
-        """Replicate a command. ``revoked`` has the leases that each of its branches ends."""
+        """Replicate a command. ``revoked`` has the leases that each branch of the command ends."""
         with self._keeper.revoking(revoked[0] | revoked[-1]) as ended:
             try:
                 result = done(await self.driver.submit(data, deadline_s))
@@ -463,8 +467,8 @@ class BaseClient:
             return result
 
     async def resolve(self, error: OutcomeUnknown, *, deadline_s: float | None = None) -> Done:
-        """Wait for the result of a command after OutcomeUnknown. Raises OutcomeUnknown again if it
-        is still unknown."""
+        """Wait for the result of a command after OutcomeUnknown. Raises OutcomeUnknown again if the
+        result is still unknown."""
         return done(await self.driver.resolve(error, deadline_s))
 
     async def _ask(
@@ -475,7 +479,7 @@ class BaseClient:
         at_least: int = 0,
         linearizable: bool = True,
     ) -> tuple[rows.Reply, int]:
-        """The answer, and the slot that it is as of."""
+        """Ask ``question``. Returns the answer, and the slot as of which the answer was given."""
         if read not in ("local", "linearizable"):
             raise ValueError(f'read is "local" or "linearizable", not {read!r}')
         data = encoded(question, encode_question, decode_question)
@@ -494,7 +498,7 @@ class BaseClient:
         at_least: int = 0,
         linearizable: bool = True,
     ) -> Rows[Any]:
-        """The rows of all pages. Each page is at least as new as the one before it."""
+        """The rows of all pages. Each page is at least as new as the previous page."""
         kind, rows_of, cursor_of = _PAGING[type(question)]
         found: list[Any] = []
         while True:
@@ -511,7 +515,7 @@ class BaseClient:
 async def revoke_within(
     client: BaseClient, lease: int, prefixes: tuple[str, ...], deadline_s: float | None = None
 ) -> Done:
-    """End ``lease``, if it holds only names that begin with ``prefixes``. Rejected: denied,
+    """End ``lease``, if the lease holds only names that begin with ``prefixes``. Rejected: denied,
     lease_not_found."""
     ends_s = clock_s() + (client.driver.deadline_s if deadline_s is None else deadline_s)
     if (found := await client.lease_info(lease, deadline_s=deadline_s)) is None:
@@ -523,13 +527,13 @@ async def revoke_within(
 
 
 def keeper_of(client: BaseClient) -> LeaseKeeper:
-    """What renews the leases of ``client``, for a node of a store."""
+    """The keeper that renews the leases of ``client``, for a node of a store."""
     return client._keeper  # noqa: SLF001 - not part of the public class
 
 
 def unknown_ring(name: str) -> Rejected:
     """The error for a ring that does not exist."""
-    # Not at the top: it loads the ring, and slows every command's start.
+    # Not imported at the top: the module loads the ring, which would slow every command's start.
     from trex_paxos.core.metadata.rings.specs import no_ring
 
     return Rejected(rows.Reason.NOT_FOUND, no_ring(name))
@@ -537,8 +541,9 @@ def unknown_ring(name: str) -> Rejected:
 
 @contextmanager
 def _without_rings(name: str) -> Iterator[None]:
-    """For a question about a ring. A voter that is too old for it has only the default ring: for
-    that one the block ends quietly."""
+    """A block for a question about the ring ``name``. A voter that is too old for the question has
+    only the default ring. So the block then ends quietly for the default ring, and raises not_found
+    for any other."""
     try:
         yield
     except Rejected as error:
@@ -554,8 +559,8 @@ def _revoked(commands: Iterable[object]) -> set[int]:
 
 
 def encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:
-    """Encode ``message``. Raises ``TypeError``, naming the argument, if no voter could
-    decode it."""
+    """Encode ``message``. Raises ``TypeError``, naming the argument, if no voter could decode the
+    message."""
     data = encode(message)
     try:
         decode(data)
@@ -569,8 +574,8 @@ def encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], 
 
 
 def _read(decode: Callable[[bytes], T], data: bytes, what: str) -> T:
-    """Decode ``data``. If it uses a feature level that this program does not support, raises a
-    :class:`TrexError` whose message begins with ``what``."""
+    """Decode ``data``. If the data uses a feature level that this program does not support, raises
+    a :class:`TrexError` whose message begins with ``what``."""
     try:
         return decode(data)
     except CommandError as error:

@@ -1,4 +1,4 @@
-"""The client for threaded programs: the same methods, run on an event loop in its own thread."""
+"""The client for threaded programs: the same methods, run on an event loop in a separate thread."""
 
 from __future__ import annotations
 
@@ -93,8 +93,8 @@ class BlockingClient(Threaded[Client]):
             raise
 
     def states(self) -> Iterator[ConnectionState]:
-        """As :meth:`Client.states`, for a thread of the program. It also ends when the main thread
-        has ended, so that it does not keep the program alive."""
+        """As :meth:`Client.states`, for a thread of the program. The iteration also ends when the
+        main thread has ended, so that the iterating thread does not keep the program alive."""
         return iter(()) if self._closed else _states(self._thread())
 
     put = blocking(Client.put)
@@ -125,8 +125,8 @@ class BlockingClient(Threaded[Client]):
     locks = blocking(Client.locks)
     elections = blocking(Client.elections)
 
-    # A thread is not interrupted when it loses one of these. It should call ``ensure()``, and
-    # the end of its block raises Fenced.
+    # A thread is not interrupted when it loses one of these locks. The thread should call
+    # ``ensure()``, and the end of the block raises Fenced.
     lock = _blocking_block(Client.lock)
     write_lock = lock
     read_lock = _blocking_block(Client.read_lock)
@@ -164,7 +164,7 @@ class BlockingClient(Threaded[Client]):
         progress: bool = False,
         deadline_s: float | None = None,
     ) -> BlockingWatch:
-        """As :meth:`Client.watch`. It returns when the watch follows."""
+        """As :meth:`Client.watch`. Returns once the watch follows the prefix."""
         from trex_paxos.voters.client.watch.watches import BlockingWatch
 
         async def begin() -> PrefixWatch:
@@ -204,7 +204,7 @@ class BlockingClient(Threaded[Client]):
         on_lost: BlockingCallback | None = None,
         deadline_s: float | None = None,
     ) -> AbstractContextManager[BlockingRegistration]:
-        """As :meth:`Client.registered`. Each callback runs in a thread of its own."""
+        """As :meth:`Client.registered`. Each callback runs in a separate thread."""
         thread = self._thread()
         block = thread.value.registered(
             member,
@@ -283,8 +283,8 @@ class BlockingCounter:
 
 
 def _states(thread: LoopThread[Client]) -> Iterator[ConnectionState]:
-    """The states of the client in ``thread``. This holds no reference to the
-    :class:`BlockingClient`, so that it can still be closed by garbage collection."""
+    """The states of the client in ``thread``. This generator holds no reference to the
+    :class:`BlockingClient`, so that the client can still be closed by garbage collection."""
     states: States | None = None
 
     async def newer() -> ConnectionState | None:
@@ -311,9 +311,10 @@ def connect_blocking(
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> BlockingClient:
-    """As :func:`connect`, for programs with threads: its event loop runs in a thread of its own.
+    """As :func:`connect`, for programs with threads: the client's event loop runs in a separate
+    thread.
 
-    Use it in a ``with`` statement, or call ``close()`` when you no longer need it.
+    Use the client in a ``with`` statement, or call ``close()`` when you no longer need it.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     return BlockingClient(

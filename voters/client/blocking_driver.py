@@ -53,11 +53,13 @@ def open_driver_blocking(
     session: int = 0,
     next_sequence: int = 1,
 ) -> BlockingDriver:
-    """As :func:`open_driver`, for programs with threads: its event loop runs in its own thread.
+    """As :func:`open_driver`, for programs with threads: the driver's event loop runs in a separate
+    thread.
 
-    Use it in a ``with`` statement, or call ``close()``. A forked child gets a session of its own.
+    Use the driver in a ``with`` statement, or call ``close()``. A forked child gets a new session.
     A driver that is pinned to ``session`` raises ``Unavailable`` there instead: both processes
-    would use the same sequence numbers, and one would get the results of the other's commands.
+    would use the same sequence numbers, and one process would get the results of the other's
+    commands.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     folder, process = folder.absolute(), os.getpid()

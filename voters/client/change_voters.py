@@ -2,7 +2,7 @@
 
 A new voter reports its own identity. The change is proposed only once that voter has copied the
 log, so that the cluster never depends on a voter that still has to catch up. An interruption before
-that changes nothing, and repeating the call does no step twice.
+the proposal changes nothing, and repeating the call does no step twice.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machi
 CHANGE_S: Final = 30.0
 """Default for how long a change may go without any progress, in seconds."""
 ANSWER_S: Final = 2.0
-"""Deadline of the first request to a new voter. It doubles each time that it is reached."""
+"""Deadline of the first request to a new voter. The deadline doubles after each timeout."""
 LOOK_S: Final = 0.2
 """Interval at which a new voter's progress is polled."""
 SAY_S: Final = 1.0
@@ -33,8 +33,9 @@ SAY_S: Final = 1.0
 
 
 class Copied(msgspec.Struct, frozen=True):
-    """The progress of a new voter: it has the slots up to ``slot``, and the leader those up to
-    ``of``. ``is_known`` is true if its id had a seat before, on another disk."""
+    """The progress of a new voter: the new voter has the slots up to ``slot``, and the leader has
+    the slots up to ``of``. ``is_known`` is true if the voter's id had a seat before, on another
+    disk."""
 
     voter: int
     slot: int
@@ -66,7 +67,7 @@ async def change_voters(
     """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in ``remove``,
     in one change. A voter whose id is in both moves to another disk or machine. ``copied`` is
     called with the progress of each new voter. ``waits`` is called with the reason why a new voter
-    cannot be reached yet. Returns the new eras, once the new voters have fixed a slot.
+    cannot be reached yet. Returns the new eras, once the new voters have committed a slot.
 
     ``deadline_s`` is the longest time without progress. Raises ConfigError, Rejected (with what to
     do first), Unavailable, NoQuorum, and OutcomeUnknown if the change may still happen.
@@ -120,7 +121,7 @@ async def change_voters(
             eras = (await driver.find_leader(deadline_s)).eras
             if eras is None or eras.now.slot == era.slot or eras.now.number != era.number:
                 raise
-            era = eras.now  # the leader wrote addresses into the log meanwhile, nothing else
+            era = eras.now  # meanwhile the leader only wrote addresses into the log
 
 
 def _refused(why: str) -> Rejected:
@@ -128,7 +129,8 @@ def _refused(why: str) -> Rejected:
 
 
 def _runs(new: Status, machine: str) -> bool:
-    """Whether a new voter may be running ``machine``. One that gives no name has no service."""
+    """True if the new voter may be running ``machine``. A voter that gives no name has no
+    service."""
     name = machine_of(new)
     return name == machine if name else not machine.startswith(SERVICE_PREFIX)
 
@@ -148,8 +150,8 @@ async def _new_voter(
     deadline_s: float,
     waits: Callable[[str], None] | None,
 ) -> Status:
-    """The status of the new voter at ``place``. Checks that it also answers at the address that it
-    reports."""
+    """The status of the new voter at ``place``. Checks that the voter also answers at the address
+    that it reports."""
     met, took_s = await _status(driver, place, deadline_s, waits)
     if met.seat is None:
         raise _refused(
@@ -176,8 +178,8 @@ async def _status(
     deadline_s: float,
     waits: Callable[[str], None] | None = None,
 ) -> tuple[Status, float]:
-    """Poll the voter at ``place`` until it returns its status. Also returns the seconds that the
-    last request took."""
+    """Poll the voter at ``place`` until the voter returns a status. Also returns the seconds that
+    the last request took."""
     ends = anyio.current_time() + deadline_s
     report_at = anyio.current_time() + SAY_S
     answer_s = ANSWER_S
@@ -198,7 +200,8 @@ async def _status(
 
 
 def _next_answer_s(answer_s: float, asked_at: float, deadline_s: float) -> float:
-    """The deadline of the next request, after one that was sent at ``asked_at`` has failed."""
+    """The deadline of the next request, after a request that was sent at ``asked_at`` has
+    failed."""
     return max(answer_s, min(2 * (anyio.current_time() - asked_at), deadline_s))
 
 
@@ -209,8 +212,8 @@ async def _caught_up(
     copied: Callable[[Copied], None] | None,
     deadline_s: float,
 ) -> list[tuple[Seat, int]]:
-    """Wait until each of ``new`` has copied the log, except at most the newest ERA_SLOTS. Returns
-    their seats, and the newest slot of each."""
+    """Wait until each voter in ``new`` has copied the log, except at most the newest ERA_SLOTS.
+    Returns their seats, and the newest slot of each."""
     first, latest, answer_s = new, dict(new), ANSWER_S
     moved = dict.fromkeys(new, anyio.current_time())
     while True:
@@ -249,7 +252,8 @@ async def _caught_up(
 
 
 def _is_ready(first: Status, now: Status, leader: Status) -> bool:
-    """Whether a new voter is close enough to the leader, and surely holds the same log: it has
-    copied more since it was first seen, or its log ends where the leader's does."""
+    """True if a new voter is close enough to the leader, and surely holds the same log: the voter
+    has copied more slots since the status ``first``, or the voter's log ends where the leader's
+    does."""
     same = now.fixed > first.fixed or now.fixed == leader.fixed
     return same and leader.fixed - now.fixed <= ERA_SLOTS

@@ -11,13 +11,13 @@ from trex_paxos.voters.driver.errors import TrexError
 
 
 def error_text(error: BaseException) -> str:
-    """``error`` as an operator is shown it."""
+    """The text of ``error`` that is shown to an operator."""
     return f"{type(error).__name__}: {error}"
 
 
 class FailureNote:
-    """The note of ``member``, on its ``lease``. It is only a help: the member goes on whether or
-    not it may write the key."""
+    """The failure note of ``member``, a key on the member's ``lease``. The note is only an aid: the
+    member goes on even if writing the key is not allowed."""
 
     def __init__(self, client: BaseClient, member: str, lease: int) -> None:
         self._client = client
@@ -26,7 +26,7 @@ class FailureNote:
         self._text = ""
 
     async def write(self, why: str) -> None:
-        """Show ``why`` it fails."""
+        """Show ``why`` the member fails."""
         text = shortened(why)
         if text != self._text:
             self._text = text

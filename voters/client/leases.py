@@ -1,10 +1,10 @@
-"""The leases that a client holds: their renewal, and until when it can rely on them.
+"""The leases that a client holds: their renewal, and until when the client can rely on them.
 
-One renewal covers all leases of a client. It is sent when a third of the shortest time to live has
-passed. The client counts a lease's time from the moment it *sent* the request that was answered,
-less a margin for the drift of clocks, on a clock that keeps running while the machine sleeps. So
-the lease expires here before it can expire at the voters, which start counting later. Only an
-answer extends it.
+One renewal covers all leases of a client. The renewal is sent when a third of the shortest time to
+live has passed. The client counts a lease's time from the moment of *sending* the request that was
+answered, less a margin for the drift of clocks, on a clock that keeps running while the machine
+sleeps. So the lease expires here before it can expire at the voters, which start counting later.
+Only an answer extends a lease.
 """
 
 from __future__ import annotations
@@ -30,12 +30,13 @@ LOG: Final = logging.getLogger("trex.client.leases")
 LOG.addFilter(spell_out)
 
 RENEW_AT: Final = 1 / 3
-"""The fraction of its time to live after which a lease is renewed."""
+"""A lease is renewed after this fraction of the time to live."""
 RETRY_AT: Final = 1 / 12
-"""The fraction of its time to live after which a failed renewal is retried at the latest."""
+"""A failed renewal is retried after at most this fraction of the time to live."""
 DRIFT: Final = 1 / 6
 """The margin is this fraction of the time to live, and at least the cluster's ``lease_drift_ms``.
-chrony may slew a clock by a twelfth, and may slow the holder's while it speeds up the leader's."""
+chrony may slew a clock by a twelfth, and may slow the holder's clock while speeding up the
+leader's."""
 SLEPT_S: Final = 1.0
 """Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
 machine sleeps, so a longer timer would notice an expiry late."""
@@ -44,9 +45,9 @@ _random = random.SystemRandom()
 
 
 class HeldLease:
-    """A lease that this client keeps alive. ``id`` is the slot of its grant, and its fencing token.
-    The event ``lost`` is set as soon as the client can no longer be sure that it holds the lease.
-    It is not set by the end of the block.
+    """A lease that this client keeps alive. ``id`` is the slot of the grant, and also the fencing
+    token. The event ``lost`` is set as soon as the client can no longer be sure of holding the
+    lease. The end of the block does not set ``lost``.
     """
 
     def __init__(self, lease: int, ttl_ms: int, sure_until_s: float) -> None:
@@ -55,23 +56,25 @@ class HeldLease:
         self.sure_until_s = sure_until_s
         self.renew_at_s = 0.0
         self.is_kept = True
-        """False once its block has ended."""
+        """False once the block that keeps the lease has ended."""
         self.revocations = 0
-        """The number of this client's unanswered commands that may end it."""
+        """The number of this client's unanswered commands that may end the lease."""
         self.logs_loss = False
-        """False where a lock or a registration reports the loss in its own words."""
+        """True if the keeper logs the loss of the lease. False where a lock or a registration
+        reports the loss itself."""
         self.on_revival: Callable[[], None] | None = None
-        """If this is set, the lease is lost only when the voters say so. While they are silent it
-        is not :attr:`held`, and this is called when a renewal shows that they still have it. That
-        suits only a holder that does nothing by the lease without asking :attr:`held` first."""
+        """If this callback is set, the lease is lost only when the voters say so. While the voters
+        are silent, the lease is not :attr:`held`, and the callback runs when a renewal shows that
+        the lease still exists. This suits only a holder that checks :attr:`held` before each action
+        that relies on the lease."""
         self._lost: Final = anyio.Event()
         self._process = os.getpid()
         self._thread = threading.get_ident()
 
     @property
     def lost(self) -> anyio.Event:
-        """The event of its loss. Reading this asks the clock, because no timer runs while a call
-        blocks the event loop."""
+        """The event that is set when the lease is lost. Reading this property checks the clock,
+        because no timer runs while a call blocks the event loop."""
         on_loop = (os.getpid(), threading.get_ident()) == (self._process, self._thread)
         if on_loop and self.is_kept and clock_s() >= self.lost_at_s:
             self._lost.set()
@@ -79,13 +82,13 @@ class HeldLease:
 
     @property
     def lost_at_s(self) -> float:
-        """When it is lost, unless it is renewed."""
+        """The time, by ``clock_s``, at which the lease is lost unless it is renewed."""
         return self.sure_until_s if self.on_revival is None else math.inf
 
     @property
     def held(self) -> bool:
-        """Whether this client surely holds the lease now. A forked process does not: the lease
-        still belongs to its parent."""
+        """True if this client surely holds the lease now. A forked process does not: the lease
+        still belongs to the parent process."""
         if self.lost.is_set() or os.getpid() != self._process:
             return False
         return self.is_kept and not self.revocations and clock_s() < self.sure_until_s
@@ -101,8 +104,8 @@ class HeldLease:
 
 
 def _retry_s(lease: HeldLease) -> float:
-    """The longest pause after a failed renewal. It grows with the time since ``lease`` has lapsed,
-    but stays short enough for the whole time to live that a new leader gives it."""
+    """The longest pause after a failed renewal. The pause grows with the time since ``lease`` has
+    lapsed, but stays short enough for the whole time to live that a new leader gives the lease."""
     ttl_s = lease.ttl_ms / 1000
     return min(max(ttl_s * RETRY_AT, clock_s() - lease.sure_until_s), ttl_s * RENEW_AT)
 
@@ -126,7 +129,7 @@ class LeaseKeeper:
             )
 
     def check_renewable(self, ttl_ms: int) -> None:
-        """Raises ``ValueError`` if such a lease would be lost before each renewal."""
+        """Raises ``ValueError`` if a lease of ``ttl_ms`` would be lost before each renewal."""
         least_ms = round(self._margin_s * 1000 / (1 - RENEW_AT))
         if ttl_ms <= least_ms:
             raise ValueError(
@@ -145,8 +148,8 @@ class LeaseKeeper:
         on_revival: Callable[[], None] | None = None,
     ) -> AsyncIterator[HeldLease]:
         """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` from just before
-        its grant or last renewal was requested. If that took long, because there was no leader, the
-        lease is renewed first."""
+        the grant or last renewal was requested. If that request took long, because there was no
+        leader, the lease is renewed first."""
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
         self._extend(held, sent_s)
@@ -169,8 +172,9 @@ class LeaseKeeper:
 
     @contextmanager
     def revoking(self, leases: Collection[int]) -> Iterator[set[int]]:
-        """A block for a command that may end ``leases``. They do not count as held meanwhile. They
-        are lost afterwards, except those that the block removes from the yielded set."""
+        """A block for a command that may end ``leases``. These leases do not count as held
+        meanwhile. They are lost afterwards, except those that the block removes from the yielded
+        set."""
         ended = set(leases)
         affected = [each for each in self._held if each.id in ended]
         for lease in affected:
@@ -184,7 +188,8 @@ class LeaseKeeper:
                 lease.revocations -= 1
 
     def drop_overdue(self) -> float:
-        """Mark each lease as lost that has expired by this client's clock. Returns the time."""
+        """Mark each lease as lost that has expired by this client's clock. Returns the current
+        time."""
         now_s = clock_s()
         for lease in list(self._held):
             if now_s >= lease.lost_at_s:
@@ -240,7 +245,7 @@ class LeaseKeeper:
     def lose(self, lease: HeldLease) -> None:
         """Record that ``lease`` is gone, or may be."""
         lease.lost.set()
-        if lease in self._held:  # else its block has ended
+        if lease in self._held:  # else the lease's block has ended
             self._held.remove(lease)
             if lease.logs_loss:
                 why = "it has ended, or was not renewed in time. Its members and keys go with it"

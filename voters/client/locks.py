@@ -1,12 +1,13 @@
 """Locks, read and write locks, semaphores and elections.
 
-A lock or an election is a *claim* that is bound to its own lease. The voters grant the claims on
+A lock or an election is a *claim* that is bound to a separate lease. The voters grant the claims on
 one name in order of arrival, and the slot of the grant is the fencing token. The claim ends with
-its lease, so nothing remains of a client that died, gave up, or never learned whether its claim
-arrived. A waiting client sends nothing but its lease renewals.
+that lease, so nothing remains of a client that died, gave up, or never learned whether the claim
+arrived. A waiting client sends nothing but lease renewals.
 
-The block is cancelled as soon as the client can no longer be sure of its lock. A paused process
-finds that out late, so the protected resource should check the token: see :class:`TokenGuard`.
+The block is cancelled as soon as the client can no longer be sure of holding the lock. A paused
+process notices the loss late, so the protected resource should check the token: see
+:class:`TokenGuard`.
 """
 
 from __future__ import annotations
@@ -36,16 +37,16 @@ from trex_paxos.voters.driver.errors import (
 )
 
 TTL_MS: Final = 10_000
-"""Default time after its holder died until a lock is free again, in milliseconds."""
+"""Default time from the death of a holder until the lock is free again, in milliseconds."""
 RELEASE_S: Final = 1.0
-"""Deadline, in seconds, of the release after a cancelled block. After it, the lease is left to
-expire."""
+"""Deadline, in seconds, of the release after a cancelled block. After the deadline, the lease is
+left to expire."""
 
 
 class HeldClaim:
-    """A lock that this client holds, or an election that it has won. ``token`` is the slot of the
-    grant, and is larger than that of every earlier holder. The event ``lost`` is set as soon as the
-    client can no longer be sure that it holds the claim."""
+    """A lock that this client holds, or an election that this client has won. ``token`` is the slot
+    of the grant, and is larger than the token of every earlier holder. The event ``lost`` is set as
+    soon as the client can no longer be sure of holding the claim."""
 
     def __init__(self, name: str, token: int, lease: HeldLease) -> None:
         self.name: Final = name
@@ -55,17 +56,17 @@ class HeldClaim:
 
     @property
     def lost(self) -> anyio.Event:
-        """The event of its loss."""
+        """The event that is set when the claim is lost."""
         return self._lease.lost
 
     @property
     def held(self) -> bool:
-        """Whether this client surely holds it now."""
+        """True if this client surely holds the claim now."""
         return self._lease.held and not self._released
 
     def release(self) -> None:
-        """Mark it as no longer held. Called when the block ends, before another client
-        can get it."""
+        """Mark the claim as no longer held. Called when the block ends, before another client can
+        get the claim."""
         self._released = True
 
     def ensure(self) -> int:
@@ -83,9 +84,10 @@ def _fenced(name: str) -> Fenced:
 
 
 class TokenGuard:
-    """A fencing check for the resource that a lock protects. It remembers the highest token that it
-    has seen, and refuses older holders. Store ``highest`` with the resource if that outlives this
-    process. The check and the write must be atomic: let no other write come between them."""
+    """A fencing check for the resource that a lock protects. The guard remembers the highest token
+    seen so far, and refuses older holders. Store ``highest`` with the resource if the resource
+    outlives this process. The check and the write must be atomic: let no other write come between
+    them."""
 
     def __init__(self, highest: int = 0) -> None:
         self.highest = highest
@@ -103,8 +105,8 @@ class TokenGuard:
 
 
 def holder_text(client: BaseClient, pid: int) -> str:
-    """The value of a lock's claim, by which an operator finds its holder: "admin@web-1 pid 4711".
-    The client says so itself, and nothing depends on it."""
+    """The value of a lock's claim, by which an operator finds the holder: "admin@web-1 pid 4711".
+    The client itself supplies this text, and nothing depends on the text."""
     text = f"{grant_held_by(client.driver).name}@{socket.gethostname()} pid {pid}"
     return "".join(filter(str.isprintable, text))  # the name of a host may be any bytes
 
@@ -131,15 +133,15 @@ async def hold(
     ends = since + deadline_s if deadline_s else float("inf")
 
     def call_s() -> float:
-        """The deadline of one command. It is at most the client's default, so that an unreachable
-        cluster is noticed."""
+        """The deadline of one command. The deadline is at most the client's default, so that an
+        unreachable cluster is noticed."""
         return min(client.driver.deadline_s, ends - anyio.current_time())
 
     while True:
         if anyio.current_time() >= ends:
             raise _not_granted(name, since)
         sent_s = clock_s()
-        with _too_late_at(ends, name, since):  # if it was granted, it expires unrenewed
+        with _too_late_at(ends, name, since):  # if the lease was granted, it expires unrenewed
             lease = (await client.grant(ttl_ms, deadline_s=call_s())).slot
         claim = 0
         patience_s, shield, is_done = RELEASE_S, True, False
@@ -147,7 +149,8 @@ async def hold(
             async with keeper.keep(lease, ttl_ms, sent_s) as kept:
                 put = ClaimPut(kind, name, lease, shared, permits, value)
                 try:
-                    with _too_late_at(ends, name, since):  # if it arrived, it ends with the lease
+                    # If the claim arrived, it ends with the lease.
+                    with _too_late_at(ends, name, since):
                         claimed = await client.execute(put, deadline_s=call_s())
                 except Rejected as error:
                     if error.reason == Reason.LEASE_NOT_FOUND:
@@ -170,17 +173,18 @@ async def hold(
                             held.release()
                         is_lost = not kept.held
                         group.cancel_scope.cancel()
-                    if is_lost:  # and the watch was cancelled before it could raise
+                    if is_lost:  # and the watch was cancelled before raising Fenced
                         raise _fenced(name)
                     patience_s, shield, is_done = client.driver.deadline_s, False, True
         finally:
             with anyio.CancelScope(shield=shield):
                 was_gone = await _release(client, name, lease, claim, patience_s)
         if is_done:
-            if was_gone:  # another client revoked it, and the block ended before the notice came
+            # Another client revoked the lease, and the block ended before the notice came.
+            if was_gone:
                 raise _fenced(name)
             return
-        # The lease ended before the claim came, or while it waited: queue again.
+        # The lease ended before the claim arrived, or while the claim waited: queue again.
 
 
 @contextmanager
@@ -202,8 +206,8 @@ def _not_granted(name: str, since: float) -> NotGranted:
 
 
 async def _granted(client: BaseClient, claim: int, lease: HeldLease, deadline_s: float) -> int:
-    """Wait until ``claim`` is granted, and return its token. Returns ``claim`` at the deadline, and
-    0 if the claim ended with its lease."""
+    """Wait until ``claim`` is granted, and return the token. Returns ``claim`` at the deadline, and
+    0 if the claim ended with the lease."""
     if deadline_s <= 0:
         return claim
     token = 0
@@ -238,8 +242,9 @@ async def _watch(
 async def _release(
     client: BaseClient, name: str, lease: int, claim: int, deadline_s: float
 ) -> bool:
-    """End the lease, and with it the claim, whether or not that has arrived. Without an answer, or
-    without permission, the lease is left to expire. Returns whether it had ended already."""
+    """End the lease, and so the claim, whether or not the claim has reached the voters. Without an
+    answer, or without permission, the lease is left to expire. Returns True if the lease or the
+    claim had ended already."""
     try:
         try:
             await client.revoke(lease, deadline_s=deadline_s)

@@ -17,9 +17,10 @@ from trex_paxos.voters.driver.errors import NotGranted, Rejected, Unauthorized
 
 
 class Barrier:
-    """A barrier that blocks :meth:`wait` while any client holds it closed. ``async with`` closes it
-    for the block. Several clients can do so at once: it opens when the last of them has left or
-    died. It is the read lock of the same name. Created by :meth:`Client.barrier`."""
+    """A barrier that blocks :meth:`wait` while any client holds it closed. ``async with`` closes
+    the barrier for the block. Several clients can do so at once: the barrier opens when the last of
+    them has left or died. The barrier is the read lock of the same name. Created by
+    :meth:`Client.barrier`."""
 
     def __init__(
         self,
@@ -49,7 +50,8 @@ class Barrier:
     async def wait(self, *, deadline_s: float | None = None) -> None:
         """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
         grant = grant_held_by(self._client.driver)
-        if not may_read(grant, self._name):  # the list of locks is cut, so it would seem open
+        # The list of locks is cut, so the barrier would seem open.
+        if not may_read(grant, self._name):
             raise Unauthorized(why_unreadable(grant, f"the barrier {self._name!r}"))
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
         while True:
@@ -66,7 +68,7 @@ class Barrier:
 
 class Counter:
     """An integer that clients share: the value of the configuration key of the same name, or 0 if
-    that is absent. Created by :meth:`Client.counter`."""
+    that key is absent. Created by :meth:`Client.counter`."""
 
     def __init__(self, client: BaseClient, name: str) -> None:
         self._client = client
@@ -84,7 +86,7 @@ class Counter:
 
     async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
         """Add ``amount`` and return the new value. After OutcomeUnknown, use
-        ``client.resolve(error)`` to find out whether it was added. Raises ``TypeError`` if
+        ``client.resolve(error)`` to find out whether the amount was added. Raises ``TypeError`` if
         ``amount`` is not an integer."""
         if type(amount) is not int:
             raise TypeError(f"a counter counts whole numbers, not {amount!r}")
@@ -102,7 +104,7 @@ class Counter:
                 return value + amount
 
     async def _read(self, deadline_s: float | None) -> tuple[int, int]:
-        """The number and its version."""
+        """The counter's value and the key's version."""
         entry = await self._client.get(self._name, deadline_s=deadline_s)
         if entry is None:
             return 0, 0

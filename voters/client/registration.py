@@ -1,8 +1,9 @@
 """Members that come back: a member on a lease, which joins again when that lease is lost.
 
-A registration only ever changes a member that is on one of its own leases. So two programs with the
-same id never take it from each other: the second one waits. The lease is granted by a command of
-its own, so that it is known before a join whose outcome may stay unknown.
+A registration only ever changes a member that is on one of the registration's own leases. So two
+programs with the same id never take the member from each other: the second program waits. The lease
+is granted by a separate command, so that the lease is known before a join whose outcome may stay
+unknown.
 """
 
 from __future__ import annotations
@@ -41,13 +42,13 @@ from trex_paxos.voters.driver.errors import (
 PAUSE_S_MIN: Final = 0.02
 """Seconds before the second attempt to join. Each further pause is twice as long."""
 PAUSE_S_MAX: Final = 0.5
-"""The first join is given up when its pause has reached this."""
+"""The first join is given up when the pause has reached this many seconds."""
 OUTAGE_S_MAX: Final = 2.0
 """The longest pause, in seconds, between later attempts."""
 REFUSED_S: Final = 2.0
 """Seconds before the next attempt if the cluster has refused the certificate or the member."""
 EXPIRY_S: Final = 2.0
-"""Seconds that the leader may need, beyond its time to live, to end a lease."""
+"""Seconds that the leader may need, beyond the lease's time to live, to end a lease."""
 AGAIN_S_MAX: Final = 10.0
 """The longest pause, in seconds, before a failed ``on_joined`` is called again."""
 
@@ -58,24 +59,27 @@ _random = random.SystemRandom()
 
 
 async def _pause(most_s: float) -> None:
-    """Sleep for half of ``most_s`` or longer, so that members that failed together retry apart."""
+    """Sleep for half of ``most_s`` or longer, so that members that failed together retry at
+    different times."""
     await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
 
 
 class Registration:
     """A member that this client keeps in the cluster. Created by :meth:`Client.registered`.
 
-    ``lease`` and ``slot`` are those of its latest join. ``losses`` counts how often it was lost.
-    ``error`` is the reason why it is not a member now, or None. ``failure`` is the exception with
-    which ``on_joined`` has last ended, or None. After ``is_removed`` it does not join again.
+    ``lease`` and ``slot`` are the lease and the slot of the latest join. ``losses`` counts how
+    often the member was lost. ``error`` is the reason why the member is not in the cluster now, or
+    None. ``failure`` is the exception with which ``on_joined`` has last ended, or None. Once
+    ``is_removed`` is true, the member does not join again.
 
-    - After a lost lease it joins again on a new one, with the last fields that it has seen. One
-      that began as ``joining`` and has left begins so again. Keys on the old lease go.
-    - If another process has taken the id meanwhile, it waits until the id is free.
-    - If the certificate is refused, it tries every 2 seconds.
-    - A loss cancels ``on_joined``, unless that runs in a thread.
-    - If ``on_joined`` raises while the member is ``joining``, it is called again, and `trex doctor`
-      shows the error. Any other exception in a callback is logged.
+    - After a lost lease the member joins again on a new lease, with the fields last seen. A member
+      that began as ``joining`` and has left begins as ``joining`` again. Keys on the old lease are
+      deleted.
+    - If another process has taken the id meanwhile, the client waits until the id is free.
+    - If the certificate is refused, the client tries every 2 seconds.
+    - A loss cancels ``on_joined``, unless the callback runs in a thread.
+    - If ``on_joined`` raises while the member is ``joining``, the callback is called again, and
+      `trex doctor` shows the error. Any other exception in a callback is logged.
     - Each loss and return is a warning of the logger ``trex.client.leases``."""
 
     def __init__(self, member: str) -> None:
@@ -88,28 +92,29 @@ class Registration:
         self.is_removed = False
         self._held: HeldLease | None = None
         self._end = ""
-        """Why it will not join again; "" while it will."""
+        """Why the member will not join again; "" as long as the member will rejoin after a loss."""
         self._changed = anyio.Event()
 
     @property
     def joined(self) -> bool:
-        """Whether it is a member now: its lease is surely held, and no removal has been seen."""
+        """True if the member is in the cluster now: the lease is surely held, and no removal has
+        been seen."""
         held = self._held
         return held is not None and held.held
 
     async def wait_lost(self, losses: int = 0, *, deadline_s: float | None = None) -> int:
-        """Wait until it has been lost more than ``losses`` times, and return how often. So no loss
-        is missed, however short. At the deadline (None: no limit), return the number so far. Raises
-        Fenced if it was removed before, or its block has ended."""
+        """Wait until the member has been lost more than ``losses`` times, and return how often. So
+        no loss is missed, however short. At the deadline (None: no limit), return the number so
+        far. Raises Fenced if the member was removed before, or the block has ended."""
         with anyio.move_on_after(deadline_s):
             while self.losses <= losses:
                 await self._next_change()
         return self.losses
 
     async def wait_joined(self, *, deadline_s: float | None = None) -> None:
-        """Wait until it is a member. Raises NotGranted at the deadline (None: no limit),
-        Unauthorized while the certificate is refused, and Fenced if it was removed or its block has
-        ended."""
+        """Wait until the member is in the cluster. Raises NotGranted at the deadline (None: no
+        limit), Unauthorized while the certificate is refused, and Fenced if the member was removed
+        or the block has ended."""
         with anyio.move_on_after(deadline_s):
             while self._held is None or self._held.lost.is_set():
                 if isinstance(self.error, Unauthorized):
@@ -155,13 +160,13 @@ class Registrar:
         """The next join, with the fields that the member had last."""
         self._begins_joining = join.state == "joining"
         self._is_joining = self._begins_joining
-        """Whether the member was joining when it was last seen."""
+        """True if the member was joining when last seen."""
         self._ttl_ms = ttl_ms
         self._ends_s = None if deadline_s is None else anyio.current_time() + deadline_s
         """The deadline of the first join, if one was given."""
         self._on_joined, self._on_lost = on_joined, on_lost
         self._leases: list[int] = []
-        """The own leases that the member may be on."""
+        """The leases of this registration that the member may be on."""
 
     def _left_s(self) -> float | None:
         return None if self._ends_s is None else self._ends_s - anyio.current_time()
@@ -178,7 +183,8 @@ class Registrar:
         self.registration._set(None, self.registration.error, why)  # noqa: SLF001 - as above
 
     async def run(self) -> None:
-        """Keep the member in the cluster until it is removed. Raises if the first join fails."""
+        """Keep the member in the cluster until the member is removed. Raises if the first join
+        fails."""
         pause_s = PAUSE_S_MIN
         while True:
             try:
@@ -204,8 +210,8 @@ class Registrar:
                 return
 
     async def _be_member(self) -> tuple[str, bool]:
-        """Join on a new lease, and wait for the loss. Returns its reason, and whether it is
-        final."""
+        """Join on a new lease, and wait for the loss. Returns the reason for the loss, and True if
+        the loss is final."""
         client = self._client
         own = await self._own_or_none()
         sent_s = clock_s()
@@ -233,7 +239,8 @@ class Registrar:
         return loss
 
     async def _after_join(self, held: HeldLease) -> None:
-        """Call ``on_joined``, again after a failure if it is a joining member's way to ranges."""
+        """Call ``on_joined``. After a failure, call again while the member is joining, since the
+        callback is that member's way to get ranges."""
         note, pause_s = FailureNote(self._client, self._id, held.id), PAUSE_S_MAX
         failure = self.registration.failure = await self._call(self._on_joined)
         while failure is not None and self._is_joining:
@@ -244,8 +251,8 @@ class Registrar:
         await note.clear()
 
     async def _own_or_none(self) -> Member | None:
-        """Wait until the id is free, or its member is on an own lease. Raises Rejected if the first
-        join must not wait any longer."""
+        """Wait until the id is free, or the member is on a lease of this registration. Raises
+        Rejected if the first join must not wait any longer."""
         client = self._client
         awaited, until_s = None, math.inf
         while True:
@@ -259,7 +266,8 @@ class Registrar:
                 raise taken
             elif self._ends_s is not None:
                 until_s = self._ends_s
-            elif awaited != client.driver.leader:  # a new leader gives each lease its full time
+            # A new leader gives each lease the full time to live.
+            elif awaited != client.driver.leader:
                 lease = await client.lease_info(found.lease)
                 until_s = now_s + (lease.ttl_ms / 1000 if lease else 0) + EXPIRY_S
             if awaited is None:
@@ -271,7 +279,7 @@ class Registrar:
                 raise taken
 
     async def _put_on(self, lease: int, own: Member | None) -> int:
-        """Join on ``lease``, or move the ``own`` member to it. Returns the slot."""
+        """Join on ``lease``, or move the ``own`` member to that lease. Returns the slot."""
         if own is None:
             compare = when.member(self._id, exists=False)
             self._is_joining = self._join.state == "joining"
@@ -283,7 +291,7 @@ class Registrar:
             done = await self._client.txn(compare=[compare], then=[put], deadline_s=self._left_s())
         except TrexError as error:
             if not isinstance(error, OutcomeUnknown):
-                self._leases.remove(lease)  # nothing is on it, and it expires
+                self._leases.remove(lease)  # nothing is on the lease, which will expire
             if not isinstance(error, Rejected):
                 raise
             if error.reason == Reason.LEASE_NOT_FOUND:
@@ -295,8 +303,8 @@ class Registrar:
         return done.slot
 
     def _remember(self, seen: Member) -> None:
-        """Keep changes for the next join, so that a member that was drained comes back drained. One
-        that began as joining has to fetch its data again."""
+        """Keep changes for the next join, so that a member that was drained comes back drained. A
+        member that began as joining has to fetch its data again."""
         self._is_joining = seen.state == "joining"
         state = "joining" if self._begins_joining and seen.state == "up" else seen.state
         self._join = MemberJoin(
@@ -326,7 +334,7 @@ class Registrar:
         return None
 
     async def _call(self, callback: Callback | None) -> Exception | None:
-        """Call ``callback``. Logs and returns what it raises."""
+        """Call ``callback``. Logs and returns the exception, if the callback raises one."""
         try:
             if callback is not None and inspect.isawaitable(result := callback(self.registration)):
                 await result
@@ -337,14 +345,15 @@ class Registrar:
         return None
 
     async def leave(self, deadline_s: float) -> None:
-        """Remove the member if it is on an own lease. A join whose outcome is unknown is applied
-        before this, or never. Without an answer, the lease is left to expire."""
+        """Remove the member if it is on a lease of this registration. A join whose outcome is
+        unknown is applied before this removal, or never. Without an answer, the lease is left to
+        expire."""
         client, ends_s = self._client, anyio.current_time() + deadline_s
         self.registration.error = None
         try:
             for lease in self._leases:
                 try:
-                    with suppress(Rejected):  # it has ended already
+                    with suppress(Rejected):  # the lease has ended already
                         await client.revoke(lease, deadline_s=ends_s - anyio.current_time())
                 except Unauthorized:  # a writer with prefixes may not revoke every lease
                     await client.txn(
@@ -358,7 +367,7 @@ class Registrar:
 
 
 class _Overtaken(Rejected):
-    """The member or the lease changed between two steps of a join. It is tried again."""
+    """The member or the lease changed between two steps of a join. The join is tried again."""
 
 
 def _taken(found: Member) -> Rejected:
@@ -410,22 +419,22 @@ class BlockingRegistration:
 
     @property
     def lease(self) -> int:
-        """The lease of its latest join."""
+        """The lease of the member's latest join."""
         return self._of.lease
 
     @property
     def slot(self) -> int:
-        """The slot of its latest join."""
+        """The slot of the member's latest join."""
         return self._of.slot
 
     @property
     def losses(self) -> int:
-        """How often it was lost."""
+        """How often the member was lost."""
         return self._of.losses
 
     @property
     def error(self) -> TrexError | None:
-        """The reason why it is not a member now, or None."""
+        """The reason why the member is not in the cluster now, or None."""
         return self._of.error
 
     @property
@@ -443,7 +452,8 @@ class BlockingRegistration:
 
 
 def in_thread(client: Threaded[BaseClient], callback: BlockingCallback | None) -> Callback | None:
-    """``callback`` in a thread of its own, where it may block and call ``client``."""
+    """Wrap ``callback`` to run in a separate thread, where the callback may block and call
+    ``client``."""
     if callback is None:
         return None
     return lambda registration: anyio.to_thread.run_sync(
@@ -455,6 +465,6 @@ def in_thread(client: Threaded[BaseClient], callback: BlockingCallback | None) -
 def for_threads(
     client: Threaded[BaseClient], block: AbstractContextManager[Registration]
 ) -> Iterator[BlockingRegistration]:
-    """``block``, which yields a :class:`BlockingRegistration` instead."""
+    """Wrap ``block`` to yield a :class:`BlockingRegistration` in place of the registration."""
     with block as registration:
         yield BlockingRegistration(client, registration)

@@ -35,7 +35,7 @@ from trex_paxos.voters.machines import machine_of
 
 
 class Rings:
-    """The rings of the cluster. Get it from :attr:`Client.rings`."""
+    """The rings of the cluster. Get an instance from :attr:`Client.rings`."""
 
     def __init__(self, client: BaseClient) -> None:
         self._client = client
@@ -123,10 +123,11 @@ class Rings:
         return Done(result.slot)
 
     async def _keys_of_nodes(self, name: str, deadline_s: float | None) -> Sequence[str]:
-        """What nodes have left behind whose join was cut short. It would concern a later ring with
-        the same prefix."""
+        """The keys left behind by nodes whose join was cut short. These keys would affect a later
+        ring with the same prefix."""
         client = self._client
-        with suppress(Unauthorized):  # who may not read them may not delete them either
+        # A client that may not read the keys may not delete them either.
+        with suppress(Unauthorized):
             if prefix := await client.get(key_of(name, PREFIX), deadline_s=deadline_s):
                 keys = await client.list(FETCHED_PREFIX + prefix.value, deadline_s=deadline_s)
                 found = [each.key for each in keys if each.key.endswith(("@holder", "@fault"))]
@@ -137,8 +138,8 @@ class Rings:
         return clock_s() + (self._client.driver.deadline_s if deadline_s is None else deadline_s)
 
     async def _lacks_level(self, level: int, ends_s: float) -> bool:
-        """Whether the cluster is known to be below the feature ``level``. The reason of a
-        rejection does not show that: it differs with the level and the leader's version."""
+        """True if the cluster is known to be below the feature ``level``. The reason of a rejection
+        does not show the level: the reason differs with the level and the leader's version."""
         try:
             leader = await self._client.driver.find_leader(ends_s - clock_s())
         except TrexError:
@@ -148,7 +149,8 @@ class Rings:
     async def list(
         self, *, linearizable: bool = True, deadline_s: float | None = None
     ) -> Rows[RingInfo]:
-        """The rings whose members this client may read, by name. The default one is named ""."""
+        """The rings whose members this client may read, sorted by name. The default ring is named
+        ""."""
         client = self._client
         try:
             page, slot = await client._ask(RingList(), deadline_s, linearizable=linearizable)  # noqa: SLF001
@@ -181,7 +183,8 @@ def _of_ring(error: Rejected, what: str) -> Rejected:
 
 
 class BlockingRings:
-    """As :class:`Rings`, for threaded programs. Get it from :attr:`BlockingClient.rings`."""
+    """As :class:`Rings`, for threaded programs. Get an instance from
+    :attr:`BlockingClient.rings`."""
 
     def __init__(self, client: Threaded[BaseClient]) -> None:
         self.client: Final = client

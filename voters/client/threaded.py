@@ -1,5 +1,5 @@
-"""What all clients for threaded programs are made of: an event loop in its own thread, and
-blocking versions of asynchronous methods."""
+"""The parts of all clients for threaded programs: an event loop in a separate thread, and blocking
+versions of asynchronous methods."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class ClientClosedError(Unavailable, LoopEndedError):
 
 
 class CallBrokenOffError(TrexError, LoopEndedError):
-    """The client was closed during this call, which may have had its effect."""
+    """The client was closed during this call. The call may have taken effect."""
 
 
 def _ended(message: str, *, begun: bool = False) -> LoopEndedError:
@@ -68,10 +68,10 @@ def blocking(
 
 
 class Threaded(Closable, Generic[C_co]):
-    """An asynchronous client of any kind, held open on an event loop in its own thread.
+    """An asynchronous client of any kind, held open on an event loop in a separate thread.
 
-    Any thread may use it. In a process that was forked after the client was created, the first
-    call opens a separate connection and session for that process.
+    Any thread may use the client. In a process that was forked after the client was created, the
+    first call opens a separate connection and session for that process.
     """
 
     def __init__(self, opener: Callable[[], AbstractAsyncContextManager[C_co]]) -> None:
@@ -82,7 +82,8 @@ class Threaded(Closable, Generic[C_co]):
     def _open(self) -> LoopThread[C_co]:
         check_threads()
         thread = LoopThread("client", self._opener, ended=_ended)
-        weakref.finalize(self, thread.stop).atexit = False  # at exit it is closed, not only stopped
+        # At exit the thread is closed, not only stopped.
+        weakref.finalize(self, thread.stop).atexit = False
         return thread
 
     def _thread(self) -> LoopThread[C_co]:
@@ -101,7 +102,8 @@ class Threaded(Closable, Generic[C_co]):
         return self, self.client
 
     def close(self) -> None:
-        """Close the connection. A second call does nothing. It is called when the program ends."""
+        """Close the connection. A second call does nothing. Called automatically when the program
+        ends."""
         self._closed = True
         thread = self._threads.get(os.getpid())
         if thread is not None:
@@ -113,5 +115,5 @@ class Threaded(Closable, Generic[C_co]):
         return self._thread().value
 
     def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run ``work`` on the client's event loop and wait for its result."""
+        """Run ``work`` on the client's event loop and wait for the result."""
         return self._thread().run(work)

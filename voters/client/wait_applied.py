@@ -1,7 +1,8 @@
 """Waiting until members have applied a slot.
 
-A member's progress is that of the listener of the same name, which periodically reports it to the
-voters. ``roster.AppliedSlots`` decides whose reports count if several listeners have that name.
+A member's progress is the progress of the listener of the same name, which periodically reports
+that progress to the voters. ``roster.AppliedSlots`` decides whose reports count if several
+listeners have that name.
 """
 
 from __future__ import annotations
@@ -29,26 +30,27 @@ ASK_S: Final = 2.0
 """How long the first request waits. Then the members that are behind are read again, and the next
 voter is asked for twice as long."""
 ASK_S_MAX: Final = 8.0
-"""The limit of that doubling."""
+"""The limit up to which the wait of ``ASK_S`` doubles."""
 ANSWER_S: Final = 1.0
 """Extra time for a voter's answer after the wait, besides the time on the network. Then the next
 voter is tried."""
 ANSWER_S_MIN: Final = 0.2
-"""The same when the deadline is reached."""
+"""Replaces ``ANSWER_S`` once the deadline is reached."""
 PAUSE_S: Final = 0.2
-"""The first pause after an answer that came too early. It doubles up to ASK_S."""
+"""The first pause after an answer that came too early. The pause doubles up to ASK_S."""
 LEADER: Final = 0
-"""In place of a voter: the leader, on the connection that the client has already."""
+"""Stands for the leader in place of a voter's id, on the connection that the client has already."""
 OTHER_ONE_IN: Final = 8
-"""The leader may miss reports that other voters receive. So one in this many of its answers that
-name a member is checked at any voter, which takes a new connection."""
+"""The leader may miss reports that other voters receive. So one in this many of the leader's
+answers that name a member is checked at any voter, which takes a new connection."""
 SINGLY_MAX: Final = 32
 """Maximum number of members behind that are read one by one. For more, a list is cheaper."""
 WATCHED_MAX: Final = 4
 """Maximum number of members that are behind and are watched for a change, such as going down."""
 REREAD_S: Final = 1.0
-"""Minimum time that a request waits before such a change ends it. When many members go down one
-after another, each waiting client would otherwise read them again for each of them."""
+"""Minimum time that a request waits before such a change ends the request. When many members go
+down one after another, each waiting client would otherwise read the members again after each
+change."""
 
 _random = random.SystemRandom()
 
@@ -82,13 +84,14 @@ async def wait_applied(
             )
         since = anyio.current_time()
         wait_s = patience_s * _random.uniform(0.7, 1.0)
-        # Near the deadline nothing is watched: a member that keeps changing must not put it off.
+        # Near the deadline nothing is watched: a member that keeps changing must not put off the
+        # deadline.
         watched = [each for each in wanted if each.id in was_behind and since + REREAD_S < ends]
         asked = awaited(wanted)
         ask = partial(_behind, client, slot, asked, wait_s, ends, turn)
         behind = await _unless_changed(client, watched[:WATCHED_MAX], ask)
         patience_s = min(2 * patience_s, ASK_S_MAX)
-        # Many wait at once, and should not all ask the same.
+        # Many clients wait at once, and should not all ask the same voter.
         turn = _random.randrange(VOTERS_MAX) if turn is None else turn + 1
         if behind == ():
             return
@@ -112,8 +115,8 @@ async def _read(
     *,
     is_listed: bool,
 ) -> list[Member]:
-    """Those of the members ``names`` that exist (None: all of ``ring``), from a list of the ring if
-    it ``is_listed``."""
+    """Read the members among ``names`` that exist (None: all members of ``ring``). If
+    ``is_listed``, they come from one list of the ring; else each is read singly."""
     deadline_s = min(max(ANSWER_S, ends - anyio.current_time()), client.driver.deadline_s)
     if is_listed:
         chosen = None if names is None else set(names)
@@ -124,8 +127,8 @@ async def _read(
 
 
 async def ask_applied(client: BaseClient, slot: int, members: Iterable[Member]) -> tuple[str, ...]:
-    """Those of ``members`` that some voter does not know to have applied ``slot`` after a short
-    wait. It lists no members, so its cost does not grow with their ring."""
+    """The ids among ``members`` that some voter does not know to have applied ``slot`` after a
+    short wait. This function lists no members, so the cost does not grow with their ring."""
     asked, since = awaited(members), anyio.current_time()
     behind = await _behind(client, slot, asked, REREAD_S, math.inf, None)
     if behind and not _random.randrange(OTHER_ONE_IN):
@@ -179,8 +182,9 @@ async def _unless_changed(
 async def _behind(
     client: BaseClient, slot: int, asked: Awaited, wait_s: float, ends: float, turn: int | None
 ) -> tuple[str, ...]:
-    """Those of ``asked`` that are behind ``slot``, according to one voter. Each ``turn`` asks
-    another voter, since one may miss reports that others receive. None asks the leader first."""
+    """The members in ``asked`` that are behind ``slot``, according to one voter. Each ``turn`` asks
+    another voter, since a voter may miss reports that others receive. A ``turn`` of None asks the
+    leader first."""
     voters = client.driver.cluster.voter_ids
     first = _random.randrange(VOTERS_MAX) if turn is None else turn
     order = [voters[(first + number) % len(voters)] for number in range(len(voters))]
@@ -195,7 +199,7 @@ async def _behind(
                 voter, slot, asked.names, wait_s, wait_s + answer_s, asked.holders
             )
         except Unavailable as failure:
-            if voter != LEADER:  # it is asked again as one of the voters
+            if voter != LEADER:  # the leader is asked again as one of the voters
                 error = error or failure
         except NoQuorum:  # the leader is gone, and any voter can answer this
             continue

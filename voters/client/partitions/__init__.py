@@ -1,6 +1,7 @@
 """Shared work: the client's side of groups, whose rules are in ``core.metadata.partitions``.
 
-``groups`` and ``blocking`` are what a program calls. A ``worker`` keeps itself in its group, on one
-lease after another. On each lease, ``owning`` takes and releases its partitions, and ``planner``
-assigns those of all workers if no other worker does. ``runs`` calls the program's function.
+Start with ``groups`` and ``blocking``, which a program calls. ``worker`` keeps a worker in its
+group, on one lease after another. On each lease, ``owning`` takes and releases the worker's
+partitions, and ``planner`` assigns the partitions of all workers if no other worker does so.
+``runs`` calls the program's function.
 """

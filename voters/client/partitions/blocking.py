@@ -24,7 +24,7 @@ from trex_paxos.voters.client.threaded import Threaded, blocking
 
 
 class BlockingPartitions:
-    """As :class:`Partitions`, for threaded programs. Get it from
+    """As :class:`Partitions`, for threaded programs. Get an instance from
     :attr:`BlockingClient.partitions`."""
 
     def __init__(

@@ -1,4 +1,5 @@
-"""``client.partitions``: workers, the names of a group, and what an operator does to a group."""
+"""``client.partitions``: workers, the partition names of a group, and what an operator does to a
+group."""
 
 from __future__ import annotations
 
@@ -46,14 +47,15 @@ from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauth
 STOP_S: Final = 30.0
 """Default seconds after which a function that has not stopped is reported."""
 LOOK_S: Final = 0.2
-"""Seconds between two looks at a worker that is being drained."""
+"""Seconds between two checks of a worker that is being drained."""
 CONFLICT_S: Final = 0.05
 """The longest pause, in seconds, after another client has changed the names at the same time."""
 AFTER_ALL: Final = "\U0010ffff"
 
 
 class Partitions:
-    """Shares the partitions of a group among its workers. Get it from :attr:`Client.partitions`."""
+    """Shares the partitions of a group among the group's workers. Get an instance from
+    :attr:`Client.partitions`."""
 
     def __init__(self, client: BaseClient, keeper: LeaseKeeper) -> None:
         self._client = client
@@ -75,20 +77,23 @@ class Partitions:
         restart: bool = False,
     ) -> AbstractAsyncContextManager[Worker]:
         """Be a worker of ``group`` for the block, and run ``work`` in a task for each partition
-        that it owns. The partitions are "0" to ``count - 1``, or else the names from :meth:`add`.
+        that the worker owns. The partitions are "0" to ``count - 1``, or else the names from
+        :meth:`add`.
 
         The task is cancelled when the partition moves, and before the lease can have ended. The
-        partition is released when the task has ended. ``work`` is started again if it raises, and
-        with ``restart`` also if it returns. It is reported if it takes over ``stop_s`` to stop.
-        With ``progress_s``, it must call ``partition.alive()`` within each such time, or is
-        stopped. A partition that keeps failing or stalls is tried at another worker.
+        partition is released when the task has ended. ``work`` is started again after an exception,
+        and with ``restart`` also after a return. A function is reported if it takes over ``stop_s``
+        to stop. With ``progress_s``, ``work`` must call ``partition.alive()`` within each such
+        time, or is stopped. A partition that keeps failing or stalls is tried at another worker.
 
         Shares follow ``weight``. Routers send to ``address``. The partitions of a dead worker move
-        after ``ttl_ms``, and those of a dead or stopped one wait another ``grace_s`` for a worker
-        of the same ``name`` (default: host and process id). After a lost lease it joins again.
+        after ``ttl_ms``, and the partitions of a dead or stopped worker wait another ``grace_s``
+        for a worker of the same ``name`` (default: host and process id). After a lost lease the
+        worker joins again.
 
-        The end of the block waits for all functions while the lease lasts, and raises Behind if one
-        never stops. Rejected: invalid (another ``count``), exists (the name), quota, level.
+        The end of the block waits for all functions while the lease lasts, and raises Behind if a
+        function never stops. Rejected: invalid (another ``count``), exists (the name), quota,
+        level.
         """
         check_callable(work)
         named = inspect.unwrap(work)
@@ -117,7 +122,8 @@ class Partitions:
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
     ) -> int:
         """Add one partition or several to a group of names, which is created if necessary. Returns
-        how many were new. It may be repeated. Rejected: invalid (the group has a count), quota."""
+        how many were new. The call is safe to repeat. Rejected: invalid (the group has a count),
+        quota."""
         keys, unique = _keys_of(group), _checked_names(names)
         _warn_of_spaces(keys, unique)
         return await self._rename(keys, unique, True, deadline_s)
@@ -126,7 +132,8 @@ class Partitions:
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
     ) -> int:
         """Remove one partition or several from a group of names. Their functions are told to stop
-        soon after. Returns how many there were. Rejected: not_found (the group), invalid."""
+        soon after. Returns how many of the partitions existed. Rejected: not_found (the group),
+        invalid."""
         return await self._rename(_keys_of(group), _checked_names(names), False, deadline_s)
 
     async def delete(self, group: str, *, deadline_s: float | None = None) -> None:
@@ -150,9 +157,10 @@ class Partitions:
         return await read_groups(self._client, deadline_s, is_overview=False)
 
     async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
-        """Move all partitions away from the worker ``name``, and wait until it has released them.
-        It gets none until :meth:`undrain`, also after a restart within a day. Raises Behind at the
-        deadline (None: no limit); the worker stays drained. Rejected: not_found."""
+        """Move all partitions away from the worker ``name``, and wait until the worker has released
+        them. The worker gets no partitions until :meth:`undrain`, also after a restart within a
+        day. Raises Behind at the deadline (None: no limit); the worker stays drained. Rejected:
+        not_found."""
         ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
         await self._mark(group, name)
         if owns := await self._wait_for(group, name, ends_s, lambda found: found.owns):
@@ -163,18 +171,19 @@ class Partitions:
             )
 
     async def undrain(self, group: str, name: str, *, deadline_s: float | None = None) -> bool:
-        """Give the worker ``name`` its share again. Returns whether it was drained. Rejected:
-        not_found."""
+        """Give the worker ``name`` its share again. Returns True if the worker was drained.
+        Rejected: not_found."""
         _worker_in(await self.info(group, deadline_s=deadline_s), name)
         step = steps.draining(Keys(group), name, is_drained=False, time_ms=now_ms())
         done = await self._client.execute(step, deadline_s=deadline_s)
         return isinstance(done, TxnDone) and done.held
 
     async def end_hold(self, group: str, name: str) -> int:
-        """Take all partitions from the worker ``name``, which hangs. It is drained first, and its
-        functions get their ``stop_s``. Then its lease is ended. Functions that still run are then
-        kept from writing only by their tokens. Returns their number. Rejected: not_found; denied,
-        if the worker's record names a lease that holds anything outside the group."""
+        """Take all partitions from the worker ``name``, which hangs. The worker is drained first,
+        and the functions get their ``stop_s``. Then the worker's lease is ended. Functions that
+        still run are then kept from writing only by their tokens. Returns the number of partitions
+        that the worker still owned. Rejected: not_found; denied, if the worker's record names a
+        lease that holds anything outside the group."""
         await self._mark(group, name)
         entry = await self._client.get(Keys(group).workers + name)
         presence = record_of(entry, Presence)
@@ -194,7 +203,7 @@ class Partitions:
         try:
             await revoke_within(self._client, lease, (keys.prefix,))
         except Rejected as error:
-            if error.reason != Reason.LEASE_NOT_FOUND:  # else it has ended meanwhile
+            if error.reason != Reason.LEASE_NOT_FOUND:  # else the lease has ended meanwhile
                 raise Rejected(
                     error.reason,
                     f"the key {keys.workers + name!r} names a lease that holds more than this "
@@ -211,7 +220,8 @@ class Partitions:
     async def _wait_for(
         self, group: str, name: str, ends_s: float, left: Callable[[WorkerInfo], int]
     ) -> int:
-        """Wait until ``left`` is 0 for the worker ``name``, or until ``ends_s``. Returns it."""
+        """Wait until ``left`` is 0 for the worker ``name``, or until ``ends_s``. Returns the last
+        value of ``left``."""
         while True:
             count = left(_worker_in(await self.info(group), name))
             if not count or anyio.current_time() >= ends_s:
@@ -221,7 +231,7 @@ class Partitions:
     async def _rename(
         self, keys: Keys, names: Sequence[str], is_adding: bool, deadline_s: float | None
     ) -> int:
-        """Add or remove ``names``. The deadline is for a time without progress."""
+        """Add or remove ``names``. The deadline limits the time without progress."""
         client, changed = self._client, 0
         _check_readable(client, keys)
         patience_s = client.driver.deadline_s if deadline_s is None else deadline_s
@@ -258,7 +268,8 @@ class Partitions:
     async def _present(
         self, keys: Keys, names: Sequence[str], deadline_s: float | None
     ) -> set[str]:
-        """At least those of ``names`` that the group has."""
+        """A set that has every name in ``names`` that the group has, and perhaps other names
+        too."""
         client = self._client
         if len(names) == 1:
             entry = await client.get(keys.names + names[0], deadline_s=deadline_s)
@@ -280,8 +291,8 @@ def checked_settings(
     grace_s: float,
     ttl_ms: int,
 ) -> Settings:
-    """The arguments of :meth:`Partitions.worker`. Raises ``TypeError``, ``ValueError``, and
-    :class:`Unauthorized` if the client may not read the group."""
+    """Check and collect the arguments of :meth:`Partitions.worker`. Raises ``TypeError``,
+    ``ValueError``, and :class:`Unauthorized` if the client may not read the group."""
     keys = _keys_of(group)
     if count is not None:
         _check_range("count", count, (int,), 1, layout.PARTITIONS_MAX)
@@ -350,7 +361,8 @@ def _keys_of(group: str) -> Keys:
 
 
 def _check_readable(client: BaseClient, keys: Keys) -> None:
-    """A list leaves out what the client may not read, so the group would only seem empty."""
+    """Raise Unauthorized if the client may not read the group. A list leaves out what the client
+    may not read, so the group would only seem empty."""
     grant = grant_held_by(client.driver)
     if not may_read(grant, keys.prefix):
         raise Unauthorized(why_unreadable(grant, f"the group in {keys.prefix!r}"))

@@ -1,4 +1,5 @@
-"""What a worker tells the planner: how much it can take, and which partitions it has given up."""
+"""What a worker tells the planner: how many partitions the worker can take, and which partitions
+the worker has given up."""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 LOOK_S: Final = 1.0
-"""Seconds between two looks at the runs, while the worker is not simply well."""
+"""Seconds between two checks of the runs, while the worker has a limit or any failures."""
 
 
 async def read_health(client: BaseClient, keys: Keys) -> Health:
@@ -42,7 +43,7 @@ async def read_health(client: BaseClient, keys: Keys) -> Health:
 async def record_deaths(
     client: BaseClient, keys: Keys, health: Health, workers: Collection[str]
 ) -> bool:
-    """Record the deaths that ``health`` shows. Returns whether it shows any."""
+    """Record the deaths that ``health`` shows. Returns True if there are any."""
     notice = deaths.noticing(keys, health, workers, now_ms())
     if notice is None:
         return False
@@ -51,7 +52,7 @@ async def record_deaths(
     except Rejected as error:
         if error.reason != Reason.LEASE_NOT_FOUND:
             raise
-        await client.delete(keys.deaths)  # it was copied from elsewhere, without its timer
+        await client.delete(keys.deaths)  # the key was copied from elsewhere, without the timer
     if notice.timer:
         await client.renew((notice.timer,))
     return True
@@ -75,7 +76,7 @@ class HealthReporter:
         self._must_read = False
 
     def is_proven(self) -> bool:
-        """Whether the worker has lived through its probation, or has had none (rule 11)."""
+        """True if the worker has lived through its probation, or has had none (rule 11)."""
         return anyio.current_time() >= self._proven_at_s
 
     def begin_probation(self, probation_s: float) -> None:
@@ -122,13 +123,14 @@ class HealthReporter:
         return Intake(lease, limit, is_proven, is_broken, self._recoveries)
 
     def _has_only_a_suspect(self, lease: int) -> bool:
-        """Whether the worker's one partition has failed elsewhere, and so says nothing about the
-        worker."""
+        """True if the worker's only partition has failed elsewhere too, so that the failure says
+        nothing about this worker."""
         attempts = (each for stored in self._failures.values() for each in stored.record.attempts)
         return len(self._runs.assigned) == 1 and any(other != lease for other, _ in attempts)
 
     async def _report_failures(self, intake: Intake) -> None:
-        """Write the records of the partitions that are given up, and delete those that work."""
+        """Write the records of the partitions that are given up, and delete the records of the
+        partitions that work."""
         runs = self._runs
         if self._must_read or any(name not in self._failures for name in runs.suspects):
             entries = await self._client.list(self._keys.failures)

@@ -1,4 +1,5 @@
-"""A worker on one lease takes the partitions that are assigned to it, and releases the others."""
+"""A worker on one lease takes the partitions that are assigned to that worker, and releases the
+others."""
 
 from __future__ import annotations
 
@@ -27,7 +28,8 @@ WAITS_MAX: Final = 4096
 
 
 class Owning:
-    """What ``worker`` owns on ``lease``. It is of no use after that lease is lost."""
+    """Takes and releases the partitions of ``worker`` on ``lease``. The object is of no use after
+    that lease is lost."""
 
     def __init__(
         self,
@@ -51,15 +53,16 @@ class Owning:
         self._tokens: dict[str, int] = {}
         """The partitions whose owner keys are on the lease."""
         self._waiting: dict[str, anyio.CancelScope] = {}
-        """The assigned partitions that it could not take, each with its wait."""
+        """The assigned partitions that the worker could not take, each with the scope that cancels
+        the wait."""
         self._waits: Final = anyio.Semaphore(WAITS_MAX)
         self._due: dict[str, None] = {}
         """The partitions that may have to be taken or released."""
         self._wake = Signal()
 
     async def run(self) -> None:
-        """Follow the assignment until cancelled. Raises :class:`TrexError` if it no longer knows
-        what it owns: the lease must then be given up."""
+        """Follow the assignment until cancelled. Raises :class:`TrexError` if the worker no longer
+        knows which partitions it owns: the lease must then be given up."""
         self._runs.observers.add(self._look_at)
         try:
             async with anyio.create_task_group() as tasks:
@@ -112,7 +115,7 @@ class Owning:
         return self._is_wanted(name) and name not in self._tokens and name not in self._waiting
 
     def _is_wanted(self, name: str) -> bool:
-        # An answer may come after the runs were stopped, and nothing would stop a later one.
+        # An answer may come after the runs were stopped, and nothing would stop a later run.
         is_over = self._runs.is_closed or self._lease.lost.is_set()
         return name in self._assigned and not is_over
 
@@ -153,8 +156,9 @@ class Owning:
                 self._look_at(name)
 
     async def _carry_out(self, step: Txn) -> TxnDone | None:
-        """The result of ``step``; None if it surely had no effect. It has no deadline, because an
-        unknown outcome costs the whole lease. The loss of that lease ends the wait."""
+        """Execute ``step``, and return the result; None if the step surely had no effect. The call
+        has no deadline, because an unknown outcome costs the whole lease. The loss of that lease
+        ends the wait."""
         try:
             done = await self._client.execute(step, deadline_s=math.inf)
         except TrexError as error:

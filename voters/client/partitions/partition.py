@@ -1,4 +1,4 @@
-"""A partition as the program's function gets it."""
+"""The partition object that the program's function gets."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class BasePartition(Generic[E]):
 
     @property
     def held(self) -> bool:
-        """Whether this worker surely owns the partition now. That stays true while the function
+        """True if this worker surely owns the partition now. This stays true while the function
         cleans up, unless the lease is lost."""
         return self._grant.lease.held and not self._grant.has_ended
 
@@ -68,27 +68,28 @@ class BasePartition(Generic[E]):
         return self.token
 
     def alive(self) -> None:
-        """Give a sign of progress, as a worker with ``progress_s`` must. Call it after each round
-        of work, also if there was nothing to do. Any thread may call it, and it sends nothing."""
+        """Give a sign of progress, as a worker with ``progress_s`` must. Call this method after
+        each round of work, also if there was nothing to do. Any thread may call it. Nothing is
+        sent."""
         self._grant.sign_s = self._grant.clock()
         self._grant.signs += 1
 
 
 class Partition(BasePartition[asyncio.Event]):
-    """A partition that this worker owns, as an async function gets it.
+    """A partition that this worker owns, as passed to an async function.
 
-    ``name`` is the partition's name in ``group``, or its number as text. ``token`` is the fencing
-    token of this grant, and is larger than that of every earlier one. ``fence`` is a comparison for
-    ``client.txn`` that holds only during this grant. When the function must stop, the event
-    ``stopping`` is set and the task is cancelled. The task is cancelled again only once the lease
-    can have ended."""
+    ``name`` is the partition's name in ``group``, or the partition's number as text. ``token`` is
+    the fencing token of this grant, and is larger than the token of every earlier grant. ``fence``
+    is a comparison for ``client.txn`` that holds only during this grant. When the function must
+    stop, the event ``stopping`` is set and the task is cancelled. The task is cancelled again only
+    once the lease can have ended."""
 
     async def run_in_thread(
         self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Call a blocking ``function`` in a thread of its own, and return the result. Even if the
-        caller is cancelled, this waits for the thread, so the partition cannot move before the
-        thread has ended. A long call should ask ``partition.stopping.is_set()``."""
+        """Call a blocking ``function`` in a separate thread, and return the result. Even if the
+        caller is cancelled, this method waits for the thread, so the partition cannot move before
+        the thread has ended. A long call should ask ``partition.stopping.is_set()``."""
         if self._grant.has_ended:
             self.ensure()
         await anyio.lowlevel.checkpoint_if_cancelled()

@@ -1,4 +1,4 @@
-"""The planner: the one worker of a group that reads all of it, and assigns its partitions."""
+"""The planner: the one worker of a group that reads the whole group, and assigns the partitions."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 YIELD_S: Final = 1.0
-"""Seconds for which a worker on probation leaves a vacant role to others. A planner that dies
-delays all changes for the time of its lease."""
+"""Seconds for which a worker on probation leaves the vacant role of planner to others. A planner
+that dies delays all changes until its lease ends."""
 TAKE_OVER_S: Final = 10.0
 """Seconds after which a worker replaces a planner of an older version."""
 
@@ -44,7 +44,7 @@ R = TypeVar("R")
 
 
 class Planner:
-    """Makes ``worker`` the planner, on ``lease``, whenever its group has none."""
+    """Makes ``worker`` the planner, on ``lease``, whenever the group has no planner."""
 
     def __init__(
         self,
@@ -102,17 +102,17 @@ class Planner:
                     if (watched := await self._plan(own.slot)) is not None:
                         watches.follow(watched | {own.key: own.slot})
                         await wake.wait()
-            except TrexError as error:  # the task group would wrap it
+            except TrexError as error:  # the task group would wrap the error
                 failure = error
             tasks.cancel_scope.cancel()
         if failure is not None:
             raise failure
 
     async def _plan(self, planner_slot: int) -> dict[str, int] | None:
-        """Bring the assignment up to date. If it was so already, returns the keys whose change
-        would outdate it, with their slots."""
+        """Bring the assignment up to date. If nothing had to be written, returns the keys whose
+        change would outdate the assignment, with their slots. Otherwise returns None."""
         keys = self._keys
-        # It is read first, so that it has changed again if a later read has missed something.
+        # This key is read first. So if a later read misses a change, the key has changed again.
         watched = {keys.changed: await self._slot_of(keys.changed)}
         health = await read_health(self._client, keys)
         seen = Seen(
@@ -139,7 +139,8 @@ class Planner:
         return watched
 
     async def _carry_out(self, transactions: Sequence[Txn]) -> bool:
-        """Execute ``transactions`` up to the first that does not hold. Returns whether all held."""
+        """Execute ``transactions`` up to the first transaction that does not hold. Returns True if
+        all held."""
         for transaction in transactions:
             # No deadline: a plan that is applied after the next read would wake nobody.
             done = await self._client.execute(transaction, deadline_s=math.inf)

@@ -1,8 +1,10 @@
-"""The pools of threads that a function may use: which threads it has left, and whether any is free.
+"""The thread pools that a function may use: which threads the function has left running, and
+whether a pool has a free thread.
 
-Cancelling a call of ``asyncio.to_thread`` ends only the wait, and the thread goes on. Its
-partition must not be released meanwhile (rule 1). Python has no call that lists such threads. But
-asyncio and anyio run each in a copy of the caller's context, and the stack of the thread shows it.
+Cancelling a call of ``asyncio.to_thread`` ends only the wait, and the thread goes on. The
+function's partition must not be released meanwhile (rule 1). Python has no call that lists such
+threads. But asyncio and anyio run each call in a copy of the caller's context, and the stack of the
+thread shows that context.
 """
 
 from __future__ import annotations
@@ -22,17 +24,17 @@ from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.partitions.waiting import LOG
 
 LOOK_S: Final = 0.01
-"""Seconds between two looks at the threads."""
+"""Seconds between two checks of the threads."""
 PROBE_S: Final = 10.0
-"""Seconds between two tries of the pools."""
+"""Seconds between two probes of the pools."""
 FULL_S: Final = 5.0
 """A pool that starts no call for this long is full."""
 _POOLS: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
 
 caller: Final[ContextVar[object]] = ContextVar("trex_partition")
-"""Set in a task, it marks the threads that this task and its children call."""
+"""A task sets this variable to mark the threads that the task and its children call."""
 are_probed: Final[ContextVar[bool]] = ContextVar("trex_probes_pools", default=True)
-"""A program that forks, and must not have threads, sets this to False."""
+"""A program that forks, and must not have threads, sets this variable to False."""
 
 
 async def wait_for_threads(mark: object) -> None:
@@ -47,8 +49,8 @@ def marks_of_threads() -> set[int]:
 
 
 async def probe(group: str, on_full: Callable[[bool], None]) -> None:
-    """Try the pools again and again, and tell ``on_full`` whether calls have to wait. Warn once if
-    the threads of asyncio's pool cannot be seen."""
+    """Probe the pools repeatedly, and tell ``on_full`` whether calls have to wait. Warn once if the
+    threads of asyncio's pool cannot be seen."""
     has_warned = False
     while are_probed.get():
         trial = asyncio.create_task(_is_own_thread_seen())
@@ -71,14 +73,15 @@ async def probe(group: str, on_full: Callable[[bool], None]) -> None:
 
 
 async def _is_own_thread_seen() -> bool:
-    """Make a call in asyncio's pool, and one in anyio's if calls wait there."""
+    """Make a call in asyncio's pool, and also in anyio's pool if calls wait there. Returns False if
+    the thread of the call in asyncio's pool cannot be seen."""
     mark = object()
     caller.set(mark)
     if anyio.to_thread.current_default_thread_limiter().statistics().tasks_waiting:
         await anyio.to_thread.run_sync(bool)
     try:
         return id(mark) in await asyncio.to_thread(marks_of_threads)
-    except RuntimeError:  # the pool is shut down, so no function can use it
+    except RuntimeError:  # the pool is shut down, so no function can use the pool
         return True
 
 

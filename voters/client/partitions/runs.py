@@ -29,7 +29,7 @@ from trex_paxos.voters.client.partitions.partition import (
 from trex_paxos.voters.client.partitions.waiting import LOG
 
 LOOK_S: Final = 1.0
-"""Seconds between two looks for evidence of work, during a call after a failure."""
+"""Seconds between two checks for evidence of work, during a call after a failure."""
 CANCEL_S: Final = 0.25
 """Seconds between two cancellations of a function whose lease can have ended."""
 NAMED_MAX: Final = 20
@@ -40,7 +40,8 @@ NO_PARTITION: Final = ""
 
 
 class Job(NamedTuple):
-    """The program's function, with the arguments of :meth:`Partitions.worker` that concern it."""
+    """The program's function, with the arguments of :meth:`Partitions.worker` that concern the
+    function."""
 
     work: Callable[[Any], Awaitable[object]]
     stop_s: float
@@ -50,9 +51,9 @@ class Job(NamedTuple):
 
 
 class Run:
-    """The calls of the function for one grant, in a task. The task is asyncio's own, because it
-    must be able to outlive the worker, and because asyncio cancels only once: a ``finally`` may
-    await. ``streak`` has the failures that still stand."""
+    """The calls of the function for one grant, in a task. The task is asyncio's own, because the
+    task must be able to outlive the worker, and because asyncio cancels only once: a ``finally``
+    may await. ``streak`` has the failures that still stand."""
 
     def __init__(
         self,
@@ -65,25 +66,25 @@ class Run:
         self.streak = streak
         self.is_overdue = False
         self.has_returned = False
-        """Whether the function has returned, and is not called again."""
+        """True if the function has returned, and is not called again."""
         self.is_calling = False
         self._grant = grant_of(partition)
         self._job = job
         self._on_change = on_change
         self._began_s = 0.0
         self._ended_well = False
-        """Whether the last call has returned, and that was no failure."""
+        """True if the last call has returned, and the return did not count as a failure."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self.task: Final = asyncio.create_task(self._run(), name=repr(partition))
         self.task.add_done_callback(self._ended)
 
     @property
     def is_stopping(self) -> bool:
-        """Whether the function has been told to stop."""
+        """True if the function has been told to stop."""
         return self.partition.stopping.is_set()
 
     def works(self, lasted_s: float = 0.0) -> bool:
-        """Whether there is evidence of work (rule 10). ``lasted_s`` is the duration of failed calls
+        """True if there is evidence of work (rule 10). ``lasted_s`` is the duration of failed calls
         of which this run does not know."""
         if self.is_stopping or not self.is_calling:
             return self._ended_well
@@ -96,12 +97,14 @@ class Run:
         return self._grant.clock() - self._began_s >= failures.proof_s(lasted_s)
 
     def stop(self) -> None:
-        """Tell the function to stop, and report the function if it has not in time (rule 6)."""
+        """Tell the function to stop, and report the function if it has not stopped in time (rule
+        6)."""
         if "overdue" in self._timers or self.task.done():
             return
         self._set_timer("overdue", self._job.stop_s, self._became_overdue)
         self.partition.stopping.set()
-        # Rule 1: cancelling the wait for a thread would release the partition while that runs.
+        # Rule 1: cancelling the wait for a thread would release the partition while the thread
+        # runs.
         if not (self._job.in_threads and self.is_calling):
             self.task.cancel()
 
@@ -137,7 +140,8 @@ class Run:
             if self.is_stopping:
                 return
             if self.has_returned:
-                await anyio.sleep_forever()  # it keeps the partition, which it would only get again
+                # Keep the partition, which the worker would only get again.
+                await anyio.sleep_forever()
             await self._wait_for_threads()  # no token could tell two calls of one grant apart
             await anyio.sleep(self.streak.pause_s if self.streak else failures.PAUSE_S_MIN)
 
@@ -171,7 +175,7 @@ class Run:
             self._set_streak(None)
 
     def _has_lasted(self) -> bool:
-        """Whether this call alone is evidence of work."""
+        """True if this call alone is evidence of work."""
         self._ended_well = False
         return self.works()
 
@@ -238,13 +242,14 @@ class Runs:
         self.job: Final = job
         self.by_name: Final[dict[str, Run]] = {}
         self.streaks: Final[dict[str, Streak]] = {}
-        """The failures that stand. A stall or a lost lease ends a run, but not its streak."""
+        """The failures that stand. A stall or a lost lease ends a run, but not the streak."""
         self.assigned: Collection[str] = ()
         self.suspects: Sequence[str] = ()
         """The assigned partitions that some worker has given up."""
         self.is_closed = False
         self.observers: Final[set[Callable[[str], None]]] = set()
-        """They get the partition of each run that has ended, or whose trouble has changed."""
+        """Callbacks that get the partition of each run that has ended, or whose trouble has
+        changed."""
         self._troubled: dict[str, Run] = {}
         self._without_thread = 0
         self._keys = keys

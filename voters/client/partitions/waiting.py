@@ -27,12 +27,14 @@ _random = random.SystemRandom()
 
 
 async def pause(most_s: float = RETRY_S) -> None:
-    """Sleep for half of ``most_s`` or longer, so that workers that failed together retry apart."""
+    """Sleep for half of ``most_s`` or longer, so that workers that failed together retry at
+    different times."""
     await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
 
 
 async def despite_cancellation(work: asyncio.Future[T]) -> T:
-    """The result of ``work``. A cancellation of the caller is raised only when ``work`` is done."""
+    """Wait for the result of ``work``. A cancellation of the caller is raised only when ``work`` is
+    done."""
     cancelled: asyncio.CancelledError | None = None
     with anyio.CancelScope(shield=True):
         while not work.done():
@@ -46,7 +48,7 @@ async def despite_cancellation(work: asyncio.Future[T]) -> T:
 
 
 class Signal:
-    """Wakes one task. A signal that comes while the task is busy ends its next wait."""
+    """Wakes one task. A signal that comes while the task is busy ends the task's next wait."""
 
     def __init__(self) -> None:
         self._event = anyio.Event()
@@ -56,7 +58,8 @@ class Signal:
         self._event.set()
 
     async def wait(self) -> None:
-        """Wait for the next signal, or return for one that has come since the last wait."""
+        """Wait for the next signal, or return at once for a signal that has come since the last
+        wait."""
         await self._event.wait()
         self._event = anyio.Event()
 
@@ -73,7 +76,8 @@ class KeyWatches:
         self._scopes: dict[tuple[str, int], anyio.CancelScope] = {}
 
     def follow(self, slots: Mapping[str, int]) -> None:
-        """Watch just these keys, until each has another slot than the given one (0: absent)."""
+        """Watch just these keys, until the slot of each key differs from the given one (0:
+        absent)."""
         for watched in self._scopes.keys() - slots.items():
             self._scopes.pop(watched).cancel()
         for watched in slots.items():
@@ -90,7 +94,7 @@ class KeyWatches:
 
 
 async def changed(client: BaseClient, key: str, slot: int) -> None:
-    """Wait until ``key`` may have another slot than ``slot``."""
+    """Wait until the slot of ``key`` may differ from ``slot``."""
     try:
         await client.wait_changed(key, slot, deadline_s=math.inf)
     except TrexError:

@@ -1,4 +1,5 @@
-"""A worker: it joins its group, joins again after each lost lease, and leaves at the end."""
+"""The life of a worker: joining the group, joining again after each lost lease, and leaving at the
+end."""
 
 from __future__ import annotations
 
@@ -37,17 +38,18 @@ from trex_paxos.voters.driver.connection_state import clock_s, now_ms
 from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected, TrexError
 
 LEAVE_S: Final = 5.0
-"""Seconds that a worker's last requests may take. After that, its lease is left to expire."""
+"""Seconds that a worker's last requests may take. After that, the lease is left to expire."""
 NOTICE_S: Final = 1.0
-"""A worker that takes longer to leave says why, so that nobody presses Ctrl-C again."""
+"""A worker that takes more seconds than this to leave logs why, so that nobody presses Ctrl-C
+again."""
 REPORT_S: Final = 1.0
 """A worker writes its troubles at most once in this many seconds."""
 JOIN_TRIES: Final = 20
 
 
 class Settings(NamedTuple):
-    """The checked arguments of :meth:`Partitions.worker`. A ``partitions`` of 0 stands for
-    names."""
+    """The checked arguments of :meth:`Partitions.worker`. A ``partitions`` of 0 means that the
+    group has named partitions."""
 
     keys: Keys
     name: str
@@ -59,8 +61,8 @@ class Settings(NamedTuple):
 
 
 class Worker:
-    """A running worker of ``group``, called ``name``. Any thread may use it. ``error`` is the
-    reason why it is not in its group now, or None."""
+    """A running worker of ``group``, called ``name``. Any thread may use this object. ``error`` is
+    the reason why the worker is not in the group now, or None."""
 
     def __init__(self, settings: Settings, runs: Runs) -> None:
         self.group: Final = settings.keys.name
@@ -72,14 +74,15 @@ class Worker:
 
     @property
     def joined(self) -> bool:
-        """Whether it is in its group now: it surely holds its lease."""
+        """True if the worker is in the group now, which means that the worker surely holds its
+        lease."""
         lease = self._lease
         return lease is not None and lease.held
 
     @property
     def partitions(self) -> dict[str, int]:
-        """The fencing token of each partition that it surely owns, and has not been told to
-        stop."""
+        """The fencing token of each partition that the worker surely owns, and whose function has
+        not been told to stop."""
         return {
             name: run.partition.token
             for name, run in self._runs.by_name.copy().items()
@@ -87,7 +90,8 @@ class Worker:
         }
 
     def leave_for_good(self) -> None:
-        """Have the end of the block give its partitions to others, without a grace time."""
+        """Have the end of the block give this worker's partitions to others, without a grace
+        time."""
         self._leaves_for_good = True
 
 
@@ -116,7 +120,7 @@ class _Membership:
         self.has_joined: Final = anyio.Event()
         self.must_leave: Final = anyio.Event()
         self.has_crashed = False
-        """Whether the worker leaves because of an error of its program."""
+        """True if the worker leaves because of an error in the program."""
         self._client = client
         self._keeper = keeper
         self._health = HealthReporter(client, settings.keys, settings.name, runs)
@@ -124,11 +128,12 @@ class _Membership:
         self._keys = settings.keys
         self._runs = runs
         self._presence: Presence | None = None
-        """Its record, while it is in the group."""
+        """The worker's record while the worker is in the group; else None."""
         self._leases: dict[int, list[str]] = {}
-        """Its leases that may still exist. A lost one has the partitions that ran on it."""
+        """The worker's leases that may still exist. A lost lease maps to the partitions that ran on
+        that lease."""
         self._news = Signal()
-        """A run or the lease has changed."""
+        """Set when a run or the lease has changed."""
 
     async def run(self) -> None:
         """Work until ``must_leave``. Raises if the first join fails, or a function never stops."""
@@ -169,7 +174,7 @@ class _Membership:
                 await pause()
 
     async def _be_member(self) -> None:
-        """Join on a new lease, and work until that is lost."""
+        """Join on a new lease, and work until that lease is lost."""
         client, ttl_ms = self._client, self._settings.ttl_ms
         await self._check_cluster()
         await self._wait_for_name()
@@ -228,7 +233,7 @@ class _Membership:
             self._keeper.lose(lease)
 
     async def _watch_presence(self, lease: HeldLease, slot: int) -> None:
-        """Give up ``lease`` as soon as the group no longer has this worker on it."""
+        """Give up ``lease`` as soon as the group no longer has this worker on that lease."""
         key = self._keys.workers + self._settings.name
         while True:
             await changed(self._client, key, slot)
@@ -259,8 +264,8 @@ class _Membership:
             await self._health.run(presence, signal)
 
     async def _revoke_lost_leases(self, lease: HeldLease) -> None:
-        """Release what the earlier leases hold. After an outage, a new leader would give them their
-        whole time again."""
+        """Release what the earlier leases hold. After an outage, a new leader would give those
+        leases their whole time to live again."""
         with self._observing() as signal:
             for lost in [each for each in self._leases if each != lease.id]:
                 while self._is_in_use(lost):
@@ -268,19 +273,20 @@ class _Membership:
                 await self._revoke(lost, None)
 
     def _is_in_use(self, lease: int) -> bool:
-        """Whether a function that began before the end of ``lease`` still runs (rule 1)."""
+        """True if a function that began before the end of ``lease`` still runs (rule 1)."""
         runs = self._runs.by_name
         return any(name in runs and runs[name].is_stopping for name in self._leases[lease])
 
     async def _revoke(self, lease: int, deadline_s: float | None) -> None:
-        with suppress(TrexError):  # then it has ended, or expires
+        with suppress(TrexError):  # then the lease has ended, or will expire
             await self._client.revoke(lease, deadline_s=deadline_s)
         del self._leases[lease]
 
     # --- joining --------------------------------------------------------------------------------
 
     async def _check_cluster(self) -> None:
-        """Refuse what can be known before any wait or write."""
+        """Before any wait or write, refuse a feature level that is too low, or a group that does
+        not match the settings."""
         driver = self._client.driver
         # This read connects to the leader, which tells the level. So no other voter is asked.
         group = await self._client.get(self._keys.group)
@@ -289,8 +295,8 @@ class _Membership:
             steps.checked_group(self._keys, group, self._settings.partitions, now_ms())
 
     async def _wait_for_name(self) -> None:
-        """Wait until no other process has the worker's name. A dead one keeps it for the rest of
-        its lease. Raises Rejected if one keeps it longer."""
+        """Wait until no other process has the worker's name. A dead process keeps the name until
+        its lease ends. Raises Rejected if a process keeps the name longer."""
         client, key = self._client, self._keys.workers + self._settings.name
         while (entry := await client.get(key)) and _lease_in(entry) not in self._leases:
             lease, leader = await client.lease_info(_lease_in(entry)), client.driver.leader
@@ -298,12 +304,12 @@ class _Membership:
             why = "another process has this name. If it has died, its lease ends soon"
             self._log(logging.WARNING, "client.worker.waiting", why=why)
             slot = await client.wait_changed(key, entry.slot, deadline_s=patience_s)
-            # A new leader gives each lease its whole time.
+            # A new leader gives each lease the whole time to live.
             if slot == entry.slot and leader == client.driver.leader:
                 raise self._name_taken()
 
     async def _probation_s(self) -> float:
-        """How long this worker must live before it takes partitions from others (rule 11)."""
+        """How long this worker must live before taking partitions from others (rule 11)."""
         client, keys, name = self._client, self._keys, self._settings.name
         health = await read_health(client, keys)
         if not (health.lives or health.deaths):
@@ -318,7 +324,7 @@ class _Membership:
         return deaths.probation_s(record_of(entry, Deaths))
 
     async def _join(self, lease: int, *, is_newcomer: bool) -> tuple[Presence, int]:
-        """Join on ``lease``. Returns its record, and the slot of that."""
+        """Join on ``lease``. Returns the worker's record, and the slot of that record."""
         client, keys, settings = self._client, self._keys, self._settings
         presence = Presence(
             lease=lease,
@@ -364,8 +370,8 @@ class _Membership:
     # --- leaving --------------------------------------------------------------------------------
 
     async def _wind_down(self) -> None:
-        """Stop all functions. One that does not stop keeps its partition while the lease lasts
-        (rule 1), and is reported (rule 6)."""
+        """Stop all functions. A function that does not stop keeps its partition while the lease
+        lasts (rule 1), and is reported (rule 6)."""
         self._runs.close()
         if (presence := self._presence) is not None:
             is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program

@@ -1,8 +1,9 @@
 """Plans of the ring, on the client's side. Each step is one transaction, and is safe to repeat.
 
-A step reads the ring and the plans, computes what to write (``hand_run``), and writes it only if
-nothing that it depends on has changed meanwhile. Otherwise it reads again. So any client may run a
-step, and several may do so at once. In a ring of nodes the calls go to ``node_plans``.
+A step reads the ring and the plans, computes what to write (``hand_run``), and writes only if
+nothing that the step depends on has changed meanwhile. Otherwise the step reads again. So any
+client may run a step, and several may do so at once. In a ring of nodes the calls go to
+``node_plans``.
 """
 
 from __future__ import annotations
@@ -44,22 +45,23 @@ from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 LOOK_S: Final = 2.0
-"""While a plan waits for members, it checks for other changes at this interval."""
+"""While a plan waits for members, the client checks for other changes at this interval."""
 WRITE_S_MIN: Final = 0.5
 """Minimum time for the read and the write of an attempt that began before the deadline."""
 
 
 class Plans:
-    """The plans of the ring: step-by-step changes, so that data can move before its owners change.
-    Get it from :attr:`Client.plans`. A plan changes the ring that its member's id belongs to.
+    """The plans of the ring: step-by-step changes, so that data can move before the data's owners
+    change. Get an instance from :attr:`Client.plans`. A plan changes the ring that the id of the
+    plan's member belongs to.
 
-    Each step returns the plan, whose ``slot`` is that of the step. A step that is already done is
-    not repeated. A step that is not possible yet raises Rejected, with what has to come first.
+    Each step returns the plan, whose ``slot`` is the slot of the step. A step that is already done
+    is not repeated. A step that is not possible yet raises Rejected, with what has to come first.
 
     The nodes of a store (:func:`trex_paxos.open_node`) join, copy and take all steps by themselves.
     In their ring a client only asks for :meth:`leave`, :meth:`move`, :meth:`replace` or
-    :meth:`set`. Such a plan waits for its turn without a deadline, and :meth:`run` waits for its
-    end.
+    :meth:`set`. Such a plan waits for its turn without a deadline, and :meth:`run` waits until the
+    plan ends.
     """
 
     def __init__(self, client: BaseClient) -> None:
@@ -68,7 +70,7 @@ class Plans:
     async def list(
         self, *, ring: str | None = None, deadline_s: float | None = None
     ) -> tuple[Plan, ...]:
-        """The plans of all rings, or of one ("": the default ring), sorted by member."""
+        """The plans of all rings, or of one ring ("": the default ring), sorted by member."""
         return tuple(plan for plan, _ in await read_plans(self._client, ring, deadline_s))
 
     async def waits_for(self, member: str, *, deadline_s: float | None = None) -> tuple[str, ...]:
@@ -91,9 +93,9 @@ class Plans:
         wait_s: float = 0.0,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Prepare a plan that gives ``member`` ranges. If there is no such member, it is added in
-        the state joining, with the given fields. ``wait_s`` is how long to wait for conflicting
-        plans to end."""
+        """Prepare a plan that gives ``member`` ranges. If there is no such member, the member is
+        added in the state joining, with the given fields. ``wait_s`` is how long to wait for
+        conflicting plans to end."""
         given = do.update(
             member, address=address, zone=zone, weight=weight, attributes=attributes, tokens=tokens
         )
@@ -108,8 +110,8 @@ class Plans:
         accept_loss: bool = False,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Prepare a plan that removes ``member``. It keeps its ranges until the plan is finished.
-        With ``accept_loss`` the plan does not wait for ranges that have no source.
+        """Prepare a plan that removes ``member``. The member keeps its ranges until the plan is
+        finished. With ``accept_loss`` the plan does not wait for ranges that have no source.
 
         In a ring of nodes, ``others`` leave by the same plan, so their data moves only once. That
         needs feature level 8."""
@@ -131,10 +133,10 @@ class Plans:
         deadline_s: float | None = None,
     ) -> Plan | None:
         """Prepare a plan that changes the settings of a ring of nodes. Returns None if the ring has
-        them already. Give the plan's ``member`` to :meth:`run` or :meth:`cancel`. With other
-        ``tokens_per_weight``, nodes that have explicit tokens get derived ones.
+        these settings already. Give the plan's ``member`` to :meth:`run` or :meth:`cancel`. With
+        other ``tokens_per_weight``, nodes that have explicit tokens get derived ones.
 
-        It needs feature level 8, and the right to write the ring's settings."""
+        This call needs feature level 8, and the right to write the ring's settings."""
         parts = zip(SETTINGS, (replicas, spread, tokens_per_weight), strict=True)
         given = {part: value for part, value in parts if value is not None}
         if not given:
@@ -173,8 +175,8 @@ class Plans:
         self, member: str, by: str, *, accept_loss: bool = False, deadline_s: float | None = None
     ) -> Plan:
         """Prepare a plan in which the new node ``by`` takes the place of the node ``member``. Start
-        that node afterwards. If it has the disk of ``member``, that is only a new name, and nothing
-        moves. ``accept_loss`` is as for :meth:`leave`."""
+        that node afterwards. If the new node has the disk of ``member``, the change is only a
+        renaming, and nothing moves. ``accept_loss`` is as for :meth:`leave`."""
         asked = Plan("replace", "prepared", (), member=member, successor=by)
 
         def decide(view: RingView) -> Plan | Edit:
@@ -204,8 +206,8 @@ class Plans:
         wait_s: float = 0.0,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Prepare a plan that changes the weight, zone or tokens of ``member``. They are given as
-        for :meth:`Client.update`."""
+        """Prepare a plan that changes the weight, zone or tokens of ``member``. The values are
+        given as for :meth:`Client.update`."""
         if weight is None and zone is None and tokens is None:
             raise Rejected("invalid", f"Say what {member} is to get: weight, zone or tokens")
         asked = Plan("move", "prepared", (), weight, zone, tokens, member=member)
@@ -214,7 +216,7 @@ class Plans:
     async def start(self, plan: Plan | str, *, deadline_s: float | None = None) -> Plan:
         """Start the plan: the members that gain ranges now fetch them. First wait until all writers
         have applied the slot of ``plan``, so that no write is missed. Given the id of a member,
-        this uses its current plan."""
+        this method uses that member's current plan."""
         member = plan if isinstance(plan, str) else plan.member
         return await self._step(
             member, lambda view: started(_by_hand(view, member), plan), deadline_s
@@ -224,8 +226,9 @@ class Plans:
         self, plan: Plan | str, *members: str, deadline_s: float | None = None
     ) -> bool:
         """Report that ``members`` (by default, all that gain ranges) have fetched the ranges that
-        ``plan`` moves to them. Given the id of a member, this uses its current plan. Returns False
-        if the plan has changed or ended meanwhile, which makes the report obsolete."""
+        ``plan`` moves to them. Given the id of a member, this method uses that member's current
+        plan. Returns False if the plan has changed or ended meanwhile, which makes the report
+        obsolete."""
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         if isinstance(plan, str):
@@ -255,16 +258,16 @@ class Plans:
         return await self._step(member, decide, deadline_s)
 
     async def cancel(self, member: str, *, deadline_s: float | None = None) -> Plan:
-        """Cancel the plan for ``member``. The ring stays as it is. If the plan added the member, it
-        is removed."""
+        """Cancel the plan for ``member``. The ring is unchanged. If the plan added the member, the
+        member is removed."""
         return await self._step(member, lambda view: _cancelled(view, member), deadline_s)
 
     async def accept_loss(
         self, *members: str, ring: str = "", deadline_s: float | None = None
     ) -> tuple[str, ...]:
-        """Let the plans and returns of ``members`` go on, although ranges have no source. What only
-        the missing members had is lost. Without ``members``, this is for all of ``ring`` that wait
-        for a source now. Returns those that were waiting."""
+        """Let the plans and returns of ``members`` go on, although ranges have no source. Data that
+        only the missing members had is lost. Without ``members``, this applies to all members of
+        ``ring`` that wait for a source now. Returns the members that were waiting."""
         accepted: dict[str, None] = {}
         view: RingView | None = None
         while True:
@@ -280,7 +283,7 @@ class Plans:
 
     async def why_not_stop(self, *members: str, deadline_s: float | None = None) -> str:
         """Why the ``members`` of one ring must not be stopped now; "" if every key that they own
-        can still be written without them. It writes a key, to see that the other nodes are
+        can still be written without them. The call writes a key, to see that the other nodes are
         running."""
         if not members:
             raise Rejected("invalid", "Name the members that you want to stop")
@@ -294,21 +297,22 @@ class Plans:
         waits: Callable[[str], None] | None = None,
         deadline_s: float | None = None,
     ) -> None:
-        """Take ``node`` out of the writes and reads until :meth:`let_in`, also if it is restarted,
-        and wait until it is down. It keeps its ranges. ``trex ring`` shows ``why``. ``waits`` is as
-        for :meth:`run`.
+        """Take ``node`` out of the writes and reads until :meth:`let_in`, also across restarts, and
+        wait until the node is down. The node keeps its ranges. ``trex ring`` shows ``why``.
+        ``waits`` is as for :meth:`run`.
 
-        At the deadline (None: no deadline) it raises :class:`Behind`, and the hold stays. Rejected:
-        refused (writes need the node, or it was let in meanwhile), not_found, level (below 8)."""
+        At the deadline (None: no deadline) this method raises :class:`Behind`, and the hold stays.
+        Rejected: refused (writes need the node, or the node was let in meanwhile), not_found, level
+        (below 8)."""
         if not isinstance(why, str):
             raise TypeError(f"why must be str, not {why!r:.100}")
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
         await holds.hold_out(self._client, node, why, _without_repeats(waits), ends)
 
     async def let_in(self, node: str, *, deadline_s: float | None = None) -> bool:
-        """End the hold on ``node``, or its pause after a report. If it is running, it returns at
-        once; this does not wait for that. Returns False if it was neither held out nor reported.
-        Rejected: not_found, level (below 8)."""
+        """End the hold on ``node``, or the node's pause after a report. A running node begins its
+        return at once; this method does not wait for the return. Returns False if the node was
+        neither held out nor reported. Rejected: not_found, level (below 8)."""
         return await holds.let_in(self._client, node, deadline_s)
 
     async def run(
@@ -320,12 +324,13 @@ class Plans:
         deadline_s: float | None = None,
     ) -> Plan:
         """Run the remaining steps of the plan for ``member``. Between steps, wait until the members
-        of its ring that match ``where`` have applied each step (see :meth:`Client.wait_applied`),
-        and until all that gain ranges have fetched them. ``waits`` is called with a message that
-        names the members being waited for.
+        of the plan's ring that match ``where`` have applied each step (see
+        :meth:`Client.wait_applied`), and until all members that gain ranges have fetched them.
+        ``waits`` is called with a message that names the members being waited for.
 
-        If it is interrupted, any client can call it again to continue. At the deadline (None: no
-        deadline) it raises :class:`Behind`, and the plan stays as it is.
+        After an interruption, any client can call this method again to continue. At the deadline
+        (None: no deadline) the method raises :class:`Behind`, and the plan stays at the step that
+        it has reached.
         """
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
 
@@ -368,7 +373,8 @@ class Plans:
                         f"The lease of {member} has ended, and with it the plan: {member} has left "
                         "at once. Check that its ranges have enough copies"
                     ) from error
-                return await applied(msgspec.structs.replace(plan, slot=view.slot))  # others did it
+                # Other clients finished the plan.
+                return await applied(msgspec.structs.replace(plan, slot=view.slot))
             left_s = ends - anyio.current_time()
             if down:
                 report(why := no_source_text(member, down))
@@ -464,7 +470,8 @@ class Plans:
 
 
 def _by_hand(view: RingView, member: str) -> RingView:
-    """``view``, if clients take the steps of its plans. Raises Rejected."""
+    """Return ``view`` if clients take the steps of the ring's plans. Raises Rejected for a ring of
+    nodes."""
     if view.has_nodes:
         raise node_plans.by_themselves(member)
     return view
@@ -515,7 +522,8 @@ def _consent(view: RingView, members: Collection[str]) -> tuple[tuple[str, ...],
 
 
 class BlockingPlans:
-    """As :class:`Plans`, for threaded programs. Get it from :attr:`BlockingClient.plans`."""
+    """As :class:`Plans`, for threaded programs. Get an instance from
+    :attr:`BlockingClient.plans`."""
 
     def __init__(self, client: Threaded[BaseClient]) -> None:
         self.client: Final = client
@@ -542,7 +550,8 @@ class BlockingPlans:
 
 
 def _without_repeats(waits: Callable[[str], None] | None) -> Callable[[str], None]:
-    """A function that passes a message to ``waits``, unless it is the same as the last."""
+    """A function that passes a message to ``waits``, unless the message repeats the previous
+    one."""
     reported = ""
 
     def report(what: str) -> None:

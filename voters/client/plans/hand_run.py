@@ -1,4 +1,4 @@
-"""The steps of a hand-run plan: what each one writes, computed from the current ring and plans.
+"""The steps of a hand-run plan: what each step writes, computed from the current ring and plans.
 
 A function that returns an :data:`Edit` refuses a step that is too early or wrong, and explains what
 has to come first. ``api`` carries the edits out.
@@ -51,16 +51,16 @@ from trex_paxos.voters.driver.errors import Rejected
 NEAR_MAX: Final = TXN_COMPARES_MAX - 8
 """Maximum number of members whose existence is checked when a plan is finished."""
 ALL_MAX: Final = 256
-"""In a ring of up to this many members, all of them are checked."""
+"""In a ring of up to this many members, all members are checked."""
 NEAR: Final = 3
-"""In a larger ring, the check covers the members that hold a range, this many next to them, and
-the members of zones no larger than this. So it notices if up to this many leave at that very
-moment."""
+"""In a larger ring, the check covers the members that hold a range, this many next to them, and the
+members of zones no larger than this. So the check notices if up to this many members leave at that
+very moment."""
 MEMBERS_MAX: Final = TXN_ROWS_MAX - 2500
-"""Maximum number of members in a ring that uses plans. Finishing a plan compares them all."""
+"""Maximum number of members in a ring that uses plans. Finishing a plan compares all members."""
 
 Edit: TypeAlias = tuple[Plan, list[Compare], list[Operation]]
-"""The plan after a step, what the step depends on, and what it writes."""
+"""The plan after a step, the comparisons that the step depends on, and the step's writes."""
 
 
 class NotYetError(Rejected):
@@ -84,7 +84,7 @@ class InTheWayError(Rejected):
 
 def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
     """The step that records which ranges ``asked`` moves. An existing plan is rewritten only if a
-    change of the ring has outdated it. ``given`` has the fields of a joining member."""
+    change of the ring has outdated that plan. ``given`` has the fields of a joining member."""
     member = asked.member
     known = view.plan(member) if asked.slot else view.plans.get(member)
     if known is not None and _requested(known) != _requested(asked):
@@ -136,7 +136,7 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
 
 def started(view: RingView, given: Plan | str) -> Plan | Edit:
     """The step that lets the members that gain ranges fetch them. ``given`` is the plan, or the id
-    of a member for its current plan."""
+    of a member, which stands for that member's current plan."""
     plan = _current(view, given if isinstance(given, str) else given.member)
     if plan.step == "started":
         return plan
@@ -167,7 +167,7 @@ def finished(view: RingView, member: str) -> Edit:
     ]
     if view.level >= NODES_LEVEL:
         compare += places_unchanged(view.nodes.own_members, view.specs, view.name)
-    else:  # any write of a member counts as a change here, and one that has left does not
+    else:  # any write of a member counts as a change here, but a member's leaving does not
         compare += view.no_other_member()
         compare += (when.member(each, exists=True) for each in _near(view, plan))
     return plan, compare, [plan.last, *_deletions(plan)]
@@ -183,14 +183,15 @@ def no_source_text(member: str, down: Iterable[str]) -> str:
 
 
 def accepting_loss(plan: Plan) -> Txn:
-    """The step that lets ``plan`` finish without a source. Its gainers are asked again."""
+    """The step that lets ``plan`` finish without a source. The members that gain ranges are asked
+    again."""
     text = plan_text(msgspec.structs.replace(plan, accepts_loss=True))
     then = do.put(plan.key, text, lease=plan.lease), do.delete_all(fetched_prefix(plan))
     return Txn((when.config(plan.key, slot=plan.slot),), then)
 
 
 def cancelled(view: RingView, member: str) -> Edit:
-    """The step that cancels the plan. If the plan added the member, it is removed."""
+    """The step that cancels the plan. If the plan added the member, the member is removed."""
     plan, row = view.plan(member), view.members.get(member)
     edits = _deletions(plan)
     if plan.made_member and row is not None and row.state == "joining":
@@ -261,7 +262,7 @@ def _made(join: MemberJoin) -> Member:
 
 
 def _current(view: RingView, member: str) -> Plan:
-    """The plan for ``member``. Raises Rejected if a change of the ring has outdated it."""
+    """The plan for ``member``. Raises Rejected if a change of the ring has outdated the plan."""
     plan = view.plan(member)
     if member not in view.members:
         raise Rejected("not_found", f"There is no member {member}. Cancel its plan")
@@ -276,7 +277,7 @@ def _current(view: RingView, member: str) -> Plan:
 def _checked(
     row: Member | None, asked: Plan, given: MemberUpdate | None, known: Plan | None
 ) -> Member:
-    """The member that the plan is for. Raises Rejected if it cannot have such a plan."""
+    """The member that the plan is for. Raises Rejected if the member cannot have such a plan."""
     member = asked.member
     if row is None:
         what = "Cancel its plan" if known is not None else "`trex members` lists them"
@@ -304,8 +305,8 @@ def _checked(
 
 
 def _check_others(view: RingView, member: str, effect: Effect) -> None:
-    """Refuse a plan that depends on the same tokens as another. An outdated plan is no conflict,
-    since it has to be prepared again."""
+    """Refuse a plan that depends on the same tokens as another plan. An outdated plan is no
+    conflict, since that plan has to be prepared again."""
     for other in view.plans.values():
         its = view.effect(other)
         if other.member != member and its.moves == other.moves and effect.meets(its):
@@ -325,7 +326,8 @@ def _check_enough(view: RingView, member: str) -> None:
 def _check_size(view: RingView, plan: Plan, text: str) -> None:
     if len(view.members) > MEMBERS_MAX:
         raise Rejected("quota", f"Plans work in a ring of at most {MEMBERS_MAX} members")
-    near_max = NEAR_MAX - (0 if view.name else 2 * len(view.specs))  # two comparisons for each
+    # Two comparisons for each named ring.
+    near_max = NEAR_MAX - (0 if view.name else 2 * len(view.specs))
     if len(text.encode()) > PLAN_BYTES_MAX or len(_near(view, plan)) > near_max:
         raise Rejected(
             "quota",

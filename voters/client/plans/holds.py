@@ -1,7 +1,7 @@
-"""An operator holds a node of a store out of the writes, and lets it in again (rule 14).
+"""An operator holds a node of a store out of the writes, and lets the node in again (rule 14).
 
-A hold is a report that only an operator deletes. The node reads it, steps down, and takes no lease
-while it is there.
+A hold is a report that only an operator deletes. The node reads the report, steps down, and takes
+no lease while the report exists.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected
 
 NO_REASON: Final = "no reason was given"
 TRIES_MAX: Final = 20
-"""How often a step is decided again because the node or its report has changed meanwhile."""
+"""How many times a step is decided again because the node or its report has changed meanwhile."""
 
 
 async def hold_out(
@@ -58,7 +58,8 @@ async def _take_step(
     decide: Callable[[NodeRing], Txn | None],
     deadline_s: float | None = None,
 ) -> bool:
-    """Take the step that ``decide`` finds for the node ``name``. Returns whether there was one."""
+    """Take the step that ``decide`` finds for the node ``name``. Returns True if there was such a
+    step."""
     level = (await client.driver.find_leader(deadline_s)).level
     if level < STAMPS_LEVEL:
         raise Rejected(
@@ -79,13 +80,13 @@ async def _take_step(
 
 
 def holding_out(view: NodeRing, name: str, by: str, why: str, time_ms: int) -> Txn | None:
-    """The step with which ``by`` holds out the node ``name``; None if it is held out already, and
-    there is no new reason. Raises Rejected."""
+    """The step with which ``by`` holds out the node ``name``; None if the node is held out already,
+    and there is no new reason. Raises Rejected."""
     known, why = faults.fault_of(view, name), faults.shortened(why)
     if known is not None and known.is_held and why in ("", known.why):
         return None
     hold = faults.Fault(by, why or NO_REASON, time_ms=time_ms, is_held=True)
-    if known is not None and name not in view.members:  # it was taken out while it was joining
+    if known is not None and name not in view.members:  # the node was taken out while joining
         put = ConfigPut(faults.fault_key(name), msgspec.json.encode(hold).decode())
         return Txn((MemberCompare(name, exists=False), faults.unchanged(view, name)), (put,))
     member = node_in(view, name)
@@ -94,14 +95,15 @@ def holding_out(view: NodeRing, name: str, by: str, why: str, time_ms: int) -> T
         raise refused(f"{name} is needed, so it was not held out. {lack}")
     hold = msgspec.structs.replace(hold, lease=member.lease)
     if member.lease and not faults.may_rely_on_lease(view, member):
-        # The new report ends its probation. If it hangs, writes would then wait for its lease.
+        # The new report ends the node's probation. If the node hangs, writes would then wait for
+        # its lease.
         return faults.taking_out(view, member, hold)
     return faults.reporting(view, member, hold)
 
 
 def why_not_out(view: NodeRing, name: str) -> str:
-    """What the hold on the node ``name`` waits for; "" if it is down. Raises Rejected if that hold
-    is gone."""
+    """What the hold on the node ``name`` waits for; "" if the node is down. Raises Rejected if that
+    hold is gone."""
     hold, member = faults.fault_of(view, name), view.members.get(name)
     if hold is None or not hold.is_held:
         raise refused(f"{name} is not held out any more: somebody has let it in, or removed it")
@@ -113,11 +115,13 @@ def why_not_out(view: NodeRing, name: str) -> str:
 
 
 def letting_in(view: NodeRing, name: str) -> Txn | None:
-    """The step that deletes the report on the node ``name``; None if it has none. Raises Rejected.
+    """The step that deletes the report on the node ``name``; None if there is no report. Raises
+    Rejected.
 
-    That also ends a probation, so the node reads by its lease again. It is safe because
-    ``faults.taking_out`` holds only while the report is unchanged: whoever still sees the probation
-    can no longer take the node down, and an earlier take-out is in each view that lacks the report.
+    Deleting the report also ends a probation, so the node reads by its lease again. This is safe
+    because ``faults.taking_out`` holds only while the report is unchanged: whoever still sees the
+    probation can no longer take the node down, and an earlier take-out is in each view that lacks
+    the report.
     """
     if faults.fault_of(view, name) is None:
         node_in(view, name)  # a mistyped name must not look like a success

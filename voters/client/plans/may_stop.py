@@ -1,8 +1,8 @@
-"""Whether members of a ring may be stopped now: ``trex ring may-stop``.
+"""Checking whether members of a ring may be stopped now: ``trex ring may-stop``.
 
-A node that has just died, or whose disk has, counts as current until its lease ends. So the other
-owners of the keys must show that they work. One transaction asks them, and each answers with one
-write. No other node writes or is asked anything.
+A node that has just died, or whose disk has just failed, counts as current until its lease ends. So
+the other owners of the keys must show that they work. One transaction asks them, and each owner
+answers with one write. No other node writes or is asked anything.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _why_silent(view: NodeRing, names: Sequence[str]) -> str:
 async def _silent(
     client: BaseClient, view: NodeRing, names: Sequence[str], deadline_s: float | None
 ) -> set[str]:
-    """Those of the members ``names`` that do not show in time that they work."""
+    """The members among ``names`` that do not show in time that they work."""
     if not names:
         return set()
     slot = await _ask(client, names, deadline_s)
@@ -78,8 +78,8 @@ async def _silent(
 
 
 async def _ask(client: BaseClient, names: Sequence[str], deadline_s: float | None) -> int:
-    """Write the questions, and return the slot of the first. They end with their lease, and are
-    never deleted before: another caller may have written the same keys since."""
+    """Write the questions, and return the slot of the first question. The questions end with their
+    lease, and are never deleted before: another caller may have written the same keys since."""
     lease = (await client.grant(round(2000 * RUNNING_S), deadline_s=deadline_s)).slot
     slots = []
     for at in range(0, len(names), QUESTIONS_MAX):
@@ -92,7 +92,8 @@ async def _ask(client: BaseClient, names: Sequence[str], deadline_s: float | Non
 async def _without_answer(
     client: BaseClient, names: Sequence[str], slot: int, ends_s: float, deadline_s: float | None
 ) -> set[str]:
-    """The nodes among ``names`` that answer no question from ``slot`` on until ``ends_s``."""
+    """The nodes among ``names`` that answer no question written at ``slot`` or later, by the time
+    ``ends_s``."""
     unread, silent = list(names), set(names)
     errors: list[TrexError] = []
 
@@ -126,7 +127,7 @@ async def _without_answer(
 async def _behind(
     client: BaseClient, members: Sequence[Member], slot: int, ends_s: float
 ) -> set[str]:
-    """The ``members`` whose listeners do not apply ``slot`` until ``ends_s``."""
+    """The ``members`` whose listeners have not applied ``slot`` by the time ``ends_s``."""
     while True:
         behind = set(await ask_applied(client, slot, members))
         members = [each for each in members if each.id in behind]

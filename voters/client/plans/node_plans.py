@@ -1,7 +1,7 @@
 """What an operator asks of the plans of a ring whose members are nodes of a store.
 
 The nodes carry out such plans themselves, by ``core.metadata.nodes.steps``. A client only asks for
-them, and may take their steps too, so that a plan can finish while no node runs.
+the plans, and may take their steps too, so that a plan can finish while no node runs.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 LOOK_S: Final = 0.5
-"""While a client waits for nodes, it reads their ring at this interval."""
+"""While a client waits for nodes, the client reads the nodes' ring at this interval."""
 
 
 async def has_held(client: BaseClient, txn: Txn, deadline_s: float | None = None) -> bool:
-    """Send ``txn``, and return whether its comparisons held."""
+    """Send ``txn``, and return True if the comparisons held."""
     return (await client.txn(compare=txn.compare, then=txn.then, deadline_s=deadline_s)).held
 
 
@@ -57,7 +57,8 @@ def by_themselves(member: str) -> Rejected:
 
 
 def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
-    """The step that queues ``asked``; the plan, if it is there already. Raises Rejected."""
+    """The step that queues ``asked``, or the plan itself if that plan is queued already. Raises
+    Rejected."""
     member = node_in(view, asked.member)
     for name in (member.id, *asked.others):
         if ring_name_of(view.specs, name) != view.name:
@@ -71,7 +72,8 @@ def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
         if known.accepts_loss or not asked.accepts_loss:
             return known
     _check_change(view, member, asked)
-    # A plan that is written again waits for its turn again, and its earlier reports are deleted.
+    # A plan that is written again waits for its turn again, and the plan's earlier reports are
+    # deleted.
     txn = steps.request(view, replace(asked, slot=0 if known is None else known.slot), now_ms())
     for name in asked.others:
         other = plan_with(view, name)
@@ -100,7 +102,7 @@ def requested_settings(view: NodeRing, settings: RingSettings) -> Plan | Txn:
 
 
 def plan_with(view: NodeRing, name: str) -> Plan | None:
-    """The plan of the member ``name``, or the one by which it leaves with others."""
+    """The plan of the member ``name``, or the plan by which that member leaves with others."""
     return next((plan for plan in view.plans if name in (plan.member, *plan.others)), None)
 
 
@@ -152,8 +154,8 @@ def _check_change(view: NodeRing, member: Member, asked: Plan) -> None:
 
 
 def _check_successor(member: Member, successor: Member) -> None:
-    """Refuse a successor that has ranges, unless it was started after ``member`` went down. The
-    replacement is then only a leave, so a mistyped name would cost the ring a node."""
+    """Refuse a successor that has ranges, unless the successor was started after ``member`` went
+    down. The replacement is then only a leave, so a mistyped name would cost the ring a node."""
     if successor.node is None or status_of(successor) == "joining":
         return
     if status_of(member) != "down" or successor.joined_slot < state_of_node(member).since_slot:
@@ -164,8 +166,9 @@ def _check_successor(member: Member, successor: Member) -> None:
 
 
 def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Txn] | None:
-    """One step that lets plans or returns go on without a source, and the members that it is for:
-    among ``names``, or with none among all. None if no such member is stuck."""
+    """One step that lets plans or returns go on without a source, and the members that the step is
+    for. These members are among ``names``, or among all members if ``names`` is empty. None if no
+    such member is stuck."""
     returning = (each for each in view.nodes if status_of(each) == "returning")
     nodes = [each.id for each in returning if health.return_obstacle(view, each)]
     for wait in health.plan_waits(view):
@@ -188,8 +191,8 @@ def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Tx
 async def run(
     client: BaseClient, first: RingView, member: str, report: Callable[[str], None], ends: float
 ) -> Plan:
-    """Wait until the plan of ``member`` has finished, or else until it is current, and take the
-    steps that are due meanwhile. Raises Behind at the time ``ends``."""
+    """Wait until the plan of ``member`` has finished, or else until the member is current, and take
+    the steps that are due meanwhile. Raises Behind at the time ``ends``."""
     view, plan = first, _plan_for(first.nodes, member)
     runner, me = Runner(is_operator=True), NodeProcess("", b"", secrets.token_hex(8))
     while True:
@@ -217,7 +220,8 @@ async def run(
 
 
 def _plan_for(view: NodeRing, name: str) -> Plan:
-    """The plan of the member ``name``. A join and a return stand for themselves."""
+    """The plan of the member ``name``. A joining or returning node without a plan gets a stand-in
+    plan of the kind "join"."""
     if (plan := plan_with(view, name)) is not None:
         return plan
     if name not in view.members or status_of(node_in(view, name)) in ("current", "down"):
@@ -226,7 +230,7 @@ def _plan_for(view: NodeRing, name: str) -> Plan:
 
 
 def _wait_for(view: NodeRing, plan: Plan) -> health.PlanWait | health.NodeWait | None:
-    """What ``plan`` waits for; None if it has ended."""
+    """What ``plan`` waits for; None if the plan has ended."""
     plans = health.plan_waits(view)
     if plan.change != "join":
         return next((each for each in plans if each.plan.member == plan.member), None)
@@ -235,7 +239,8 @@ def _wait_for(view: NodeRing, plan: Plan) -> health.PlanWait | health.NodeWait |
 
 
 def _ended(view: NodeRing, plan: Plan) -> Plan:
-    """``plan``, which is gone. Raises Rejected unless it has finished."""
+    """Return ``plan``, which no longer exists in ``view``. Raises Rejected unless the plan has
+    finished."""
     row = view.members.get(plan.member)
     if plan.settings is not None:
         if plan.settings != view.layout.ring.settings:
@@ -245,7 +250,8 @@ def _ended(view: NodeRing, plan: Plan) -> Plan:
             report = health.report_of(view, plan.member)
             why = "Start it again" if report is None else faults.in_words(plan.member, report)
             raise refused(f"{plan.member} has stopped before it was current. {why}")
-    elif row is not None and status_of(row) != "joining":  # else it has left, and joins again
+    # Else the member has left, and joins again.
+    elif row is not None and status_of(row) != "joining":
         after = member_after(row, plan.last)
         if after is None or _placed(after) != _placed(row):
             raise refused(f"The plan for {plan.member} was cancelled. The ring is as it was")

@@ -60,21 +60,22 @@ class RingView(msgspec.Struct, frozen=True):
     slot: int
     ring: Ring
     settings: Mapping[str, int]
-    """The versions of the keys that decide which members the ring has, and how it is laid out."""
+    """The versions of the keys that decide which members the ring has, and how the ring is laid
+    out."""
     members: Mapping[str, Member]
     members_slot: int
-    """As ``slot``, for the members only. It is newer, since members are written often."""
+    """As ``slot``, for the members only. This slot is newer, since members are written often."""
     plans: Mapping[str, Plan]
     fetched: frozenset[str]
     """The keys that record which members have fetched their ranges."""
     nodes: NodeRing
-    """The same ring for the rules of nodes, and for its health."""
+    """The same ring in the form that the rules of nodes and the health checks take."""
     level: int = 0
-    """The cluster's feature level, where a step needs it; else 0."""
+    """The cluster's feature level, where a step needs the level; else 0."""
 
     @property
     def has_nodes(self) -> bool:
-        """Whether the ring has nodes of a store, which carry out their plans themselves."""
+        """True if the ring has nodes of a store, which carry out their plans themselves."""
         return bool(self.nodes.nodes)
 
     def unchanged(self, *parts: str) -> list[Compare]:
@@ -83,12 +84,12 @@ class RingView(msgspec.Struct, frozen=True):
         return [when.config(key, slot=self.settings.get(key, 0)) for key in keys]
 
     def same_ids(self) -> list[Compare]:
-        """The comparisons that no id has come to belong to this ring since it was read."""
+        """The comparisons that no id has come to belong to this ring since the ring was read."""
         keys = [key_of(name, PREFIX) for name in ([self.name] if self.name else self.specs)]
         return [when.config(key, slot=self.settings[key]) for key in keys]
 
     def no_other_plan(self) -> list[Compare]:
-        """The comparisons that no plan of this ring was written since they were read."""
+        """The comparisons that no plan of this ring was written since the plans were read."""
         return [
             when.configs(
                 PLAN_PREFIX,
@@ -100,7 +101,7 @@ class RingView(msgspec.Struct, frozen=True):
         ]
 
     def no_other_member(self) -> list[Compare]:
-        """The comparisons that no member of this ring was written since they were read."""
+        """The comparisons that no member of this ring was written since the members were read."""
         return [
             when.members(start=start, end=end, slot_max=self.members_slot)
             for start, end in spans_of(self.specs, self.name)
@@ -124,14 +125,16 @@ class RingView(msgspec.Struct, frozen=True):
         return unreported(plan, self.fetched)
 
     def with_moves(self, plan: Plan) -> Plan:
-        """``plan`` with its moves. Those of a plan of nodes are not recorded."""
+        """``plan`` with the moves filled in. The moves of a plan of nodes are not recorded, so they
+        are computed here."""
         if not plan.of_nodes:
             return plan
         placed = next((each for each in waiting(self.nodes) if each.key == plan.key), plan)
         return msgspec.structs.replace(plan, moves=self.nodes.layout.outcome(placed).moves)
 
     def without_source(self, plan: Plan) -> tuple[str, ...]:
-        """The owners of those ranges of ``plan`` that nobody could fetch, because all are down."""
+        """The owners of those ranges of ``plan`` that nobody could fetch, because all owners are
+        down."""
         return lost_sources(plan, self.members)
 
     def effect(self, plan: Plan) -> Effect:
@@ -142,7 +145,7 @@ class RingView(msgspec.Struct, frozen=True):
             raise Rejected("invalid", f"{plan.member}: {error}") from error
 
     def is_done(self, plan: Plan) -> bool:
-        """Whether ``plan`` is gone because it was finished."""
+        """True if ``plan`` is gone because it was finished."""
         row = self.members.get(plan.member)
         if plan.member in self.plans:
             return False
@@ -182,9 +185,9 @@ async def read_ring(client: BaseClient, name: str = "") -> tuple[Ring, tuple[Mem
 async def read_plans(
     client: BaseClient, name: str | None = None, deadline_s: float | None = None
 ) -> list[tuple[Plan, tuple[str, ...]]]:
-    """The plans of one ring (None: of all), each with the members that still have to fetch ranges.
-    With a limit on reading, "all" are the readable rings. Raises Unauthorized if their plans are
-    not readable, and Rejected if there is no such ring, or a plan is damaged."""
+    """The plans of one ring (None: of all rings), each with the members that still have to fetch
+    ranges. With a limit on reading, "all" are the readable rings. Raises Unauthorized if their
+    plans are not readable, and Rejected if there is no such ring, or a plan is damaged."""
     infos: Iterable[RingInfo] = ()
     if name is not None or grant_held_by(client.driver).read_prefixes:
         infos = await Rings(client).list(deadline_s=deadline_s)
@@ -203,14 +206,14 @@ async def read_plans(
             continue
         if view is None or view.name != plan.ring:
             view = await look(client, plan.member, deadline_s)
-        if now := view.plans.get(plan.member):  # else it has ended meanwhile
+        if now := view.plans.get(plan.member):  # else the plan has ended meanwhile
             found.append((view.with_moves(now), view.waits_for(now)))
     return found
 
 
 def _need_plans(client: BaseClient, prefix: str) -> None:
     """Raise Unauthorized unless all plans and reports of the ring with ``prefix`` are readable. A
-    list that is cut would hide some."""
+    list that is cut by a limit on reading would hide some keys."""
     grant = grant_held_by(client.driver)
     for start in (PLAN_PREFIX + prefix, FETCHED_PREFIX + prefix):
         if not may_read(grant, start):
@@ -231,15 +234,15 @@ def _plans(entries: Iterable[ConfigEntry]) -> list[Plan]:
 
 
 def _places(members: Iterable[Member]) -> list[RingPlace]:
-    """All that the ring depends on."""
+    """The places of ``members``, which are all that the ring depends on."""
     return list(filter(None, map(place_of, members)))
 
 
 async def look(
     client: BaseClient, member: str, deadline_s: float | None = None, before: RingView | None = None
 ) -> RingView:
-    """Read the ring that ``member`` belongs to, and its plans. The ring of ``before``, an earlier
-    view, is reused if it is unchanged. Raises Rejected if a plan cannot be read."""
+    """Read the ring that ``member`` belongs to, and that ring's plans. The ring of ``before``, an
+    earlier view, is reused if unchanged. Raises Rejected if a plan cannot be read."""
     infos = await Rings(client).list(deadline_s=deadline_s)
     name = ring_name_of(specs_of(infos), member)
     return await _view(client, infos, name, deadline_s, before)
@@ -304,7 +307,7 @@ async def _view(
 
 
 def without_slots(member: Member | None) -> Member | None:
-    """A member without its slots and its lease."""
+    """A copy of ``member`` with the slots and the lease set to 0."""
     if member is None:
         return None
     return msgspec.structs.replace(member, lease=0, joined_slot=0, updated_slot=0)

@@ -43,8 +43,8 @@ Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class PortAddress(NamedTuple):
-    """Where a listener serves. ``text`` is what the user wrote. ``path`` is that of a unix socket
-    if there is no ``port``, and else what a proxy wants before each path."""
+    """Where a listener serves. ``text`` is what the user wrote. ``path`` is the path of a unix
+    socket if there is no ``port``, and else the prefix that a proxy wants before each path."""
 
     text: str
     path: str
@@ -108,7 +108,7 @@ def _cluster_of(folder: Path) -> bytes:
 
 class PortDialer:
     """Opens connections to listeners' ports, with the credentials in ``folder``. Only TLS needs
-    any. Raises :class:`ConfigError`."""
+    credentials. Raises :class:`ConfigError`."""
 
     def __init__(self, folder: Path | None) -> None:
         self._cluster_id = _cluster_of(folder) if folder else b""
@@ -133,7 +133,7 @@ class PortDialer:
         if why := why_not_good(held.holder, time.time(), date):
             raise Unauthorized(why)
         grant = None
-        with suppress(ssl.SSLCertVerificationError):  # it may be an operator's own
+        with suppress(ssl.SSLCertVerificationError):  # the certificate may be an operator's own
             streams, grant = await _handshake(address, held.client, self._cluster_id)
             if grant is not None and grant.has_stream:
                 return streams
@@ -155,14 +155,15 @@ class PortDialer:
 
 
 def _is_good_for_its_hosts(grant: Grant | None) -> bool:
-    """Whether a certificate is an operator's own, or may be an etcd endpoint's."""
+    """True if a certificate is an operator's own, or may be an etcd endpoint's."""
     return grant is None or grant.role == "writer"
 
 
 async def _handshake(
     address: PortAddress, context: ssl.SSLContext, cluster_id: bytes
 ) -> tuple[Streams, Grant | None]:
-    """A TLS connection, and the server's grant; None if its certificate is of no cluster."""
+    """A TLS connection, and the server's grant; None if the server's certificate belongs to no
+    cluster."""
     reader, writer = await open_tls(address.host, address.port, context)
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""
@@ -179,7 +180,8 @@ def _by_host_name(folder: Path) -> ssl.SSLContext:
     a certificate names."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.hostname_checks_common_name = False  # that is the name of a holder
+    # The common name is the name of a holder, not of a host.
+    context.hostname_checks_common_name = False
     context.load_default_certs()
     context.load_verify_locations(folder / AUTHORITY_FILE)
     context.load_cert_chain(folder / CERTIFICATE_FILE, folder / PRIVATE_FILE)

@@ -1,4 +1,5 @@
-"""Following a listener's etcd port, by its JSON gateway. A revision is the slot of a write."""
+"""Following a listener's etcd port, through the port's JSON gateway. A revision is the slot of a
+write."""
 
 from __future__ import annotations
 
@@ -22,7 +23,8 @@ from trex_paxos.voters.client.watch.position import (
 )
 
 SILENCE_S: Final = 20.0
-"""After this many seconds without a byte the port is dead. It reports progress within 10 s."""
+"""After this many seconds without a byte the port counts as dead. A live port reports progress
+within 10 s."""
 PAGE_KEYS: Final = 1000
 """Number of keys that one request reads."""
 
@@ -80,11 +82,13 @@ class _SentLine(msgspec.Struct):
 
 def line_in(data: bytes) -> _SentLine:
     """Decode a line of a watch. Raises ``ValueError``."""
-    return msgspec.json.decode(data, type=_SentLine, strict=False)  # its numbers are texts
+    # The gateway sends numbers as texts.
+    return msgspec.json.decode(data, type=_SentLine, strict=False)
 
 
 def why_not_shown(prefix: str, kind: str | None) -> str:
-    """Why an etcd port has nothing of ``prefix`` and ``kind``; "" if it may have."""
+    """Why an etcd port has nothing of ``prefix`` and ``kind``; "" if the port may have
+    something."""
     if kind not in (None, "config"):
         return f"an etcd port shows only keys, and no changes of kind {kind}. Use the HTTP port"
     if prefix.startswith(HIDDEN):
@@ -93,17 +97,18 @@ def why_not_shown(prefix: str, kind: str | None) -> str:
 
 
 def shows_all(prefix: str, kind: str | None) -> bool:
-    """Whether an etcd port shows all that an HTTP port does of ``prefix`` and ``kind``."""
+    """True if an etcd port shows all that an HTTP port does of ``prefix`` and ``kind``."""
     return kind == "config" and not any(each.startswith(prefix) for each in HIDDEN)
 
 
 async def etcd_news(
     port: PortExchange, position: WatchPosition, prefix: str, first_slot: int
 ) -> AsyncGenerator[News | int | None]:
-    """The news after ``position``. None comes once, when the port has begun to follow. It ends with
-    a number if the port has the changes only from that slot on. Pass that as ``first_slot`` on the
-    next connection, which then begins with the whole state."""
-    start = prefix.encode()  # it never has the byte 255
+    """Yield the news after ``position``. None is yielded once, when the port has begun to follow.
+    If the port no longer has the next changes, the last item is the first slot that the port has.
+    Pass that slot as ``first_slot`` on the next connection, which then begins with the whole
+    state."""
+    start = prefix.encode()  # UTF-8 never has the byte 255
     keys: dict[str, object] = {
         "key": start or b"\0",
         "range_end": start[:-1] + bytes([start[-1] + 1]) if start else b"\0",
@@ -138,7 +143,8 @@ async def etcd_news(
 
 
 def _changes(events: Iterable[_SentKeyEvent], prefix: str) -> tuple[Change, ...]:
-    """A key that is not text has another name here, which may lack the prefix."""
+    """Convert ``events`` to the changes under ``prefix``. A key that is not text has another name
+    here, which may lack the prefix."""
     changes = (each.change() for each in events)
     return tuple(each for each in changes if each.key.startswith(prefix))
 
@@ -151,7 +157,7 @@ async def _range(port: PortExchange, request: dict[str, object]) -> _SentRespons
 async def _rows(port: PortExchange, keys: dict[str, object], revision: int, prefix: str) -> RowCopy:
     """All keys as of ``revision``."""
     rows: RowCopy = {}
-    while revision:  # 0 would mean the newest
+    while revision:  # revision 0 would mean the newest
         page = await _range(port, {**keys, "revision": revision, "limit": PAGE_KEYS})
         entries = (each.entry() for each in page.kvs)
         rows |= {("config", each.key): each for each in entries if each.key.startswith(prefix)}

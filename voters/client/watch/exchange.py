@@ -26,7 +26,7 @@ class NotNowError(Exception):
 
 
 class LongAnswerError(ConfigError):
-    """An answer is longer than its reader allows."""
+    """An answer is longer than the reader allows."""
 
 
 class PortFailure(msgspec.Struct):
@@ -37,7 +37,7 @@ class PortFailure(msgspec.Struct):
 
 
 def failure_in(body: bytes) -> PortFailure:
-    """The error in ``body``; an empty one if it is none of a listener's."""
+    """The error in ``body``; an empty error if the body is not a listener's error."""
     try:
         return msgspec.json.decode(body, type=PortFailure)
     except (ValueError, RecursionError):
@@ -67,7 +67,7 @@ def error_of(status: int, failure: PortFailure, address: PortAddress) -> Excepti
 
 
 class PortExchange:
-    """Requests to ``address`` on ``streams``, one after another. Its methods raise ``OSError``,
+    """Requests to ``address`` on ``streams``, one after another. The methods raise ``OSError``,
     ``TimeoutError`` after ``silence_s`` seconds without a byte, and what :func:`error_of` gives."""
 
     def __init__(self, address: PortAddress, streams: Streams, silence_s: float) -> None:
@@ -107,19 +107,19 @@ class PortExchange:
             raise error_of(status, failure_in(await self.short_body()), self.address)
 
     async def short_body(self) -> bytes:
-        """All of an answer that is expected to be short."""
+        """Read the whole body of an answer that is expected to be short."""
         async with asyncio.timeout(self.silence_s):
             return await self.body(SHORT_BYTES_MAX)
 
     async def body(self, bytes_max: int = TEXT_BYTES_MAX) -> bytes:
-        """All of the answer."""
+        """Read the whole body of the answer."""
         while await self._more(bytes_max):
             pass
         body, self._unread = self._unread, bytearray()
         return bytes(body)
 
     async def line(self) -> bytes:
-        """The next whole line of an endless answer, without its end."""
+        """The next whole line of an endless answer, without the newline."""
         searched = 0
         while (end := self._unread.find(b"\n", searched)) < 0:
             searched = len(self._unread)
@@ -130,7 +130,7 @@ class PortExchange:
         return line
 
     async def _more(self, bytes_max: int) -> bool:
-        """Read a further piece of the answer. Returns false at its end."""
+        """Read a further piece of the answer. Returns False at the end of the answer."""
         async with asyncio.timeout(self.silence_s):
             event = await self._event()
         if not isinstance(event, h11.Data):

@@ -1,4 +1,4 @@
-"""The work of a watch: finding a port that serves, and going on at another when it fails."""
+"""The work of a watch: finding a port that serves, and going on at another port after a failure."""
 
 from __future__ import annotations
 
@@ -36,20 +36,23 @@ LOG: Final = logging.getLogger("trex.client")
 AHEAD_LOG: Final = logging.getLogger("trex.client.watch")
 AHEAD_LOG.addFilter(spell_out)
 OUTAGE_S: Final = 60.0
-"""Seconds for which a watch that has begun looks for a port, unless it was given a deadline."""
+"""Seconds for which a watch that has begun looks for a port, unless the watch was given a
+deadline."""
 ANSWER_S: Final = 12.0
 """The longest wait for one answer of a port that does not follow yet, in seconds."""
 STEADY_S: Final = 1.0
-"""A connection without news has worked if it lasted this many seconds, and did not fall silent."""
+"""A connection without news counts as having worked if it lasted this many seconds, and did not
+fall silent."""
 PAUSE_S_MIN: Final = 0.05
 PAUSE_S_MAX: Final = 1.0
-"""The pause after all addresses have failed doubles from the first to the second, in seconds."""
+"""The pause after all addresses have failed doubles from ``PAUSE_S_MIN`` to this value, in
+seconds."""
 SLOT_MAX: Final = (1 << 63) - 2
 
 
 class WatchQuestion(NamedTuple):
-    """What a watch follows, and where. It waits ``deadline_s`` seconds for its first port, and
-    ``outage_s`` for each later one."""
+    """What a watch follows, and where. The watch waits ``deadline_s`` seconds for the first port,
+    and ``outage_s`` for each later port."""
 
     addresses: tuple[PortAddress, ...]
     prefix: str
@@ -75,13 +78,13 @@ class PortFollower:
         self.via = ""
         """The address that is followed, or was followed last."""
         self.keys_only: bool | None = None
-        """Whether the first port was an etcd port; None until there was one."""
+        """True if the first port was an etcd port; None until a port has served."""
 
     async def run(
         self, began: Callable[[], None], deliver: Callable[[int, Delivery | None], Awaitable[None]]
     ) -> NoReturn:
         """Follow for ever. ``began`` is called whenever a port begins to follow. ``deliver`` gets
-        each position with its delivery, if any, and may wait. Raises Unavailable, Unauthorized,
+        each position with the delivery, if any, and may wait. Raises Unavailable, Unauthorized,
         CompactedError, and :class:`ConfigError` if no address is of any use."""
         question, now_s = self._question, asyncio.get_running_loop().time
         addresses, patience_s = question.addresses, question.deadline_s
@@ -119,8 +122,9 @@ class PortFollower:
         raise AssertionError("there is always a next address")
 
     def _has_worked(self, failure: Exception, now_s: float) -> bool:
-        """Whether the connection that has ended with ``failure`` was of use. One that only began
-        to follow counts too, but not twice in a row: such a port must be given up at some time."""
+        """True if the connection that has ended with ``failure`` was of use. A connection that only
+        began to follow counts too, but not twice in a row: such a port must be given up at some
+        time."""
         if self._began_s is None or isinstance(failure, ConfigError):
             return False
         is_steady = now_s - self._began_s >= STEADY_S and not isinstance(failure, TimeoutError)
@@ -139,8 +143,9 @@ class PortFollower:
         began: Callable[[], None],
         deliver: Callable[[int, Delivery | None], Awaitable[None]],
     ) -> int:
-        """Follow on one connection, until it fails. If an etcd port has lost the next changes,
-        returns the first slot that it has. With that ``first_slot`` it sends the whole state."""
+        """Follow on one connection, until the connection fails. If an etcd port has lost the next
+        changes, returns the first slot that the port has. When called with that ``first_slot``,
+        this method begins with the whole state."""
         self._began_s, self._has_news = None, False
         position, marked = self.position, -1
         self._check_reach(address)
@@ -190,18 +195,18 @@ class PortFollower:
             log_event(AHEAD_LOG, logging.WARNING, "client.watch.ahead", fields)
 
     def _check_reach(self, address: PortAddress) -> None:
-        """Raise Unauthorized if the port would cut the watch to nothing."""
+        """Raise Unauthorized if the port would hide the whole prefix from this certificate."""
         grant, prefix = self._dialer.grant, self._question.prefix
         if grant is None or not address.is_tls or cut(grant, prefix, prefix_end(prefix)):
             return
-        if self._kind not in ("lease", "claim"):  # their keys are numbers
+        if self._kind not in ("lease", "claim"):  # the keys of leases and claims are numbers
             raise Unauthorized(why_unreadable(grant, f"the prefix {prefix!r}"))
 
     def _news(
         self, port: PortExchange, is_etcd: bool, first_slot: int
     ) -> AsyncGenerator[News | int | None]:
-        """The news of ``port``. Raises :class:`ConfigError` if it would show other rows than the
-        ports before it, which would be a gap."""
+        """The news of ``port``. Raises :class:`ConfigError` if the port would show other rows than
+        the earlier ports, which would be a gap."""
         prefix, kind = self._question.prefix, self._kind
         if is_etcd and (why := etcd_port.why_not_shown(prefix, kind)):
             raise ConfigError(why)
@@ -215,7 +220,7 @@ class PortFollower:
         return http_news(port, self.position, prefix, kind)
 
     def _settle(self, address: PortAddress, is_etcd: bool) -> None:
-        """Note the port that serves. The first one decides what the watch shows."""
+        """Note the port that serves. The first port decides what the watch shows."""
         self.via = address.text
         if self.keys_only is None:
             self.keys_only = is_etcd
@@ -223,7 +228,7 @@ class PortFollower:
 
 
 async def _is_etcd(port: PortExchange) -> bool:
-    """Whether ``port`` is an etcd port, and no HTTP port. Raises if it is neither."""
+    """True if ``port`` is an etcd port, False if an HTTP port. Raises for any other server."""
     status = await port.ask("/version")
     body = await port.short_body()
     if status == 200 and b'"etcdserver"' in body:
@@ -234,7 +239,8 @@ async def _is_etcd(port: PortExchange) -> bool:
 
 
 def _plain(error: Exception, address: PortAddress) -> Exception:
-    """``error`` in plain words. It is a :class:`ConfigError` if trying again will not help."""
+    """``error`` in plain words. The result is a :class:`ConfigError` if trying again will not
+    help."""
     if isinstance(error, TimeoutError):
         return TimeoutError("it does not answer")
     if isinstance(error, ssl.SSLError):

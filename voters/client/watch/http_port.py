@@ -26,8 +26,8 @@ from trex_paxos.voters.client.watch.exchange import PortExchange
 from trex_paxos.voters.client.watch.position import ANOTHER_CLUSTER, News, WatchPosition, WholeState
 
 SILENCE_S: Final = 35.0
-"""After this many seconds without a byte the port is dead. It sends a heartbeat every 15 s, and a
-query of its history may take another 15."""
+"""After this many seconds without a byte the port counts as dead. A live port sends a heartbeat
+every 15 s, and a query of the history may take another 15."""
 
 
 class _SentNode(msgspec.Struct, gc=False):
@@ -124,8 +124,10 @@ def _whole(data: bytes) -> WholeState:
 async def http_news(
     port: PortExchange, position: WatchPosition, prefix: str, kind: str | None
 ) -> AsyncGenerator[News | None]:
-    """The news after ``position``. None comes once, when the port has begun to follow."""
-    # An event stream begins before its listener is ready. This list is empty, and waits for that.
+    """Yield the news after ``position``. None is yielded once, when the port has begun to
+    follow."""
+    # An event stream begins before the listener is ready. This request for an empty list waits
+    # until the listener is ready.
     await port.begin("/v1/config?" + urlencode({"prefix": f"{prefix}\U0010ffff\U0010ffff"}))
     await port.body()
     since = position.slot

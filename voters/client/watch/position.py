@@ -1,7 +1,7 @@
 """The position of a watch: turning what ports send into deliveries, each change once.
 
 A port that lacks the changes since a slot sends the whole state instead. A subscriber expects the
-difference to what it has seen, so a watch keeps a copy of the rows that it follows.
+difference to what was delivered so far, so a watch keeps a copy of the followed rows.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ ANOTHER_CLUSTER: Final = (
     "again with the whole state"
 )
 _ORDER: Final = {"config": 0, "lease": 1, "member": 2, "claim": 3}
-"""As in a listener's ``Reset``."""
+"""The order of the kinds of row, as in a listener's ``Reset``."""
 
 RowCopy: TypeAlias = dict[tuple[RowKind, str], Row]
 
@@ -40,11 +40,11 @@ class WatchPosition:
 
     def __init__(self, since: int | None) -> None:
         self.slot = since or 0
-        """Everything up to this slot is taken."""
+        """Everything up to this slot has been taken."""
         self.heard = 0
         """The highest slot that a port has named."""
         self.etcd_cluster: int | None = None
-        """The id by which etcd ports name the cluster; None before the first."""
+        """The id by which etcd ports name the cluster; None before the first etcd port."""
         self._since = since
         self._rows: RowCopy | None = None
         """The rows as of :attr:`slot`; None until a whole state has come."""
@@ -55,8 +55,8 @@ class WatchPosition:
         self._is_new = False
 
     def take(self, news: News) -> SlotChanges | Reset | Lagged | None:
-        """The delivery for ``news``, if any. A port that is behind repeats what another has sent.
-        Raises :class:`CompactedError`."""
+        """The delivery for ``news``, if any. A port that is behind repeats what another port has
+        sent. Raises :class:`CompactedError`."""
         self.heard = max(self.heard, news.slot)
         if isinstance(news, WholeState):
             return self._jump(news)

@@ -32,11 +32,11 @@ AHEAD_MAX: Final = 64
 
 _T = TypeVar("_T")
 _running: Final[set[asyncio.Task[None]]] = set()
-"""An event loop keeps only weak references to its tasks."""
+"""The running tasks of all watches. An event loop keeps only weak references to tasks."""
 
 
 class _Handover:
-    """The deliveries between a watch's task and its reader."""
+    """The deliveries on their way from a watch's task to the reader."""
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[int, Delivery | None]] = deque()
@@ -83,38 +83,38 @@ class _Handover:
 
 def _cancel(task: asyncio.Task[None]) -> None:
     """Cancel ``task``, from any thread."""
-    with suppress(RuntimeError):  # its loop has ended
+    with suppress(RuntimeError):  # the task's loop has ended
         task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 class PrefixWatch:
     """An async iterator of the changes of a prefix. Created by :meth:`Client.watch`.
 
-    ``async with`` waits until it follows, and closes it afterwards. It is also closed with its
-    client, and when nothing refers to it. ``slot`` advances with each read, and is the position to
-    resume from.
+    ``async with`` waits until the watch follows the prefix, and closes the watch afterwards. A
+    watch is also closed with the client, and when garbage-collected. ``slot`` advances with each
+    read, and is the position to resume from.
 
-    An address is ``https://HOST:PORT``, ``http://127.0.0.1:PORT`` or ``unix:PATH``.
-    ``HOST:PORT`` alone means TLS, except on loopback. A port that is silent for 35 s (etcd: 20
-    s) is left. A watch sends no token, so it cannot use a port with ``--http-token``.
+    An address is ``https://HOST:PORT``, ``http://127.0.0.1:PORT`` or ``unix:PATH``. ``HOST:PORT``
+    alone means TLS, except on loopback. A port that is silent for 35 s (etcd: 20 s) is abandoned. A
+    watch sends no token, and so cannot use a port with ``--http-token``.
 
-    With ``since`` None or 0, the watch keeps a copy of its rows, and a gap becomes one exact
-    :class:`Reset`. From another slot it has no copy at first, and yields :class:`Lagged`: read
-    the prefix again. For a slot beyond the port's newest, it logs ``client.watch.ahead`` and
-    waits.
+    With ``since`` None or 0, the watch keeps a copy of the rows, and a gap becomes one exact
+    :class:`Reset`. From another slot the watch has no copy at first, and yields :class:`Lagged`:
+    read the prefix again. For a slot beyond the port's newest, the watch logs
+    ``client.watch.ahead`` and waits.
 
     An etcd port shows only keys, without the cluster's own (``ring/``, ``trex/``), and with
     etcd's ids of leases. A watch that began at an HTTP port goes on at an etcd port only with
     ``kind="config"`` and a prefix that covers none of the cluster's keys.
 
-    The watch asks no voter, so it does not know whether the server's certificate was revoked. It
-    accepts:
+    The watch asks no voter, and so does not know whether the server's certificate was revoked. The
+    watch accepts:
 
-    - at any address, one of this cluster with the stream: a listener, voter, admin, or writer
-      with ``--follow``;
-    - for the hosts that it names, one of another writer, or your own if this machine trusts its
-      authority (``SSL_CERT_FILE`` names one);
-    - never that of a reader."""
+    - at any address, a certificate of this cluster with the stream: that of a listener, voter,
+      admin, or writer with ``--follow``;
+    - for the hosts that the certificate names, another writer's certificate, or your own if this
+      machine trusts the authority (``SSL_CERT_FILE`` names an authority);
+    - never a reader's certificate."""
 
     def __init__(
         self, follower: PortFollower, closed: Callable[[], Awaitable[None]] = anyio.sleep_forever
@@ -129,12 +129,12 @@ class PrefixWatch:
 
     @property
     def via(self) -> str:
-        """The address that it follows, or has followed last; "" before the first."""
+        """The address that the watch follows, or has followed last; "" before the first port."""
         return self._follower.via
 
     @property
     def keys_only(self) -> bool:
-        """Whether it began at an etcd port, which shows no members, leases or locks."""
+        """True if the watch began at an etcd port, which shows no members, leases or locks."""
         return bool(self._follower.keys_only)
 
     async def __aenter__(self) -> Self:
@@ -188,7 +188,7 @@ def watch_of(
     progress: bool,
     deadline_s: float | None,
 ) -> PrefixWatch:
-    """A watch with the credentials of ``driver``, which ends with it."""
+    """A watch with the credentials of ``driver``. The watch ends when the driver is closed."""
     waits = (driver.deadline_s, OUTAGE_S) if deadline_s is None else (deadline_s, deadline_s)
     question = WatchQuestion(addresses_of(via), prefix, since, kind, progress, *waits)
     return PrefixWatch(PortFollower(question, credentials_of(driver)), lambda: until_closed(driver))
@@ -196,7 +196,7 @@ def watch_of(
 
 class BlockingWatch(Closable):
     """A :class:`PrefixWatch` for threads, which follows already. Created by
-    :meth:`BlockingClient.watch`. It also ends when the main thread has ended."""
+    :meth:`BlockingClient.watch`. The iteration also ends when the main thread has ended."""
 
     def __init__(self, owner: object, thread: LoopThread[Any], watch: PrefixWatch) -> None:
         self._owner = owner  # else the client might be closed by garbage collection
@@ -219,7 +219,7 @@ class BlockingWatch(Closable):
         return self._watch.keys_only
 
     def close(self) -> None:
-        """Close the connection, and end the iteration. Any thread may call it."""
+        """Close the connection, and end the iteration. Any thread may call this method."""
         if not self._thread.inherited:
             self._run(self._watch.aclose)
 
