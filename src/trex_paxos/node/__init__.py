@@ -1,8 +1,9 @@
-"""The node of a store on a ring, and a gateway to it: :func:`open_node` and :func:`open_gateway`,
-and their ``_blocking`` forms for threads.
+"""The node of a store on a ring, and a gateway to that store: :func:`open_node` and
+:func:`open_gateway`, and their ``_blocking`` forms for threads.
 
-A node needs both a client and a listener, so it is a part of its own. All decisions are those of
-the machine in ``trex_paxos.core.node``. This package only carries out its actions.
+A node needs both a client and a listener, so nodes have their own package. The state machine in
+``trex_paxos.core.node`` makes all decisions, and this package only carries out that machine's
+actions. Start reading with ``node.py``, then ``gateway.py``.
 """
 
 from trex_paxos.core.metadata.commands import Member

@@ -1,4 +1,4 @@
-"""A node and a gateway for programs with threads. Their event loop runs in a thread of its own.
+"""A node and a gateway for programs with threads. Each runs an event loop in a separate thread.
 
 The program's functions never run on that loop, so they may block. Look-ups and checks read an
 immutable view, and do not wait for the loop.
@@ -32,8 +32,9 @@ T = TypeVar("T")
 
 
 class BlockingGateway(Closable):
-    """As :class:`Gateway`, for threads. :func:`open_gateway_blocking` creates it, and each
-    :class:`BlockingNode` is one. Any thread may use it, but no forked process."""
+    """As :class:`Gateway`, for threads. Created by :func:`open_gateway_blocking`. Each
+    :class:`BlockingNode` is also a gateway. Any thread may use the gateway, but a forked process
+    must not."""
 
     def __init__(self, thread: LoopThread[Any]) -> None:
         gateway: Gateway = thread.value
@@ -43,8 +44,8 @@ class BlockingGateway(Closable):
         self._position = gateway._position  # noqa: SLF001 - the same gateway
 
     def close(self) -> None:
-        """End it. A node goes down, and keeps its ranges. A second call does nothing. It is called
-        when the program ends."""
+        """Close the gateway or node. A node goes down, and keeps its ranges. A second call does
+        nothing. Called automatically when the program ends."""
         self._calls.close()
         self._thread.close()
 
@@ -72,7 +73,8 @@ class BlockingGateway(Closable):
         return members
 
     def read(self, key: str | bytes, ask: Callable[[Peer], T], *, deadline_s: float = CALL_S) -> T:
-        """As :meth:`Gateway.read`. ``ask`` runs where ``send`` does, so give it a timeout."""
+        """As :meth:`Gateway.read`. ``ask`` runs in the same threads as the ``send`` of
+        :meth:`write`, so give ``ask`` a timeout too."""
         result: T = self._carry_out(read_request(self._position, key, ask, deadline_s, plain))
         return result
 
@@ -84,8 +86,8 @@ class BlockingGateway(Closable):
 
 
 class BlockingNode(BlockingGateway):
-    """As :class:`Node`, for threads. :func:`open_node_blocking` creates it. Any thread may use it,
-    but no forked process: there it does not hold its lease."""
+    """As :class:`Node`, for threads. Created by :func:`open_node_blocking`. Any thread may use the
+    node, but a forked process must not: the node's lease is not held there."""
 
     _position: NodePosition
 
@@ -146,7 +148,7 @@ class BlockingNode(BlockingGateway):
 
 
 def _in_thread(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
-    """``function``, with a new thread for each call."""
+    """Wrap ``function`` so that each call runs in a new thread."""
     if iscoroutinefunction(function):
         raise TypeError(not_async(name))
     checked = plain(name, function)
@@ -173,8 +175,8 @@ def open_node_blocking(
     restored: bool = False,
     confirm_reads: bool = False,
 ) -> BlockingNode:
-    """As :func:`open_node`, for programs with threads. Use it in a ``with`` statement, or call
-    ``close()``. The program's functions run in other threads."""
+    """As :func:`open_node`, for programs with threads. Use the node in a ``with`` statement, or
+    call ``close()``. The program's functions run in other threads."""
     check_threads()
     opener = partial(
         open_node,
@@ -208,8 +210,8 @@ def open_gateway_blocking(
     credentials: Path | str | None = None,
     deadline_s: float = START_S,
 ) -> BlockingGateway:
-    """As :func:`open_gateway`, for programs with threads. Use it in a ``with`` statement, or call
-    ``close()``."""
+    """As :func:`open_gateway`, for programs with threads. Use the gateway in a ``with`` statement,
+    or call ``close()``."""
     check_threads()
     opener = partial(
         open_gateway,

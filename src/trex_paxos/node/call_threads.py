@@ -1,4 +1,4 @@
-"""The threads in which a blocking node or gateway makes its calls to owners."""
+"""The threads in which a blocking node or gateway makes calls to the owners of a key."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ _Inbox: TypeAlias = "SimpleQueue[Callable[[], object] | None]"
 
 
 class CallThreads:
-    """Starts each call at once, so none waits behind one that hangs. Threads are used again,
-    because starting one costs more than all else that TRex does for a read. They are daemons: an
-    executor of the standard library would delay the program's exit."""
+    """A thread pool that starts each call at once, so no call waits behind a call that hangs.
+    Threads are reused, because starting a thread costs more than all else that TRex does for a
+    read. The threads are daemons: an executor of the standard library would delay the program's
+    exit."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -34,7 +35,7 @@ class CallThreads:
         threading.Thread(target=self._work, args=(call,), name="trex-call", daemon=True).start()
 
     def close(self) -> None:
-        """End the idle threads, and each other one after its call."""
+        """End the idle threads now, and each busy thread after its call."""
         self._is_closed = True
         for inbox in self._idle.copy():  # without the lock, which a forked child may find taken
             inbox.put(None)
@@ -56,7 +57,7 @@ class CallThreads:
             if inbox in self._idle:
                 self._idle.remove(inbox)
                 return None
-        # Somebody has taken this thread, perhaps just as its wait ended.
+        # ``start`` has taken this thread for a call, perhaps just as the wait timed out.
         while call is None:
             call = inbox.get()
         return call

@@ -1,4 +1,5 @@
-"""One call of a program's ``copy``: its signs of progress, and its end once nobody wants it."""
+"""One call of a program's ``copy``: counting its progress, and ending the call once the copy is no
+longer wanted."""
 
 from __future__ import annotations
 
@@ -13,11 +14,11 @@ from trex_paxos.node.peers import Peer, peer_of
 
 
 class CopyEndedError(BaseTrexError):
-    """A copy is no longer wanted. Let this error end it."""
+    """A copy is no longer wanted. Let this error propagate, so that ``copy`` ends."""
 
 
 class CopyCall:
-    """What the call for one source and its node know of each other."""
+    """The state that a node shares with the call of ``copy`` for one source."""
 
     def __init__(self) -> None:
         self.scope: Final = anyio.CancelScope()
@@ -25,14 +26,14 @@ class CopyCall:
         self.answers = 0
 
     def peer(self, source: Member, stamp: str, *, carries_stamps: bool) -> Peer:
-        """``source`` as the program gets it."""
+        """Convert ``source`` to the :class:`Peer` that the program's ``copy`` gets."""
         peer = peer_of(source, stamp, carries_stamps=carries_stamps)
         if not carries_stamps:
             return peer
         return msgspec.structs.replace(_Source(*msgspec.structs.astuple(peer)), _call=self)
 
     def give_up(self, *, may_cancel: bool) -> None:
-        """End the call at its next answer, or if ``may_cancel``, at once."""
+        """End the call when the source next answers, or at once if ``may_cancel``."""
         self.is_wanted = False
         if may_cancel:
             self.scope.cancel()

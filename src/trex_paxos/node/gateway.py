@@ -18,12 +18,13 @@ from trex_paxos.voters.driver.errors import Rejected
 T = TypeVar("T")
 
 START_S: Final = 60.0
-"""Default seconds that a node or a gateway waits at its start for a majority of the voters."""
+"""Default seconds that a node or a gateway waits at startup for a majority of the voters."""
 
 
 class Gateway:
-    """Writes and reads the keys of a store. :func:`open_gateway` creates it, and each :class:`Node`
-    is one. Use it only on the event loop that opened it. The program may use its ``listener``."""
+    """Writes and reads the keys of a store. Created by :func:`open_gateway`. Each :class:`Node` is
+    also a gateway. Use a gateway only on the event loop that opened it. The program may use the
+    attribute ``listener``."""
 
     def __init__(self, position: RingPosition) -> None:
         self.name: Final = position.name
@@ -46,13 +47,14 @@ class Gateway:
         deadline_s: float = CALL_S,
         version_of: Callable[[Peer], Awaitable[str | bytes | int | None]] | None = None,
     ) -> tuple[Member, ...]:
-        """Write ``key``, and return the nodes that have it once that may be acknowledged.
+        """Write ``key``. Once the write may be acknowledged, return the nodes that have stored it.
 
-        It first calls ``version_of`` for each live owner, which must return the version of ``key``
-        that this owner has stored, or None. Then it calls ``send`` for each, which must return only
-        once that owner has stored the write. Both carry the :class:`Peer`'s stamps. If one raises,
-        it is called again, or no longer once that owner is out of the writes. A node without labels
-        gives no ``version_of``. Raises :class:`NotAcknowledged` at the deadline."""
+        First, ``version_of`` is called for each live owner, and must return the version of ``key``
+        that this owner has stored, or None. Then ``send`` is called for each owner, and must return
+        only once that owner has stored the write. Both functions must carry the :class:`Peer`'s
+        stamps. A function that raises is called again, until that owner is taken out of the writes.
+        A node without labels passes no ``version_of``. Raises :class:`NotAcknowledged` at the
+        deadline."""
         request = write_request(self._position, key, send, version_of, deadline_s, awaited)
         members: tuple[Member, ...] = await with_tasks(request)
         return members
@@ -64,9 +66,9 @@ class Gateway:
         *,
         deadline_s: float = CALL_S,
     ) -> T:
-        """Call ``ask`` for a current owner of ``key``, and return its result. If that owner fails,
-        is slow, or is not sure that it is still current, ``ask`` is called for the others too. It
-        carries the :class:`Peer`'s stamps, and must raise if the owner refuses. Raises
+        """Call ``ask`` for a current owner of ``key``, and return the result. If that owner fails,
+        is slow, or is not sure of still being current, ``ask`` is called for the others too.
+        ``ask`` must carry the :class:`Peer`'s stamps, and must raise if the owner refuses. Raises
         :class:`NotCurrent` at the deadline."""
         result: T = await with_tasks(read_request(self._position, key, ask, deadline_s, awaited))
         return result
@@ -82,9 +84,9 @@ async def open_gateway(
     credentials: Path | str | None = None,
     deadline_s: float = START_S,
 ) -> AsyncIterator[Gateway]:
-    """Write and read the store on the default ring, or on the named ``ring``, without being one of
-    its nodes. It needs only a listener, which has the name ``name``, and nobody waits for it. With
-    ``confirm_reads``, no read relies on an owner's clock.
+    """Write and read the store on the default ring, or on the named ``ring``, without being a node
+    of the store. A gateway needs only a listener, which has the name ``name``, and nobody waits for
+    a gateway. With ``confirm_reads``, no read relies on an owner's clock.
 
     ``cluster`` and ``credentials`` are as for :func:`open_listener`. The start waits ``deadline_s``
     for the voters. Raises ``DeadlineError``, ``NoRingError``, and Rejected (invalid) if the ring's

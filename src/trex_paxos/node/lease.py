@@ -1,4 +1,5 @@
-"""A node's leases at the client: renewing one, the start that waits for the first, and the end."""
+"""A node's leases on the client's side: renewing a lease, waiting for the first lease at startup,
+and giving up the leases at the end."""
 
 from __future__ import annotations
 
@@ -33,8 +34,8 @@ def log(level: int, event: str, name: str, **fields: object) -> None:
 
 
 class NodeLease:
-    """The leases of ``ttl_ms`` that ``holding`` asks for. Raises ``ValueError`` if that is too
-    short."""
+    """Grants and renews the leases of ``ttl_ms`` that ``holding`` asks for. Raises ``ValueError``
+    if ``ttl_ms`` is too short."""
 
     def __init__(
         self, client: Client, position: NodePosition, holding: Holding, ttl_ms: int
@@ -48,16 +49,17 @@ class NodeLease:
         self._note: FailureNote | None = None
         self._was_held = False
         self._action: Action | None = None
-        """What ``holding`` has decided last."""
+        """The last action that ``holding`` has decided on."""
         self._announced = False, False
-        """Whether the node had started, and was removed, when the watchers were last woken."""
+        """Two flags as of the last time that the watchers were woken: the node had started, and the
+        node was removed."""
         self._failure: Exception | None = None
-        """The last error on the way to a lease."""
+        """The last error that occurred while the node tried to get a lease."""
         self._is_refused = False
-        """Whether trying again would not mend that error."""
+        """True if a retry would not fix ``_failure``."""
 
     async def grant(self) -> int:
-        """Grant a lease, and renew it from now on, also through a silence of the voters."""
+        """Grant a lease, and renew it from now on, even while the voters do not answer."""
         client, position = self._client, self._position
         await self._drop()
         sent_s = clock_s()
@@ -72,7 +74,7 @@ class NodeLease:
         await self._kept.aclose()
 
     async def show_failure(self, why: str) -> None:
-        """Show operators why the node fails to copy; with "", that it does not."""
+        """Show operators why the node fails to copy. An empty ``why`` clears the message."""
         if (note := self._note) is not None:
             await (note.write(why) if why else note.clear())
 
@@ -82,7 +84,9 @@ class NodeLease:
         self._action = action
         if self._announced != (holding.has_started, position.me.is_removed):
             self._announced = holding.has_started, position.me.is_removed
-            position.wake()  # it may decide these without an action, whose outcome would wake them
+            # ``holding`` may change these flags without an action, whose outcome would wake the
+            # watchers.
+            position.wake()
         is_removed = holding.has_owned and position.name not in view.members
         if self._was_held and not holding.is_held and not is_removed:
             why = "its lease has ended, or it was taken out of the writes"
@@ -125,7 +129,7 @@ class NodeLease:
 
     async def started(self, deadline_s: float) -> Exception | None:
         """Wait until the process is the node, or must stay out of the writes for now. Returns the
-        error with which its start fails; None if it does not."""
+        error with which the start fails, or None if the node has started."""
         holding, position = self._holding, self._position
 
         def has_started() -> bool:
@@ -149,8 +153,8 @@ class NodeLease:
         return self._failure or DeadlineError(why)
 
     async def leave(self, deadline_s: float) -> None:
-        """Go down at once, so that no write has to wait for the end of the lease. Without an answer
-        of the voters, that is left to expire."""
+        """Go down at once, so that no write has to wait for the end of the lease. If the voters do
+        not answer, the lease is left to expire."""
         client, position = self._client, self._position
         ends_s = anyio.current_time() + deadline_s
         with position.changing() as me:
@@ -161,7 +165,8 @@ class NodeLease:
                 await client.txn(
                     compare=[own], then=[down], deadline_s=ends_s - anyio.current_time()
                 )
-                # It may have ended already, and a writer with prefixes may not revoke every lease.
+                # The lease may have ended already, and a writer with prefixes may not revoke every
+                # lease.
                 with suppress(Rejected, Unauthorized):
                     await client.revoke(lease, deadline_s=ends_s - anyio.current_time())
         except TrexError as error:

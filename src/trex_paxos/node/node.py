@@ -31,11 +31,11 @@ from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected
 
 
 class Node(Gateway):
-    """One node of a store. :func:`open_node` creates it. Use it only on the event loop that opened
-    it. ``client`` and ``listener`` are its own, and the program may use them too.
+    """One node of a store. Created by :func:`open_node`. Use a node only on the event loop that
+    opened it. ``client`` and ``listener`` belong to the node, and the program may use them too.
 
-    :meth:`write` and :meth:`read` do all that the rules ask of a request from outside. Each node
-    that they or a copy call answers in :meth:`answering`. :meth:`reading` and
+    :meth:`write` and :meth:`read` do all that the rules ask of a request from outside. A node that
+    is called by these methods, or by a copy, answers in :meth:`answering`. :meth:`reading` and
     :meth:`may_acknowledge` are for requests without stamps."""
 
     _position: NodePosition
@@ -56,9 +56,9 @@ class Node(Gateway):
     @asynccontextmanager
     async def answering(self, stamp: str | bytes | None) -> AsyncIterator[PeerRequest]:
         """A block in which this node stores or reads for the request that has come with ``stamp``.
-        Answer only after the block, with the request's ``answer_stamp``. Its start and its end
-        raise :class:`NotCurrent` if the request is not meant for this process, or its data is gone.
-        Then refuse."""
+        Answer only after the block, with the request's ``answer_stamp``. Entering and leaving the
+        block raise :class:`NotCurrent` if the request is not meant for this process, or if the
+        node's data is gone. In that case, refuse the request."""
         begun = self._position.begin(text_of(stamp, "A stamp"))
         request = PeerRequest(begun.request.version)
         yield request
@@ -66,13 +66,14 @@ class Node(Gateway):
 
     def step_down(self, why: str) -> None:
         """Take this node out of the writes, for example because its disk fails. ``trex ring`` shows
-        ``why``. It tries to return after a pause, which grows each time."""
+        ``why``. The node tries to return after a pause, which grows each time."""
         with self._position.changing() as me:
             me.give_up(str(why) or "its program has stepped down")
 
     async def lose_data(self) -> None:
-        """Say that this node's data is gone or damaged. It answers nothing more, goes down, and
-        copies all its ranges again. Its label is erased, so that a restart does not undo this."""
+        """Report that this node's data is gone or damaged. The node stops answering, goes down, and
+        copies all its ranges again. The label is erased, so that a restart does not undo the
+        report."""
         with self._position.changing() as me:
             me.lose_data()
         if self._calls.save_label is not None:
@@ -80,7 +81,7 @@ class Node(Gateway):
 
     async def wait_current(self, *, deadline_s: float | None = None) -> None:
         """Wait until this node has all its ranges. Raises Behind at the deadline (None: no limit),
-        and Fenced if it was removed."""
+        and Fenced if the node was removed."""
         with anyio.move_on_after(deadline_s):
             await self._position.until(lambda: self.status in ("current", "removed"))
         if (status := self.status) == "removed":
@@ -90,16 +91,16 @@ class Node(Gateway):
             raise Behind(why, (self.name,))
 
     async def wait_removed(self) -> None:
-        """Wait until a plan has removed this node from its ring. Its program may then end, and
-        delete its data."""
+        """Wait until a plan has removed this node from the ring. The program may then end, and
+        delete the node's data."""
         await self._position.until(lambda: self.status == "removed")
 
     # --- without stamps ---------------------------------------------------------------------
 
     async def may_acknowledge(self, key: str | bytes, written: Iterable[Member]) -> bool:
-        """Whether a write of ``key`` without stamps may be acknowledged. ``written`` are those that
-        have stored it, as :meth:`writers` returned them before it was sent. After False, send it to
-        the :meth:`writers` again, or let it fail."""
+        """True if a write of ``key`` without stamps may be acknowledged. ``written`` are the nodes
+        that have stored the write, as :meth:`writers` returned them before the write was sent.
+        After False, send the write to the :meth:`writers` again, or let the write fail."""
         position = self._position
         view = position.view
         if position.me.must_ask_voters(view):
@@ -113,8 +114,8 @@ class Node(Gateway):
     @asynccontextmanager
     async def reading(self, key: str | bytes) -> AsyncIterator[None]:
         """A block in which this node reads ``key`` for a request without a stamp. Answer only after
-        the block. Its start and its end raise :class:`NotCurrent` if the value could be out of
-        date."""
+        the block. Entering and leaving the block raise :class:`NotCurrent` if the value could be
+        out of date."""
         begun = self._position.begin_reading(key)
         if begun.asks_voters:
             begun = await self._begin_after_voters(key)
@@ -151,31 +152,34 @@ async def open_node(
     restored: bool = False,
     confirm_reads: bool = False,
 ) -> AsyncIterator[Node]:
-    """Be the node ``name`` of a store for the block. Its name decides its ring. It joins, or
-    returns if it is down, in the background: see :meth:`Node.wait_current`. At the end it goes
-    down, and keeps its ranges. It also does ``ttl_ms`` after it has died or was cut off.
+    """Run this process as the node ``name`` of a store during the block. The name decides the
+    node's ring. In the background the node joins, or returns if it is down: see
+    :meth:`Node.wait_current`. At the end of the block the node goes down, and keeps its ranges. The
+    node also goes down ``ttl_ms`` after the process has died or was cut off.
 
     ``copy(peer, ranges)`` must get all keys in ``ranges`` from the :class:`Peer` and store them
-    durably, without overwriting newer versions. If it raises, it is called again, with another
-    source if there is one. One that is no longer needed runs on beside the next. ``delete(ranges)``
-    is called when the keys in ``ranges`` belong to others, and never beside a ``copy``. Only the
-    end of the block cancels a ``copy``, and it waits for a ``delete``. An idle node that is cut off
-    from the voters also calls ``copy`` for a single token, to learn a peer's stamp.
+    durably, without overwriting newer versions. A ``copy`` that raises is called again, with
+    another source if there is one. A ``copy`` that is no longer needed keeps running beside the
+    next call. ``delete(ranges)`` is called when the keys in ``ranges`` belong to other nodes, and
+    never beside a ``copy``. Only the end of the block cancels a ``copy``, and the end of the block
+    waits for a ``delete``. An idle node that is cut off from the voters also calls ``copy`` for a
+    single token, to learn a peer's stamp.
 
-    ``save_label(text)`` must store a text durably with the data, and ``load_label()`` must read it
-    from there each time, or return None. It is called after each answer, so the node notices when
-    its data is gone. Pass ``restored`` if the data was put back from a copy. With
+    ``save_label(text)`` must store a text durably with the data, and ``load_label()`` must read the
+    text from there each time, or return None. ``load_label`` is called after each answer, so the
+    node notices when the data is gone. Pass ``restored`` if the data was put back from a copy. With
     ``confirm_reads``, no read relies on a clock. ``zone`` and ``weight`` count only for a new node.
 
-    A program that carries no stamps gives ``has_data`` in place of the label: whether it still has
-    every write that it stored as this node. ``disk`` is a random id that it keeps with its data.
-    With it, ``has_data`` does not count if the node has run on another disk since.
+    A program that carries no stamps passes ``has_data`` in place of the label: True if the program
+    still has every write that it stored as this node. ``disk`` is a random id that the program
+    keeps with the data. If ``disk`` is given, ``has_data`` does not count if the node has run on
+    another disk since.
 
-    ``cluster`` is as for :func:`connect`. ``credentials`` must be a writer's with the stream; by
-    default it uses those of ``connect`` and ``open_listener``. The start waits ``deadline_s`` for
-    the voters, and for the lease of a predecessor to end. Raises ``DeadlineError``, and Rejected:
-    exists (another process is this node), level (below feature level 8, or 7 without a label),
-    invalid (such as data that the ring does not know).
+    ``cluster`` is as for :func:`connect`. ``credentials`` must be those of a writer that may also
+    read the stream. The defaults are those of ``connect`` and ``open_listener``. The start waits
+    ``deadline_s`` for the voters, and for the lease of a predecessor to end. Raises
+    ``DeadlineError``, and Rejected: exists (another process is this node), level (below feature
+    level 8, or 7 without a label), invalid (such as data that the ring does not know).
     """
     carries_stamps = _has_label(load_label, save_label, has_data, disk)
     calls = StoreCalls(
@@ -215,7 +219,8 @@ async def open_node(
                     if failure is None:
                         yield Node(client, position, calls)
                         leave_s = client.driver.deadline_s
-                        # Until then it must step down if it is reported, or writes would wait too.
+                        # Until the deletion ends, the node must still step down if it is reported,
+                        # or writes would wait for the deletion too.
                         await position.until(lambda: not me.is_deleting)
                     tasks.cancel_scope.cancel()
             finally:
@@ -226,8 +231,8 @@ async def open_node(
 
 
 def _has_label(load_label: object, save_label: object, has_data: object, disk: object) -> bool:
-    """Whether the program keeps a label. Raises ``TypeError`` unless it does that or says
-    ``has_data``."""
+    """True if the program keeps a label. Raises ``TypeError`` unless the program either keeps a
+    label or passes ``has_data``."""
     if not isinstance(disk, str):
         raise TypeError(f"disk must be a text, not {disk!r:.100}")
     if load_label is None and save_label is None:
@@ -246,7 +251,8 @@ def _has_label(load_label: object, save_label: object, has_data: object, disk: o
 async def _reach_level(client: Client, listener: Listener, level: int, deadline_s: float) -> None:
     if listener.state.level >= level:
         return
-    leader = await client.driver.find_leader(deadline_s)  # a new cluster may be about to reach it
+    # A new cluster may be about to reach the level.
+    leader = await client.driver.find_leader(deadline_s)
     if leader.level < level:
         nodes = "Nodes with labels" if level == STAMPS_LEVEL else "Nodes"
         raise Rejected(

@@ -1,4 +1,5 @@
-"""What a program gets of a request between nodes, at both ends, and the checks of its functions."""
+"""The objects that a program gets at both ends of a request between nodes, and the checks of the
+program's functions."""
 
 from __future__ import annotations
 
@@ -14,25 +15,26 @@ from trex_paxos.core.metadata.commands import Member, NodeMember
 
 
 class MisuseError(TypeError, BaseTrexError):
-    """A function of the program is wrong in a way that no retry mends."""
+    """A function of the program is wrong in a way that no retry can fix."""
 
 
 class Peer(NodeMember, frozen=True, array_like=True, tag=41):
     """The node that one request goes to: a :class:`Member`, and the ``stamp`` to send along, as in
-    an HTTP header. That is ASCII of at most 4,096 characters. It is empty if that node's program
-    carries no stamps."""
+    an HTTP header. The stamp is ASCII of at most 4,096 characters. The stamp is empty if that
+    node's program carries no stamps."""
 
     stamp: str = ""
     _answers: list[str] = msgspec.field(default_factory=list)
 
     def answered(self, stamp: str | bytes | None) -> None:
-        """Pass on the stamp of the node's answer. A request whose answer has none has failed."""
+        """Pass on the stamp of the node's answer. A request whose answer has no stamp has
+        failed."""
         self._answers.append(text_of(stamp, "A stamp"))
 
 
 class PeerRequest:
-    """A request that this node is answering. If it is a write, store it with ``version``: a text,
-    of which the greater is the newer."""
+    """A request that this node is answering. Store a write with ``version``. Versions are texts,
+    and the greater text is the newer version."""
 
     def __init__(self, version: str) -> None:
         self.version: Final = version
@@ -40,14 +42,15 @@ class PeerRequest:
 
     @property
     def answer_stamp(self) -> str:
-        """The stamp to send back with the answer. It exists only after the block."""
+        """The stamp to send back with the answer. The stamp exists only after the block."""
         if not self._stamp:
             raise MisuseError("Read answer_stamp after the block of node.answering, not inside it")
         return self._stamp
 
 
 def peer_of(member: Member, stamp: str, *, carries_stamps: bool) -> Peer:
-    """``member`` as a program gets it. One without stamps gets the row itself."""
+    """Convert ``member`` to the :class:`Peer` that a program gets. A program without stamps gets
+    the member's row unchanged."""
     if not carries_stamps:
         return cast("Peer", member)
     return msgspec.structs.replace(Peer(*msgspec.structs.astuple(member)), stamp=stamp)
@@ -66,12 +69,12 @@ def answer_of(peer: Member, function: str) -> str:
 
 
 def finish(request: PeerRequest, stamp: str) -> None:
-    """Give ``request`` the ``stamp`` of its answer."""
+    """Set the ``stamp`` that goes back with the answer to ``request``."""
     request._stamp = stamp  # noqa: SLF001 - not for the program
 
 
 def text_of(given: object, what: str) -> str:
-    """``given`` as text, in whichever form a header or a database has returned it."""
+    """Convert ``given`` to text, from whichever form a header or a database has returned."""
     if isinstance(given, bytes):
         given = given.decode(errors="replace")
     if given is not None and not isinstance(given, str):
@@ -80,7 +83,8 @@ def text_of(given: object, what: str) -> str:
 
 
 def awaited(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
-    """``function``, which must be asynchronous. Else its work would hold up the lease."""
+    """Wrap ``function`` in a check that it is asynchronous. A blocking function would delay the
+    renewal of the lease."""
     _check_function(name, function)
 
     async def call(*arguments: object) -> object:
@@ -93,14 +97,15 @@ def awaited(name: str, function: Callable[..., object]) -> Callable[..., Awaitab
             task = asyncio.current_task()
             if task is None or task.cancelling():
                 raise
-            # Else it would cancel the whole task group: the request, or even the node.
+            # Otherwise the error would cancel the whole task group: the request, or even the node.
             raise RuntimeError(f"{name} has awaited something that was cancelled") from error
 
     return call
 
 
 def plain(name: str, function: Callable[..., object]) -> Callable[..., Any]:
-    """``function``, which must do its work at once, and not only make a coroutine."""
+    """Wrap ``function`` in a check that it does the work at once, and does not only return a
+    coroutine."""
     _check_function(name, function)
 
     def call(*arguments: object) -> object:

@@ -1,4 +1,5 @@
-"""Where a process stands in its ring: its view, and for a node its lease and its machine."""
+"""Where a process stands in a ring: the process's view of the ring, and for a node also the lease
+and the state machine."""
 
 from __future__ import annotations
 
@@ -27,20 +28,22 @@ BARRIER_S: Final = 5.0
 
 
 class NotCurrent(TrexError):
-    """This node may not answer the request now, or no owner has answered a read. Ask another, or
-    later."""
+    """This node may not answer the request now, or no owner has answered a read. Ask another node,
+    or ask again later."""
 
     retry_safe = True
 
 
 class NotAcknowledged(TrexError, TimeoutError):
-    """A write must not be acknowledged. Some owners may have it, so it may still be read."""
+    """A write must not be acknowledged. Some owners may have stored the write, so the value may
+    still be read."""
 
 
 class RingPosition:
-    """The view of ``listener`` of the ring ``ring``; with None, of the ring that its name is in.
-    Only its event loop changes the view, but any thread may use this. Implements
-    ``ReplicaCallbacks``, and gets each view before the listener reports it to the voters."""
+    """The view that ``listener`` has of the ring ``ring``. With None, the ring is the one that the
+    listener's name belongs to. Only the listener's event loop changes the view, but any thread may
+    use this object. Implements ``ReplicaCallbacks``, and gets each view before the listener reports
+    that view to the voters."""
 
     def __init__(self, listener: Listener, ring: str | None, *, confirms_reads: bool) -> None:
         self.listener: Final = listener
@@ -56,7 +59,8 @@ class RingPosition:
         """None for a gateway."""
         self.lease: HeldLease | None = None
         self._watchers: dict[Callable[[], object], bool] = {}
-        """Each with whether it waits for a slot. Other threads change it, so loop over a copy."""
+        """Maps each watcher to True if the watcher waits for a slot. Other threads change this
+        dict, so loop over a copy."""
         self.of_parts: Final[set[Callable[[], object]]] = set()
         """The watchers that need a change of the nodes only if :attr:`wakes_parts` says so."""
         self.wakes_parts: Callable[[NodeRing, NodeRing], bool] = lambda *_: True
@@ -83,7 +87,8 @@ class RingPosition:
         before = self.view
         if before.slot == self._replica.state.slot and not plans_changed:  # only a heartbeat
             return
-        with suppress(KeyError):  # a gateway's ring was deleted. Its nodes no longer answer
+        # A gateway's ring was deleted, so the ring's nodes no longer answer.
+        with suppress(KeyError):
             self.view = self._newest_view()
         if self.view is before:
             return
@@ -93,20 +98,22 @@ class RingPosition:
                 wake()
 
     def ended(self, failure: Exception | None) -> None:
-        """Nothing is left to do: the end of the listener cancels its block."""
+        """Nothing is left to do: the end of the listener cancels the listener's block."""
 
     def hear(self, stamp: int) -> None:
-        """Take the newest ``stamp`` in the answers to a write or a read. A gateway needs none."""
+        """Take the newest ``stamp`` in the answers to a write or a read. A gateway ignores the
+        stamp."""
 
     @property
     def sure_lease(self) -> int:
-        """The lease that this process surely holds now, or 0. Take the view first."""
+        """The lease that this process surely holds now, or 0. Read ``view`` before this
+        property."""
         lease = self.lease
         return lease.id if lease is not None and lease.held else 0
 
     @property
     def carries_stamps(self) -> bool:
-        """Whether its program does. A gateway's always does."""
+        """True if the program sends stamps. Always true for a gateway."""
         return self.me is None or self.me.carries_stamps
 
     @contextmanager
@@ -120,25 +127,27 @@ class RingPosition:
             del self._watchers[wake]
 
     def wake_at(self, wake: Callable[[], object], slot: int) -> None:
-        """Have the watcher ``wake`` also called when the view reaches ``slot`` (0: none)."""
+        """Also call the watcher ``wake`` when the view reaches ``slot`` (0: no slot)."""
         self._watchers[wake] = slot > 0
         if 0 < slot <= self.view.slot:
             wake()
 
     def wake(self) -> None:
-        """Tell the watchers that this process has changed. Call it on the event loop."""
+        """Tell the watchers that this process has changed. Call this method on the event loop."""
         for wake in self._watchers.copy():
             wake()
 
     async def sleep(self, woken: asyncio.Event, ms: int | None, slot: int = 0) -> None:
-        """Wait for ``woken``, whose ``set`` is a watcher, for ``slot``, or for ``ms``."""
+        """Wait until ``woken`` is set, the view reaches ``slot``, or ``ms`` have passed.
+        ``woken.set`` must be a watcher."""
         self.wake_at(woken.set, slot)
         with anyio.move_on_after(None if ms is None else ms / 1000):
             await woken.wait()
         woken.clear()
 
     async def until(self, is_so: Callable[[], object]) -> None:
-        """Wait for something that follows from a change which watchers learn of."""
+        """Wait until ``is_so()`` is true. The condition is checked whenever the watchers are
+        woken."""
         woken = asyncio.Event()
         with self.watching(woken.set):
             while not is_so():
@@ -146,7 +155,7 @@ class RingPosition:
 
 
 class NodePosition(RingPosition):
-    """The position of the node ``me``, which is changed only under :attr:`lock`."""
+    """The position of the node ``me``. ``me`` is changed only under :attr:`lock`."""
 
     me: NodeProcess
 
@@ -163,7 +172,8 @@ class NodePosition(RingPosition):
 
     @contextmanager
     def changing(self) -> Iterator[NodeProcess]:
-        """A block in which any thread may give the process an event."""
+        """A block in which any thread may pass an event to the :class:`NodeProcess`, under the
+        lock."""
         me = self.me
         try:
             with self.lock:
@@ -188,7 +198,7 @@ class NodePosition(RingPosition):
             return me.begin(view, stamp, self.sure_lease)
 
     def end(self, begun: Begun, label: str) -> str:
-        """The stamp of the answer to a request. Raises :class:`NotCurrent`."""
+        """Finish a request, and return the stamp of the answer. Raises :class:`NotCurrent`."""
         with self.changing() as me:
             return me.end(self.view, begun, label)
 

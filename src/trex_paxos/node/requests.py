@@ -35,13 +35,15 @@ from trex_paxos.runtime.aio.green_threads import SimpleQueue
 from trex_paxos.voters.client.failure_note import error_text
 
 CALL_S: Final = 30.0
-"""Default deadline of a write or a read, in seconds. A write outlasts the lease of a dead owner."""
+"""Default deadline of a write or a read, in seconds. Long enough for a write to outlast the lease
+of a dead owner."""
 DEADLINE_S_MAX: Final = 365 * 24 * 3600.0
 _NAMES: Final = {"version": "version_of", "write": "send", "read": "ask"}
-"""The parameter that has the program's function for each kind of call."""
+"""For each kind of call, the name of the parameter that takes the program's function."""
 
 Wrap: TypeAlias = Callable[[str, Callable[..., Any]], Callable[..., Any]]
-"""Checks a function of the program, which has the given name."""
+"""Takes the name of a program's function and the function, and returns the function wrapped in
+checks."""
 
 
 class Ended(NamedTuple):
@@ -59,8 +61,8 @@ def _now_ms() -> int:
 
 
 class Request:
-    """The write or read ``machine``, and the program's ``functions`` by kind of call. Any thread
-    may call :meth:`end`, and only one the other methods."""
+    """One write or read: the state ``machine``, and the program's ``functions`` by kind of call.
+    Any thread may call :meth:`end`, but only one thread may call the other methods."""
 
     def __init__(
         self,
@@ -88,7 +90,8 @@ class Request:
         self._ended.append(Ended(action, peer, result, error, _now_ms()))
 
     def step(self) -> list[CallAction]:
-        """The next actions. Raises :class:`MisuseError`."""
+        """Pass the outcomes to the machine, and return the next actions. Raises
+        :class:`MisuseError`."""
         while self._ended:
             self._take(self._ended.popleft())
         position, machine = self.position, self._machine
@@ -116,7 +119,8 @@ class Request:
             self.position.hear(self._machine.heard)
 
     def result(self, last: Succeeded | TimedOut) -> Any:  # noqa: ANN401 - what `ask` returns
-        """What the program gets. Raises :class:`NotAcknowledged` or :class:`NotCurrent`."""
+        """The result that the program gets. Raises :class:`NotAcknowledged` or
+        :class:`NotCurrent`."""
         is_write = isinstance(self._machine, Write)
         if isinstance(last, Succeeded):
             return last.members if is_write else self._results[last.id]
@@ -136,9 +140,9 @@ class Request:
 
 
 def _version_in(result: object) -> str:
-    """What ``version_of`` has returned, as a version; "" for none. A number is the version of a
-    program without stamps, and counts as older than all of TRex's. Some databases return it as
-    text."""
+    """Convert the result of ``version_of`` to a version; "" for no version. A number is the version
+    of a program without stamps, and counts as older than all versions from TRex. Some databases
+    return such a number as text."""
     if isinstance(result, int) and not isinstance(result, bool):
         return ""
     version = text_of(result, "The result of version_of")
@@ -175,7 +179,7 @@ def write_request(
     deadline_s: float,
     wrap: Wrap,
 ) -> Request:
-    """A write of ``key``. Raises ``TypeError``."""
+    """Build the request for a write of ``key``. Raises ``TypeError``."""
     functions = {"write": wrap("send", send)}
     if version_of is not None:
         functions["version"] = wrap("version_of", version_of)
@@ -193,7 +197,7 @@ def read_request(
     deadline_s: float,
     wrap: Wrap,
 ) -> Request:
-    """A read of ``key``. Raises ``TypeError``."""
+    """Build the request for a read of ``key``. Raises ``TypeError``."""
     machine = Read(confirms=position.confirms_reads, **_fields(position, key, deadline_s))
     return Request(position, machine, {"read": wrap("ask", ask)}, deadline_s)
 
@@ -202,7 +206,7 @@ def read_request(
 
 
 async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.result
-    """Carry out ``request``, whose functions are asynchronous. Those that it abandons are
+    """Carry out ``request``, whose functions are asynchronous. Calls that the request abandons are
     cancelled."""
     position, woken = request.position, asyncio.Event()
     scopes: dict[int, anyio.CancelScope] = {}
@@ -248,8 +252,9 @@ async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.resu
 
 
 def with_threads(request: Request, barrier: Callable[[], object], threads: CallThreads) -> Any:  # noqa: ANN401 - as above
-    """Carry out ``request``, whose functions block. With stamps, each call gets a thread, so one
-    that hangs can be abandoned. Without, they run in this thread, one after the other."""
+    """Carry out ``request``, whose functions block. With stamps, each call gets a thread, so a call
+    that hangs can be abandoned. Without stamps, the calls run in this thread, one after the
+    other."""
     position, wakes = request.position, SimpleQueue[None]()
     wake = partial(wakes.put, None)
 

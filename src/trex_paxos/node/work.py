@@ -1,4 +1,5 @@
-"""Carrying out a node's background work on an event loop: a task for each part of its machine."""
+"""Carrying out a node's background work on an event loop: a task for each part of the node's state
+machine."""
 
 from __future__ import annotations
 
@@ -37,9 +38,10 @@ from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 STREAM_S: Final = 1.0
-"""The interval at which a node looks whether its listener follows the log."""
+"""The interval at which a node checks that its listener follows the log."""
 SILENCE_S: Final = 2.0
-"""A listener follows if it has heard of a leader within this time, and is no further behind."""
+"""A listener counts as following the log if it has heard from a leader within this time, and lags
+by less than this time."""
 
 _COMPUTING: Final = RunVar[anyio.Lock]("computing")
 """The nodes of one event loop compute one at a time. More threads would starve that loop."""
@@ -54,7 +56,7 @@ class StoreCalls(NamedTuple):
     save_label: Callable[[str], Awaitable[object]] | None
 
     async def label(self) -> str:
-        """The label that is with the data now; "" if there is none."""
+        """The label that is stored with the data now; "" if there is none."""
         return "" if self.load_label is None else text_of(await self.load_label(), "A label")
 
 
@@ -79,7 +81,7 @@ class NodeWork:
         self._prepared: object = None
 
     def start(self) -> None:
-        """Work until the tasks are cancelled. That waits for a deletion."""
+        """Work until the tasks are cancelled. A cancellation waits for a running deletion."""
         self._position.wakes_parts = self._machine.is_woken
         for part in self._machine.parts:
             self._tasks.start_soon(self._run, part)
@@ -105,7 +107,8 @@ class NodeWork:
                 with position.lock:
                     part.done(position.me, action, outcome, now_ms())
                 self._log_outcome(part, action, outcome)
-                # An idle node keeps looking at its label. That is no news while it is the same.
+                # An idle node keeps reading its label. An unchanged label need not wake the
+                # watchers.
                 is_look = isinstance(action, actions.LoadLabel) and position.me.is_working
                 if not is_look or outcome != position.me.label:
                     position.wake()
@@ -160,7 +163,7 @@ class NodeWork:
                 await calls.copy(peer, TokenRanges(question.ranges))
                 return answer_of(peer, "copy")
             case actions.Delete(ranges=ranges) if calls.delete is not None:
-                # Cancelling it would not stop a thread in which it may be working.
+                # Cancelling ``delete`` would not stop a thread that is doing the deletion.
                 with anyio.CancelScope(shield=True):
                     await calls.delete(ranges)
             case actions.LoadLabel():
@@ -183,9 +186,9 @@ class NodeWork:
         await self._position.listener.wait_applied(slot, max(0.0, ends_s - anyio.current_time()))
 
     async def _copy(self, action: actions.Copy) -> actions.Copied:
-        """Have the program copy, from one source after the other. If it deletes, a copy that is
-        given up is not cancelled: only its own end shows that no thread of it is left to disturb a
-        deletion."""
+        """Call the program's ``copy`` for one source after the other. If the program has a
+        ``delete``, an abandoned copy is not cancelled: only the copy's own end shows that none of
+        its threads is left to disturb a deletion."""
         position, outcome = self._position, actions.Copied({}, {})
         me = position.me
 
@@ -221,7 +224,8 @@ class NodeWork:
         return outcome
 
     async def _show_progress(self, calls: list[CopyCall]) -> None:
-        """While ``calls`` get answers, say so, or their plan would have to let others pass."""
+        """While ``calls`` get answers, publish that progress. Otherwise their plan would have to
+        let other plans pass."""
         shown, me = 0, self._position.me
         while True:
             await anyio.sleep(SILENT_TURN_MS / 3000)
@@ -245,7 +249,7 @@ class NodeWork:
                 position.me.note_stream(
                     int(1000 * passed_s), is_following=is_following, sure_lease=position.sure_lease
                 )
-            # Without the stream, and when it is back, the status may change by time alone.
+            # Without the stream, and when the stream is back, the status may change by time alone.
             if position.me.freshness.behind_ms or not had_stream:
                 position.wake()
 
@@ -262,7 +266,8 @@ class NodeWork:
     # --- the log ----------------------------------------------------------------------------
 
     def _log_wait(self, part: Part, wait: actions.Wait, logged: str) -> str:
-        """Log why a part waits, unless that was ``logged`` last. Returns what was."""
+        """Log why a part waits, unless that reason equals ``logged``. Returns the last reason
+        logged."""
         if wait.why and wait.why != logged:
             is_holding = part is self._machine.holding
             event = "client.member.waiting" if is_holding else "node.source.awaited"
