@@ -1,9 +1,9 @@
 """Tools for the tests of programs that use TRex. docs/testing.md describes them.
 
 :func:`open_cluster` and :func:`open_cluster_blocking` run a cluster in the process of a test.
-``plugin`` offers it to pytest as a fixture. :func:`open_shards` runs the groups of a sharded
-service. :func:`set_current` is for unit tests of a service, and
-:func:`check_deterministic` checks that its replicas stay equal.
+``plugin`` offers such a cluster to pytest as a fixture. :func:`open_shards` runs the groups of a
+sharded service. :func:`set_current` is for unit tests of a service, and :func:`check_deterministic`
+checks that the service's replicas stay equal. Start reading with ``cluster.py``.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,6 @@
 """A voter's archive as a task of the voter's event loop.
 
-A real voter starts a process for it. That takes longer than a whole test may.
+A real voter starts a process for the archive, which takes longer than a whole test may.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class ArchiveTask(ArchiveChild):
         super().__init__(setup)
 
     def tell(self, line: bytes) -> None:
-        """Pass the voter's settings to the server, now or when it starts."""
+        """Pass the voter's settings to the server, now or when the server starts."""
         self._line = line
         if self._server is not None:
             self._server.take(decode_settings(line))

@@ -1,4 +1,5 @@
-"""The cluster for tests without asyncio: the same methods, on an event loop in its own thread."""
+"""The cluster for tests without asyncio: the same methods, on an event loop in a separate
+thread."""
 
 from __future__ import annotations
 
@@ -50,7 +51,8 @@ def _blocking(
 
 class BlockingCluster(Closable):
     """The methods of :class:`InProcessCluster` for tests without asyncio. Created by
-    :func:`open_cluster_blocking`. What it opens is blocking too."""
+    :func:`open_cluster_blocking`. The clients and listeners that this cluster opens are blocking
+    too."""
 
     def __init__(self, thread: LoopThread[InProcessCluster]) -> None:
         self._thread = thread
@@ -110,7 +112,8 @@ class BlockingCluster(Closable):
     def _keep(
         self, opener: Callable[..., AbstractContextManager[T]], name: str, options: Options
     ) -> T:
-        """Open something with the credentials ``name``, until the cluster closes."""
+        """Open something with the credentials ``name``, and keep it open until the cluster
+        closes."""
         if not self._thread.running:
             raise RuntimeError("This cluster is closed. Open a new one.")
         options.setdefault("credentials", self.credentials(name))

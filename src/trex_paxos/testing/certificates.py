@@ -1,4 +1,4 @@
-"""Certificates for tests that set the clock: Python then sees another date than OpenSSL."""
+"""Certificates for tests that set the clock: Python then sees a different date from OpenSSL."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trex_paxos.dashboard.admin.authority import (
 
 def make_timeless_authority(base: Path, cluster: ClusterConfig) -> None:
     """As ``make_authority``, with certificates that are valid from 1970 to 9999."""
-    # cryptography keeps for ever the classes that it sees first, so it must not see freezegun's.
+    # cryptography caches the first date classes that it sees, so these must not be freezegun's.
     with ExitStack() as stack:
         for name in ("date", "datetime"):
             seen = getattr(dt, name)

@@ -1,7 +1,8 @@
 """A throw-away cluster in the event loop of a test.
 
-Its voters run the real protocol, with TLS and synced journals, on loopback ports that are reserved
-for it. Listeners get the stream by unicast. Everything that it opens or writes ends with its block.
+The voters run the real protocol, with TLS and synced journals, on loopback ports that are reserved
+for the cluster. Listeners get the stream by unicast. Everything that the cluster opens or writes is
+closed or deleted at the end of the block.
 """
 
 from __future__ import annotations
@@ -61,11 +62,12 @@ DEADLINE_S: Final = 30.0
 TIMING: Final = {"tick_ms": 10}
 """Elections take half as long as by default."""
 JOURNAL: Final = {"segment_bytes": 1 << 20}
-"""Each start of a voter allocates a segment."""
+"""Small journal segments, because each start of a voter allocates a segment."""
 HURRIED_POLLS: Final = 20
-"""How often the first election is brought forward, before it is left to the voters' timers."""
+"""How often the first election is brought forward, before the election is left to the voters'
+timers."""
 POLL_S: Final = 0.005
-"""Seconds between two of these attempts."""
+"""Seconds between two attempts to bring the first election forward."""
 
 T = TypeVar("T")
 Options: TypeAlias = dict[str, Any]
@@ -76,9 +78,9 @@ class NotRestorable(AssertionError, BaseTrexError):  # noqa: N818 - a finding, n
     and the value.
 
     The check runs after each command until the state, or a bucket, has about 16 kB (256 kB with
-    SQLite), or for 50 to 100 commands: the smaller the state, the more. A test cluster then checks
-    once more at its end, but cannot name the method. The check calls your own ``snapshot``, and
-    ``restore`` in another process."""
+    SQLite), or for 50 to 100 commands: the smaller the state, the more commands. A test cluster
+    then checks once more when it closes, but cannot name the method. The check calls your own
+    ``snapshot``, and ``restore`` in another process."""
 
 
 class _StateCheck(Protocol):
@@ -100,7 +102,8 @@ class _Services(Protocol):
 
 
 def _services() -> _Services:
-    """What a cluster with a service needs from that add-on. Raises ``AddOnMissingError``."""
+    """Load the part of the service add-on that a cluster with a service needs. Raises
+    ``AddOnMissingError``."""
     module: _Services = load_add_on("service.testing.cluster")
     return module
 
@@ -109,9 +112,9 @@ class InProcessCluster:
     """A running cluster, created by :func:`open_cluster`.
 
     The methods that stop, start, cut off or heal voters return when the cluster has settled: the
-    connected voters follow one leader and have caught up with it, or no voter leads if they are no
-    majority. They raise ``TimeoutError`` after ``deadline_s`` seconds, ``VoterFailedError`` if a
-    voter has stopped itself, and :class:`NotRestorable`.
+    connected voters follow one leader and have caught up with that leader, or no voter leads if the
+    connected voters are not a majority. These methods raise ``TimeoutError`` after ``deadline_s``
+    seconds, ``VoterFailedError`` if a voter has stopped itself, and :class:`NotRestorable`.
     """
 
     def __init__(
@@ -143,7 +146,8 @@ class InProcessCluster:
 
     @property
     def config_path(self) -> Path:
-        """The cluster file. The credentials are beside it, where every program looks for them."""
+        """The path of the cluster file. The credentials are beside that file, where every program
+        looks for them."""
         self._check_loop()
         return self._config_path
 
@@ -195,8 +199,8 @@ class InProcessCluster:
         return replica
 
     async def raise_service_level(self, level: int | None = None) -> None:
-        """Raise the service to ``level``, or to the highest of its class. Unlike `trex upgrade
-        raise`, this does not wait seconds for the reports of read replicas."""
+        """Raise the service to ``level``, or to the highest level of the service's class. Unlike
+        `trex upgrade raise`, this does not wait seconds for the reports of read replicas."""
         service = self.service_class
         level = _services().checked_level(service, level)
         command = encode_request(ServiceRaise(level))
@@ -207,8 +211,8 @@ class InProcessCluster:
                         await self._propose(leader, command)
 
     async def _propose(self, leader: Voter, command: bytes) -> None:
-        """Propose a command in the leader's own name, and wait until its slot is decided or the
-        leader has changed."""
+        """Propose a command in the leader's own name, and wait until the command's slot is decided
+        or the leader has changed."""
         ballot = leader.state.leader
 
         def is_deposed() -> bool:
@@ -224,7 +228,8 @@ class InProcessCluster:
     async def _keep(
         self, opener: Callable[..., AbstractAsyncContextManager[T]], name: str, options: Options
     ) -> T:
-        """Open something with the credentials ``name``, until the cluster closes."""
+        """Open something with the credentials ``name``, and keep it open until the cluster
+        closes."""
         self._check_open()
         options.setdefault("credentials", self.credentials(name))
         return await self._opened.enter_async_context(opener(self._config, **options))
@@ -236,13 +241,13 @@ class InProcessCluster:
         return (await self._leader()).config.voter
 
     async def stop_leader(self) -> int:
-        """Stop the leader as :meth:`stop` does, and return its id."""
+        """Stop the leader as :meth:`stop` does, and return the leader's id."""
         await self.stop(leader := await self.leader())
         return leader
 
     async def stop(self, voter: int) -> None:
-        """Stop a voter as a crash does: it hands nothing over, and its connections break. Its
-        files stay."""
+        """Stop a voter as a crash does: the voter hands nothing over, and its connections break.
+        The voter's files stay."""
         async with self._change([voter]):
             if voter in self._group.running:
                 self._group.cut_off(voter)
@@ -250,16 +255,16 @@ class InProcessCluster:
                     raise failure
 
     async def start(self, *voters: int) -> None:
-        """Start these stopped voters again, or all. Each gets a new machine, and recovers from its
-        files."""
+        """Start these stopped voters again, or all stopped voters. Each voter gets a new machine,
+        and recovers from its files."""
         async with self._change(voters):
             for voter in voters or self.voter_ids:
                 if voter not in self._group.running:
                     await self._group.start(voter)
 
     async def cut_off(self, voter: int) -> None:
-        """Cut a voter off from the other voters, until :meth:`heal` or :meth:`stop`. It keeps
-        running, and clients still reach it."""
+        """Cut a voter off from the other voters, until :meth:`heal` or :meth:`stop`. The voter
+        keeps running, and clients still reach it."""
         async with self._change([voter]):
             if len(self.voter_ids) == 1:
                 raise ValueError(
@@ -277,9 +282,10 @@ class InProcessCluster:
                 self._group.heal(voter)
 
     async def end_lease(self, lease: int | HeldLease | HeldClaim) -> None:
-        """End a lease now, given by its id, or as what ``lease()``, ``lock()`` or ``election()``
-        yields. Its keys, members and locks go with it. A holder from :meth:`client` knows at once,
-        any other by its next renewal. Rejected: lease_not_found."""
+        """End a lease now. ``lease`` is an id, or the object that ``lease()``, ``lock()`` or
+        ``election()`` yields. The keys, members and locks on the lease are removed too. A holder
+        that uses a client from :meth:`client` knows at once, and any other holder by its next
+        renewal. Rejected: lease_not_found."""
         number = lease_id(lease)
         await self._leader()
         async with connect(self._config, self.credentials(), deadline_s=self.deadline_s) as admin:
@@ -288,9 +294,9 @@ class InProcessCluster:
             except Rejected as error:
                 if error.reason != Reason.INVALID:
                     raise
-                await admin.execute(LeaseExpire(number))  # that of a node cannot be revoked
+                await admin.execute(LeaseExpire(number))  # a node's lease cannot be revoked
         for client in self._clients.copy():
-            with suppress(Rejected):  # from which the client learns that the lease is gone
+            with suppress(Rejected):  # the rejection tells the client that the lease is gone
                 await client.revoke(number, deadline_s=self.deadline_s)
 
     @asynccontextmanager
@@ -359,7 +365,7 @@ class InProcessCluster:
             )
 
     def _raise_fault(self) -> None:
-        """Raise what the check of the state has found, once."""
+        """Raise the fault that the check of the state has found. A fault is raised only once."""
         __tracebackhide__ = True
         if self._faults:
             raise NotRestorable(
@@ -401,8 +407,8 @@ class InProcessCluster:
         await self._finish_check()
 
     async def _hurry_election(self) -> None:
-        """Put the clock of the first voter forward to its next poll, until an election begins. The
-        protocol allows any clock."""
+        """Put the clock of the first voter forward to that voter's next poll, until an election
+        begins. The protocol allows any clock."""
         voters = self._group.connected
         for _ in range(HURRIED_POLLS):
             if not all(isinstance(each.state.role, Follower | Polling) for each in voters):
@@ -414,7 +420,7 @@ class InProcessCluster:
 
 
 def _is_at(voter: Voter, slot: int) -> bool:
-    """Whether a voter has applied ``slot``, and the feature level with which a cluster begins."""
+    """True if the voter has applied ``slot``, and the feature level with which a cluster begins."""
     return voter.replica.applied >= slot and voter.replica.level >= voter.replica.level_first
 
 
@@ -442,15 +448,17 @@ async def open_cluster(
 ) -> AsyncIterator[InProcessCluster]:
     """Run a new, empty cluster of ``voters`` voters in this event loop while the block lasts.
 
-    It runs the metadata service; or the class ``service`` beside it, at ``level`` (default: the
-    highest of the class); or a machine of your own that ``machine()`` makes for each start of a
-    voter. On entry it has a leader. ``deadline_s`` limits each wait of its methods. If a voter has
-    stopped itself, the end of the block raises ``VoterFailedError``.
+    The cluster runs the metadata service; or the class ``service`` beside the metadata service, at
+    ``level`` (default: the highest of the class); or a machine of your own that ``machine()`` makes
+    for each start of a voter. On entry the cluster has a leader. ``deadline_s`` limits each wait of
+    the cluster's methods. If a voter has stopped itself, the end of the block raises
+    ``VoterFailedError``.
 
-    With a sharded class it serves all buckets; with ``buckets=False`` it is a new, empty group.
+    With a sharded class, the cluster serves all buckets. With ``buckets=False``, the cluster is a
+    new, empty group.
 
     If a command leaves a state that a snapshot cannot bring back, the end of the block raises
-    :class:`NotRestorable`. ``check_state=False`` turns that off.
+    :class:`NotRestorable`. ``check_state=False`` turns that check off.
     """
     if type(voters) is not int or voters not in VOTER_COUNTS:
         raise ValueError(f"voters must be 1, 3, 5 or 7, not {voters!r}")

@@ -12,7 +12,8 @@ from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.server.voter import Voter
 
 TURN_S: Final = 0.05
-"""Longest wait for the next turn of one voter, in seconds. It may have been stopped meanwhile."""
+"""Longest wait for the next turn of one voter, in seconds. The voter may have been stopped
+meanwhile."""
 
 
 class _Holding(NamedTuple):
@@ -24,7 +25,7 @@ class _Holding(NamedTuple):
 
 
 class VoterGroup:
-    """The voters that ``open_voter(id)`` opens. Each is held by a task of its own, so one that
+    """The voters that ``open_voter(id)`` opens. A separate task holds each voter, so a voter that
     fails cancels no caller. No wait takes longer than ``deadline_s`` seconds."""
 
     def __init__(
@@ -32,14 +33,16 @@ class VoterGroup:
     ) -> None:
         self.running: Final[dict[int, Voter]] = {}
         self.cut: Final[dict[int, ExitStack]] = {}
-        """The running voters that are cut off, each with what heals it."""
+        """The running voters that are cut off, each with the stack whose ``close()`` heals the
+        cut."""
         self._open_voter = open_voter
         self._deadline_s = deadline_s
         self._held: dict[int, _Holding] = {}
 
     async def start(self, voter: int) -> None:
         """Start a voter. Raises what ``open_voter`` raises."""
-        if voter not in self._held:  # else an earlier call was cancelled, and its start went on
+        # Else an earlier call was cancelled, and the voter kept starting.
+        if voter not in self._held:
             started, over = asyncio.get_running_loop().create_future(), asyncio.Event()
             self._held[voter] = _Holding(
                 asyncio.create_task(self._hold(voter, started, over)), started, over
@@ -57,13 +60,13 @@ class VoterGroup:
             await over.wait()
 
     async def stop(self, voter: int) -> None:
-        """Stop a voter cleanly. If it had already failed, raise its error."""
+        """Stop a voter cleanly. If the voter had already failed, raise that error."""
         task, _, over = self._forget(voter)
         over.set()
         await task
 
     async def crash(self, *voters: int) -> list[VoterFailedError]:
-        """Stop these voters, or all, without a hand-over. Returns the errors of those that had
+        """Stop these voters, or all, without a hand-over. Returns the errors of the voters that had
         already failed."""
         voters = voters or tuple(self._held)
         stopped = [self.running[voter] for voter in voters if voter in self.running]
@@ -102,7 +105,7 @@ class VoterGroup:
         return leaders[0] if all(each.state.leader == ballot for each in self.connected) else None
 
     async def leader(self) -> Voter:
-        """Wait until all connected voters follow one leader, and slot 1 is fixed."""
+        """Wait until all connected voters follow one leader, and slot 1 is committed."""
         await self.until(lambda: (led := self.leading()) is not None and led.state.fixed > 0)
         found = self.leading()
         assert found is not None

@@ -1,6 +1,7 @@
 """The pytest plugin: the fixtures ``trex_cluster`` and ``trex_client``, and the marker ``trex``.
 
-pytest loads it in every run wherever TRex is installed. So only a fixture imports more of TRex.
+pytest loads this plugin in every run wherever TRex is installed. So only a fixture imports more of
+TRex.
 """
 
 from __future__ import annotations
@@ -27,18 +28,18 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Fail a test whose commands have left a state that cannot be restored. The end of the fixture
-    would raise that too, but pytest would count the test as passed, with an error."""
+    would raise the same error, but pytest would count the test as passed, with an error."""
     cluster = getattr(item, "funcargs", {}).get("trex_cluster")
     try:
         getattr(cluster, "_finish_check", lambda: None)()
     except AssertionError as fault:
-        raise fault.with_traceback(None) from None  # the frames of TRex say nothing about it
+        raise fault.with_traceback(None) from None  # TRex's own frames say nothing about the fault
 
 
 @pytest.fixture
 def trex_cluster(request: pytest.FixtureRequest) -> Iterator[BlockingCluster]:
-    """A new TRex cluster in this process, which TREX_CONFIG names during the test. It has one
-    voter, unless the test is marked: @pytest.mark.trex(voters=3, service=Accounts)."""
+    """A new TRex cluster in this process, which TREX_CONFIG names during the test. The cluster has
+    one voter, unless the test is marked: @pytest.mark.trex(voters=3, service=Accounts)."""
     try:
         import trex_paxos.runtime  # noqa: F401
     except ImportError as error:  # on Windows
