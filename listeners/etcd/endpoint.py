@@ -27,11 +27,11 @@ class EndpointOptions(NamedTuple):
     """The settings of an endpoint."""
 
     name: str = ""
-    """Its name as a member; "": that of its listener."""
+    """The endpoint's name as a member; "": the name of the listener."""
     advertise: tuple[str, ...] = ()
     """The URLs that ``MemberList`` gives; without any, see ``api.members``."""
     has_port: bool = False
-    """Whether other endpoints can list it, and it them."""
+    """True if other endpoints can list this endpoint, and this endpoint can list them."""
     version: str = VERSION
     knows_users: Callable[[], bool] = lambda: True
     """False while the file of ``--users`` cannot be used."""
@@ -41,7 +41,7 @@ class EndpointOptions(NamedTuple):
 
 
 class EtcdEndpoint(NamedTuple):
-    """A running endpoint. A transport serves its ``handlers``."""
+    """A running endpoint. A transport serves the ``handlers``."""
 
     keyspace: Keyspace
     handlers: Handlers
@@ -55,15 +55,16 @@ class EtcdEndpoint(NamedTuple):
 async def open_endpoint(
     listener: Listener, driver: Driver | None, options: EndpointOptions | None = None
 ) -> AsyncIterator[EtcdEndpoint]:
-    """Run an endpoint while the block lasts. Without a ``driver`` it only reads. Its history begins
-    now, so open it before the listener has caught up."""
+    """Run an endpoint while the block lasts. Without a ``driver`` the endpoint only reads. The
+    history begins now, so open the endpoint before the listener has caught up."""
     options = options or EndpointOptions()
     name = options.name or listener.name
     history = KeyHistory(listener, options.history_bytes, options.history_events)
     keyspace = Keyspace(listener, driver, history, name, options.request_s)
     members = Members(name, has_port=options.has_port)
     replica_of(listener).on_listeners = members.hear
-    replica_of(listener).monitors_until_s = time.monotonic() + YOUNG_S  # to hear of all soon
+    # To hear of all endpoints soon.
+    replica_of(listener).monitors_until_s = time.monotonic() + YOUNG_S
     handlers = kv.handlers(keyspace) | backup.handlers(keyspace)
     async with AsyncExitStack() as stack:
         stack.enter_context(history.following())

@@ -1,6 +1,7 @@
 """The guard of ``runtime.http.guard`` at an endpoint, with refusals as etcd's clients know them.
 
-What a caller may change is decided in ``store.keyspace``, and what it may read in ``api.gate``.
+What a caller may change is decided in ``store.keyspace``, and what a caller may read in
+``api.gate``.
 """
 
 from __future__ import annotations
@@ -65,7 +66,8 @@ def admitting(
                 raise etcd_error(Code.UNAVAILABLE, str(refusal)) from None
             if refusal.reason in ("foreign_host", "foreign_origin"):
                 raise RpcError(Code.PERMISSION_DENIED, str(refusal), "web_page") from None
-            if refusal.status == 401 and users is not None:  # after these, clients authenticate
+            # After these errors, clients authenticate.
+            if refusal.status == 401 and users is not None:
                 if visitor.token:
                     raise etcd_error(Code.UNAUTHENTICATED, "invalid auth token") from None
                 raise etcd_error(Code.INVALID_ARGUMENT, "user name is empty") from None

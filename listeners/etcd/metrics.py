@@ -1,6 +1,6 @@
 """Counting and timing the calls of an endpoint, and the metrics that have etcd's names.
 
-``core.monitoring.metrics`` names TRex's own.
+``core.monitoring.metrics`` names TRex's own metrics.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.messages import METHODS
 
 _REFUSALS: Final = {Code.PERMISSION_DENIED: "permission", Code.RESOURCE_EXHAUSTED: "other"}
-"""The reason of an error that names none."""
+"""By status code, the reason that is counted for an error without a reason of its own."""
 _BY_NAME: Final = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
 
 
 def _size_bytes(keyspace: Keyspace, _now_s: float) -> int:
-    """In whole MiB: anybody may read it, and the exact size would tell of single values."""
+    """The size of the state, rounded up to whole MiB: anybody may read the metrics, and the exact
+    size would reveal something about single values."""
     return ((keyspace.state.row_bytes >> 20) + 1) << 20
 
 
@@ -53,7 +54,7 @@ OF_CALLS: Final = (
 
 
 class CallCounts:
-    """The figures of all calls since the start. No caller can choose a key of theirs."""
+    """The figures of all calls since the start. No caller can choose the keys of these counters."""
 
     def __init__(self) -> None:
         self.calls: Final[Counter[tuple[str, Code]]] = Counter()

@@ -1,4 +1,5 @@
-"""Where an endpoint tells the others that it is, and which of them can stand in for it."""
+"""The address that an endpoint reports to the other endpoints, and which of those can stand in for
+the endpoint."""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ from trex_paxos.runtime.net.sockets import addresses_of, interfaces, way_to_vote
 
 
 def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:
-    """The place of the endpoint that is bound to ``ip`` and ``port``. It may wait for DNS."""
+    """The place of the endpoint that is bound to ``ip`` and ``port``. The call may wait for DNS."""
     host = ip
     if ip in ANY_HOSTS:
         host = ""
@@ -34,14 +35,15 @@ def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointP
     address = with_port(host, port) if host else ""
     callers, machine = setup.callers, _machine() if is_loopback(ip) or host in ANY_HOSTS else ""
     kind = repr((is_tls, is_loopback(ip), machine, bool(callers.users), bool(callers.client_ca)))
-    if callers.needs_certificate:  # the others keep the kind that older endpoints have too
+    if callers.needs_certificate:  # the other endpoints keep the kind that older endpoints have too
         kind += " --client-cert-auth"
     return EndpointPlace(ip, address if len(address) <= ETCD_ADDRESS_BYTES_MAX else "", kind)
 
 
 def group_of(place: EndpointPlace, grant: Grant | None) -> int:
-    """A number that endpoints share if a client can use one for another: it reaches them alike,
-    shows them the same, and has the same rights. ``grant`` is what the endpoint writes with."""
+    """A number that endpoints share if a client can use one for another: the client reaches them in
+    the same way, shows them the same credentials, and has the same rights. ``grant`` is what the
+    endpoint writes with."""
     rights = grant and (grant.role, grant.prefixes, grant.read_prefixes)
     return int.from_bytes(hashlib.sha256(repr((place.kind, rights)).encode()).digest()[:7]) + 1
 
@@ -61,7 +63,7 @@ def _certified(certificate: Path, ip: str) -> str:
 
 
 def _machine() -> str:
-    """The same for processes that share their loopback addresses."""
+    """A text that is equal for processes that share their loopback addresses."""
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text()
         return f"{boot} {Path('/proc/self/ns/net').readlink()}"

@@ -1,8 +1,9 @@
-"""The process that serves etcd's API beside a listener. ``trex-listener run --etcd`` starts it.
+"""The process that serves etcd's API beside a listener. ``trex-listener run --etcd`` starts this
+process.
 
-It follows the cluster in memory, but does not count as a listener. It reports its state and its
-metrics to its listener, and ends with that listener. A listener without a store starts no such
-process, and calls :func:`serve` itself.
+The process follows the cluster in memory, but does not count as a listener. It reports state and
+metrics to the listener that started it, and ends with that listener. A listener without a store
+starts no such process, and calls :func:`serve` itself.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ from trex_paxos.runtime.supervisor import reporter
 from trex_paxos.voters.driver.driver import also_try, open_driver
 
 PLACE_S: Final = 60.0
-"""Seconds between two looks at its own address."""
+"""Seconds between two look-ups of the endpoint's own address."""
 
 
 def _state(endpoint: EtcdEndpoint, writer: FolderWriter, tls: Tls | None) -> EtcdState:
@@ -109,7 +110,8 @@ async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
 async def _keep_place(
     members: Members, writer: FolderWriter, find: Callable[[], EndpointPlace], over: asyncio.Event
 ) -> None:
-    """Look again and again: addresses, certificates and credentials may all change."""
+    """Keep the endpoint's place and group up to date: addresses, certificates and credentials may
+    all change."""
     found_s = -math.inf
     while not over.is_set():
         if time.monotonic() - found_s > PLACE_S:
@@ -122,11 +124,12 @@ async def serve(
     setup: EtcdSetup, listener: Listener, over: asyncio.Event, on_start: Started
 ) -> None:
     """Serve etcd's API from the state of ``listener``, until ``over`` is set."""
-    # Each client needs a file, and the listener's limit on memory is meant for its SQL.
+    # Each client needs a file descriptor, and the listener's limit on memory is meant for the
+    # listener's SQL.
     for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
         raise_limit(kind)
     counts = CallCounts()
-    sock = socket.socket(fileno=os.dup(setup.fd))  # the port closes it
+    sock = socket.socket(fileno=os.dup(setup.fd))  # the port closes this socket
     tls = etcd_tls(setup, sock)
     cluster, callers = setup.cluster, setup.callers
     users = Logins(Path(callers.users), "--etcd") if callers.users else None

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from trex_paxos.core.access import Grant
 
 Proto: TypeAlias = Any
-"""A protobuf message. Its class is built at import, so a type checker knows none of its fields."""
+"""A protobuf message. The class is built at import, so a type checker knows none of the fields."""
 
 
 class Code(enum.IntEnum):
@@ -32,7 +32,7 @@ class Code(enum.IntEnum):
 
 
 class RpcError(Exception):
-    """Ends a call with a status. ``text`` is sent as it is: clients compare whole strings.
+    """Ends a call with a status. ``text`` is sent unchanged: clients compare whole strings.
     ``reason`` names the limit or rule that has refused the call, for the metrics."""
 
     def __init__(self, code: Code, text: str, reason: str = "") -> None:
@@ -43,7 +43,7 @@ class RpcError(Exception):
 
 
 def etcd_error(code: Code, text: str, reason: str = "") -> RpcError:
-    """An error with the prefix that etcd gives to its own."""
+    """An error with the prefix that etcd gives to etcd's own errors."""
     return RpcError(code, f"etcdserver: {text}", reason)
 
 
@@ -52,13 +52,13 @@ Readable: TypeAlias = tuple[bytes, ...] | None
 
 
 class RpcCaller(NamedTuple):
-    """Who makes a call. ``grant`` is that of the client's certificate; None for a local caller
-    without one. ``url`` is this endpoint as the caller has addressed it."""
+    """Who makes a call. ``grant`` is the grant in the client's certificate; None for a local caller
+    without a certificate. ``url`` is this endpoint as the caller has addressed it."""
 
     grant: Grant | None
     url: str
     readable: Readable = None
-    """It is set by ``api.gate``."""
+    """What the caller may read. Set by ``api.gate``."""
     connection: object = None
     """The same for all calls of one connection. Connections take turns at long work."""
     is_grpc: bool = True
@@ -76,11 +76,12 @@ class RpcStream(Protocol):
         """The next request; None once the client has closed its half."""
 
     def send(self, response: bytes) -> None:
-        """Queue an encoded response. It never waits, so send no more while :attr:`blocked`."""
+        """Queue an encoded response. This method never waits, so send no more while
+        :attr:`blocked`."""
 
     @property
     def blocked(self) -> bool:
-        """Whether the client has not read enough of what was sent."""
+        """True if the client has not read enough of what was sent."""
 
     async def unblocked(self) -> None:
         """Wait until :attr:`blocked` is false."""
@@ -89,11 +90,12 @@ class RpcStream(Protocol):
 Unary: TypeAlias = Callable[[Proto, RpcCaller], Awaitable[bytes]]
 """Answers a request with an encoded response, or raises :class:`RpcError`."""
 Streaming: TypeAlias = Callable[[RpcStream, RpcCaller], Awaitable[None]]
-"""Serves a stream, which ends when it returns or raises. The transport cancels a handler of either
-kind when its client has gone, has cancelled, or has passed its deadline."""
+"""Serves a stream, which ends when the handler returns or raises. The transport cancels a handler
+of either kind when the client has gone, has cancelled, or has passed the deadline."""
 Handlers: TypeAlias = dict[str, Unary | Streaming]
 """Handlers by gRPC path, such as "/etcdserverpb.KV/Range"."""
 AtOnce: TypeAlias = Callable[[Proto, RpcCaller], bytes | None]
-"""A short cut for a :data:`Unary`, which needs no task. It changes nothing, and returns the same
-response, of AT_ONCE_BYTES_MAX at most. If it returns None or raises, the handler gets the call."""
+"""A short cut for a :data:`Unary`, which needs no task. A short cut changes nothing, and returns
+the same response, of AT_ONCE_BYTES_MAX at most. If the short cut returns None or raises, the
+handler gets the call."""
 AT_ONCE_BYTES_MAX: Final = 8192

@@ -1,1 +1,1 @@
-"""The services of etcd's API, apart from Watch."""
+"""The services of etcd's API, apart from Watch. Start with ``kv``."""

@@ -1,4 +1,4 @@
-"""Background tasks: work that goes on when the call that began it is cancelled."""
+"""Background tasks: work that goes on when the call that began the work is cancelled."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class BackgroundTasks:
         return len(self._tasks)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run ``work``. A call that needs its result awaits it through ``asyncio.shield``."""
+        """Run ``work``. A call that needs the result awaits the task through ``asyncio.shield``."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
@@ -37,7 +37,7 @@ class BackgroundTasks:
             LOG.error("etcd.chore.failed", exc_info=task.exception())
 
     async def aclose(self) -> None:
-        """Cancel all, and wait until they have ended."""
+        """Cancel all tasks, and wait until they have ended."""
         self._closed = True
         for task in self._tasks:
             task.cancel()

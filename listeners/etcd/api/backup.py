@@ -1,7 +1,7 @@
-"""The call ``Snapshot``: a backup of the cluster, as ``trex snapshot save`` makes it.
+"""The call ``Snapshot``: a backup of the cluster, the same as ``trex snapshot save`` makes.
 
-It comes from the leader, because the endpoint lacks the state of a service. The endpoint passes it
-on as fast as the client reads, and holds only a piece of it.
+The backup comes from the leader, because the endpoint lacks the state of a service. The endpoint
+passes the backup on as fast as the client reads, and holds only one piece at a time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from trex_paxos.voters.driver.driver import Driver, credentials_of, grant_held_b
 from trex_paxos.voters.driver.errors import TrexError
 
 BACKUP_STEP_S: Final = 60.0
-"""The longest wait for the leader to write its snapshot, and for each piece of it, in seconds."""
+"""The longest wait for the leader to write a snapshot, and for each piece of the snapshot, in
+seconds."""
 NO_ADMIN: Final = (
     "permission denied: a backup needs the role admin, which this endpoint lacks. Use `trex "
     "snapshot save`, or an endpoint whose --write-credentials have that role"
@@ -57,7 +58,7 @@ async def _send(driver: Driver, stream: RpcStream) -> None:
     _, status, _ = which = await snapshots.written(driver, 0, BACKUP_STEP_S)
     async with aclosing(snapshots.pieces(driver, credentials, which, BACKUP_STEP_S)) as pieces:
         async for piece in pieces:
-            # The size is not known. Some clients stop at 0, so this is the least that remains.
+            # The size is not known. Some clients stop at 0, so report the least that can remain.
             more = SnapshotResponse(blob=file.add(piece), remaining_bytes=SHA256_BYTES)
             stream.send(more.SerializeToString())
             await stream.unblocked()

@@ -1,6 +1,7 @@
 """etcd's Cluster, Maintenance and Auth services.
 
-Clients connect to the members that are listed, so those are endpoints, and never the voters.
+Clients connect to the members that are listed, so the listed members are endpoints, and never the
+voters.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace
 from trex_paxos.listeners.etcd.wire import messages
 
 NO_SIZE: Final = 1
-"""Stands for a size that is not shown. It is not 0, because clients may divide by it."""
+"""Stands for a size that is not shown. Not 0, because clients may divide by the size."""
 
 _INSTEAD: Final = {
     "Cluster/": "`trex voters` changes the voters, and each `trex-listener run --etcd` is an "
@@ -34,14 +35,15 @@ _INSTEAD: Final = {
     "Auth/": "`trex user` edits the users of the listener's --users, and `trex cert` certificates",
     "KV/RangeStream": "Use Range, or `trex config list`",
 }
-"""What to do instead of a call that is not served, by the beginning of its name."""
+"""What to do instead of a call that is not served, by the beginning of the call's name."""
 
 
 def handlers(
     keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str, members: Members
 ) -> Handlers:
     """The handlers of these services, and a refusal for each call that no service has. ``name`` is
-    the member's, and ``advertise`` its URLs; without any, ``members`` makes the list."""
+    the member's name, and ``advertise`` has the member's URLs. Without URLs, ``members`` makes the
+    list."""
     service = ClusterService(keyspace, name, advertise, version, members)
     return {
         **{
@@ -89,7 +91,8 @@ class ClusterService:
         return self._encoded(messages.MemberListResponse, members=members)
 
     async def status(self, _request: Proto, caller: RpcCaller) -> bytes:
-        """Status. The size tells of all keys, so a caller with a limit on reading gets none."""
+        """Status. The size reveals something about keys that the caller may not read, so a caller
+        with a limit on reading gets ``NO_SIZE``."""
         keyspace = self._keyspace
         led = keyspace.has_leader
         size_bytes = keyspace.state.row_bytes if caller.readable is None else NO_SIZE
@@ -106,13 +109,14 @@ class ClusterService:
         )
 
     async def alarm(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Alarm. The list is always empty: none can be set, and clearing does nothing."""
+        """Alarm. The list is always empty: no alarm can be set, and clearing does nothing."""
         if request.action == request.ACTIVATE:
             raise _unserved("/etcdserverpb.Maintenance/Alarm")
         return await self.nothing(request, caller)
 
     async def nothing(self, _request: Proto, _caller: RpcCaller) -> bytes:
-        """A response that has only its header, which is the first field of all."""
+        """A response that has only a header. The header is the first field of every type of
+        response."""
         return self._encoded(messages.DefragmentResponse)
 
     def _encoded(self, response: Proto, **fields: object) -> bytes:
@@ -121,7 +125,8 @@ class ClusterService:
 
 
 async def _authenticate(_request: Proto, _caller: RpcCaller) -> NoReturn:
-    """A client with a password goes on without it after this error."""
+    """Answer that authentication is not enabled. After this error, a client that has a password
+    goes on without logging in."""
     raise etcd_error(Code.FAILED_PRECONDITION, "authentication is not enabled")
 
 

@@ -1,7 +1,8 @@
-"""The gate before all handlers: it tells each what its caller may read.
+"""The gate before all handlers. The gate tells each handler what the caller may read.
 
-That is what both the caller's certificate and the endpoint's own credentials allow. A caller with
-such a limit reaches only the handlers that are listed here, so a new one is closed to it.
+A caller may read what both the caller's certificate and the endpoint's own credentials allow. A
+caller with a limit on reading reaches only the handlers that are listed here, so a new handler is
+closed to such a caller.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _KEEP_TO_LIMIT: Final = (
 _SHOW_WHAT_THEY_WRITE: Final = (
     "KV/Put KV/DeleteRange Lease/LeaseRevoke Lock/Unlock Election/Proclaim Election/Resign"
 )
-"""All that a certificate may write, it may also read."""
+"""These calls need no limit: a certificate may read all that it may write."""
 _SHOW_NO_KEYS: Final = (
     "KV/Compact Lease/LeaseGrant Lease/LeaseKeepAlive Cluster/MemberList Maintenance/Alarm "
     "Maintenance/Defragment Auth/AuthStatus Auth/Authenticate"
@@ -47,7 +48,7 @@ _R = TypeVar("_R")
 
 
 def gated(keyspace: Keyspace, handlers: Handlers) -> Handlers:
-    """``handlers``, each behind the gate. Those that only say "not served" need none."""
+    """``handlers``, each behind the gate. Handlers that only say "not served" need no gate."""
     behind: Handlers = {}
     for path, handler in handlers.items():
         method, gate = METHODS.get(path), _Gate(keyspace, path)

@@ -12,7 +12,8 @@ from trex_paxos.listeners.etcd.store.events import KeyEvent
 from trex_paxos.listeners.etcd.store.history import KeyHistory
 
 INBOX_EVENTS_MAX: Final = 64
-"""Maximum number of events in an inbox. Its reader then has to look at the state."""
+"""Maximum number of events in an inbox. Beyond that number, the inbox's reader has to look at the
+state."""
 
 
 class KeyInbox:
@@ -23,13 +24,14 @@ class KeyInbox:
         self._filled = asyncio.Event()
 
     def add(self, event: KeyEvent | None) -> None:
-        """Add an event, or None if some are missing."""
+        """Add an event, or None if some events are missing."""
         if len(self._events) <= INBOX_EVENTS_MAX:
             self._events.append(event if len(self._events) < INBOX_EVENTS_MAX else None)
         self._filled.set()
 
     async def take(self) -> KeyEvent | None:
-        """Wait for the next event. None: some are missing, so this inbox is of no more use."""
+        """Wait for the next event. None means that some events are missing, so this inbox is of no
+        more use."""
         while not self._events:
             self._filled.clear()
             await self._filled.wait()
@@ -47,8 +49,8 @@ class KeyInboxes:
 
     @contextmanager
     def of(self, *keys: bytes) -> Iterator[KeyInbox]:
-        """An inbox for the events after ``history.state``. One of ``keys`` that ends with a slash
-        stands for all keys that begin with it."""
+        """An inbox for the events after ``history.state``. A key in ``keys`` that ends with a slash
+        stands for all keys that begin with that prefix."""
         inbox = KeyInbox()
         for key in keys:
             self._open.setdefault(key, set()).add(inbox)
@@ -78,7 +80,7 @@ class KeyInboxes:
 
 
 def _with_folders(key: bytes) -> Iterator[bytes]:
-    """``key``, and each of its beginnings that ends with a slash."""
+    """``key``, and each prefix of ``key`` that ends with a slash."""
     while key:
         yield key
         key = key[: key.rfind(b"/", 0, -1) + 1]

@@ -49,7 +49,8 @@ class _KvService:
         self._history = keyspace.history
         self._slicer = keyspace.slicer
         self._header = -1, b""
-        """The last revision that was answered with, and the encoded field of its header."""
+        """The last revision that was answered with, and the encoded field of the header for that
+        revision."""
 
     async def range(self, request: Proto, caller: RpcCaller) -> bytes:
         read, keyspace = requests.read_of(request), self._keyspace
@@ -68,7 +69,7 @@ class _KvService:
         return None if state is None else self._small(state, key)
 
     def _small(self, state: MetadataState, key: bytes) -> bytes | None:
-        """The response to a get of one key; None if its value is large."""
+        """The response to a get of one key; None if the value is large."""
         entry = state.config.get(config_key(key) or "")
         if entry is None:
             return self._header_at(state.revision)
@@ -109,8 +110,8 @@ class _KvService:
         revisions = {each.revision for each in plan.reads if each.revision > 0}
         if not revisions:
             return await self._write(request, plan.command, caller)
-        # The voters know only the compaction mark. They must also reject a branch with a read that
-        # this history cannot answer, or it would be applied without a response.
+        # The voters know only the compaction mark. The voters must also reject a branch with a read
+        # that this history cannot answer, or the branch would be applied without a response.
         await self._history.fetched(revisions, self._keyspace.request_s)
         state = self._keyspace.state
         lost = {each for each in revisions if not self._history.reaches(each)}
@@ -133,7 +134,7 @@ class _KvService:
         keyspace, state = self._keyspace, None
         if reads and all(each.serializable for each in reads):
             state = await keyspace.serializable()
-        # Another endpoint may have told a revision that is not here yet.
+        # Another endpoint may have told the client a revision that this endpoint does not have yet.
         if state is None or any(each.revision > state.revision for each in reads):
             state = await keyspace.linearizable()
         await self._history.fetched((each.revision for each in reads), keyspace.request_s)

@@ -1,7 +1,7 @@
 """etcd's Lease service.
 
-The endpoint renews nothing by itself. It reports a lease as alive only if the leader has renewed it
-after the request came, and as gone only if a linearizable state lacks it.
+The endpoint renews nothing by itself. The endpoint reports a lease as alive only if the leader has
+renewed the lease after the request came, and as gone only if a linearizable state lacks the lease.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from trex_paxos.voters.driver.driver import Driver, lease_left_ms
 from trex_paxos.voters.driver.errors import TrexError
 
 KEEP_ALIVES_MAX: Final = 1024
-"""Maximum number of requests of one stream that wait for the next renewal. Further ones are not
+"""Maximum number of requests of one stream that wait for the next renewal. Further requests are not
 read until these have their turn."""
 EXPIRING_S: Final = 0.05
-"""The pause before a lease is tried again that the leader is about to end, in seconds."""
+"""The pause, in seconds, before another try to renew a lease that the leader is about to end."""
 
 
 def handlers(keyspace: Keyspace, background: BackgroundTasks) -> Handlers:
@@ -52,7 +52,8 @@ def handlers(keyspace: Keyspace, background: BackgroundTasks) -> Handlers:
 
 
 class LeaseService:
-    """The calls on leases. They name a lease by its etcd id; the voters know it by its slot."""
+    """The calls on leases. The calls name a lease by the etcd id; the voters know a lease by the
+    slot of the grant."""
 
     def __init__(self, keyspace: Keyspace, background: BackgroundTasks) -> None:
         self._keyspace = keyspace
@@ -77,7 +78,8 @@ class LeaseService:
         return _bytes(messages.LeaseRevokeResponse(header=self._keyspace.header(done.revision)))
 
     async def leases(self, _request: Proto, caller: RpcCaller) -> bytes:
-        """LeaseLeases. With a limit on reading, it lists those that hold a readable key."""
+        """LeaseLeases. A caller with a limit on reading gets only the leases that hold a readable
+        key."""
         state, readable = await self._keyspace.linearizable(), caller.readable
 
         def listed() -> bytes:
@@ -121,7 +123,7 @@ class LeaseService:
     # --- keeping alive ----------------------------------------------------------------------
 
     async def keep_alive(self, stream: RpcStream, caller: RpcCaller) -> None:
-        """LeaseKeepAlive. All requests that have come during one renewal share the next."""
+        """LeaseKeepAlive. All requests that have come during one renewal share the next renewal."""
         if caller.grant is not None and caller.grant.role not in ("writer", "admin"):
             raise errors.denied()
         self._driver()
@@ -139,7 +141,8 @@ class LeaseService:
             reader.cancel()
 
     async def _answer(self, stream: RpcStream, ids: list[int]) -> None:
-        # The header comes first: its revision must not be one after the end of a renewed lease.
+        # The header is made first: the header's revision must not be later than the end of a
+        # renewed lease.
         header = self._keyspace.header()
         try:
             async with asyncio.timeout(self._keyspace.request_s):
@@ -153,7 +156,8 @@ class LeaseService:
             stream.send(_bytes(messages.LeaseKeepAliveResponse(header=header, ID=each, TTL=ttl_s)))
 
     async def _renewed(self, ids: set[int]) -> dict[int, int]:
-        """Renew these leases, and return their times to live. Those left out are surely gone."""
+        """Renew these leases, and return their times to live. Leases missing from the result are
+        surely gone."""
         ttls_s: dict[int, int] = {}
         known = _leases(self._keyspace.state, ids)
         while True:
@@ -170,7 +174,8 @@ class LeaseService:
                 await asyncio.sleep(EXPIRING_S)
 
     async def _renew(self, slots: Iterable[int]) -> frozenset[int]:
-        """Have these leases in a renewal that is sent later. Returns all that it found alive."""
+        """Include these leases in the next renewal that is sent. Returns all leases that this
+        renewal found alive."""
         self._wanted.update(slots)
         if self._next is None:
             self._next = self._background.start(self._send())
@@ -210,7 +215,8 @@ def _keys_on(state: MetadataState, lease: Lease, readable: Readable) -> Iterator
 
 
 def _ttl_s(lease: Lease) -> int:
-    """Whole seconds. A lease of TRex's own client may be shorter than one, but 0 means "gone"."""
+    """The time to live in whole seconds, at least 1. A lease of TRex's own client may be shorter
+    than a second, but 0 means "gone"."""
     return max(1, lease.ttl_ms // 1000)
 
 

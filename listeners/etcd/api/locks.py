@@ -1,13 +1,14 @@
 """etcd's Lock and Election services.
 
-They work on keys, as Go's ``clientv3/concurrency`` does at the client, so that both exclude each
-other. Each caller writes ``NAME/LEASE-IN-HEX`` on its lease. Of all keys below ``NAME/``, the one
-that was created first holds the lock, or leads.
+The services work on keys, as Go's ``clientv3/concurrency`` does at the client, so that users of the
+two exclude each other. Each caller writes ``NAME/LEASE-IN-HEX`` on the caller's lease. Of all keys
+below ``NAME/``, the key that was created first holds the lock, or leads.
 
-Calls with the same lease share one key. Each of them writes it, and a cancelled call deletes it
-only if no later call has. Otherwise a late deletion could take the lock from a client that has
-asked again at another endpoint. If the cancelled call was the last to write the key, an earlier
-one may still wait by it. That one then joins the queue again.
+Calls with the same lease share one key. Each call writes the key, and a cancelled call deletes the
+key only if no later call has written it. Otherwise a late deletion could take the lock from a
+client that has asked again at another endpoint. If the cancelled call was the last to write the
+key, an earlier call may still be waiting with that key. The earlier call then joins the queue
+again.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS
 from trex_paxos.listeners.etcd.wire import messages
 
 SESSION_TTL_S: Final = 60
-"""The time to live of the lease that a caller without one gets. Nobody renews it."""
+"""The time to live of the lease that a caller without a lease gets. Nobody renews that lease."""
 LEAVE_AGAIN_S: Final = 1.0
 """The pause before another try to delete the key of a cancelled call, in seconds."""
 KEY_DELETED: Final = "the key of this call was deleted, but its lease is alive. Call again"
@@ -58,7 +59,7 @@ def handlers(keyspace: Keyspace, background: BackgroundTasks) -> Handlers:
 
 
 class _QueuePlace(NamedTuple):
-    """The ``key`` of one call in the queue ``name``. The call has written it in ``slot``."""
+    """The ``key`` of one call in the queue ``name``. The call has written the key in ``slot``."""
 
     name: bytes
     key: bytes
@@ -117,8 +118,8 @@ class LockService:
         return self._encoded(messages.LeaderResponse, state.revision, kv=_at(state, first))
 
     async def observe(self, stream: RpcStream, caller: RpcCaller) -> None:
-        """Observe: the leader, then each of its values, then the next leader. A client that does
-        not keep up skips to the newest."""
+        """Observe: the leader, then each value that the leader proclaims, then the next leader. A
+        client that does not keep up skips to the newest."""
         if (request := await stream.receive()) is None:
             return
         _check_queue(request.name, caller)
@@ -153,8 +154,8 @@ class LockService:
     async def _acquire(
         self, request: Proto, value: bytes, caller: RpcCaller, lost: str
     ) -> tuple[_QueuePlace, int]:
-        """Join a queue, and wait to be its first. Returns the place and the revision that created
-        its key. If the key is deleted before, the error has the text ``lost``."""
+        """Join a queue, and wait to be first in the queue. Returns the place and the revision that
+        created the place's key. If the key is deleted before, the error has the text ``lost``."""
         _check_queue(request.name, caller)
         lease, joined = request.lease, False
         while True:
@@ -182,8 +183,9 @@ class LockService:
         """Wait until no older key is in the queue. Returns the revision that created the key of
         ``place``; 0 as soon as that key is lost; or None if the call must join again.
 
-        It does so only if the key was still behind another one. Otherwise its client may have held
-        and released the lock by another call, and would never learn that it holds it again."""
+        The call joins again only if the key was still behind another key. Otherwise the client may
+        have held and released the lock by another call, and would never learn that it holds the
+        lock again."""
         keyspace = self._keyspace
         state = await keyspace.applied(place.slot, keyspace.request_s)
         created, is_fresh = place.slot, True
@@ -193,7 +195,7 @@ class LockService:
                 state, is_fresh = keyspace.state, False
                 if _at(state, ahead) is None or _at(state, (created, place.key)) is None:
                     continue
-                # Waiting for the one before, not for the holder, wakes one call at a time.
+                # Waiting for the preceding key, not for the holder, wakes one call at a time.
                 with self._inboxes.of(place.key, ahead[1]) as inbox:
                     del state  # many calls may wait for long, each with another state
                     while (event := await inbox.take()) is not None and event.new is not None:
@@ -234,7 +236,7 @@ class LockService:
         return found[0] if found else None
 
     async def _leave(self, joining: asyncio.Task[_QueuePlace], caller: RpcCaller) -> None:
-        """Delete the key of a call that has failed. It tries until the cluster has answered."""
+        """Delete the key of a call that has failed. Retries until the cluster has answered."""
         place, keyspace = await joining, self._keyspace
         while True:
             try:
@@ -249,8 +251,8 @@ class LockService:
 
 
 def _leaving(place: _QueuePlace, created: int) -> KvTxn:
-    """The deletion of the key of ``place``, unless a later call has written it, or an earlier one
-    may hold the lock by it."""
+    """The deletion of the key of ``place``, unless a later call has written the key, or an earlier
+    call may hold the lock by that key."""
     delete: KvDelete | KvTxn = KvDelete(place.key)
     if created < place.slot:
         is_first = KvCompare(*_range_of(place.name), "created", ">", created - 1)
@@ -263,7 +265,8 @@ def _range_of(name: bytes) -> tuple[bytes, bytes]:
 
 
 def _check_queue(name: bytes, caller: RpcCaller) -> None:
-    """The caller must be able to read all keys of a queue, not only its own."""
+    """Raise "permission denied" unless the caller may read all keys of the queue, not only the
+    caller's own key."""
     check_key(caller.readable, name + b"/")
 
 
@@ -272,7 +275,8 @@ def _entry(state: MetadataState, key: bytes) -> ConfigEntry | None:
 
 
 def _at(state: MetadataState, rank: _Rank) -> Proto | None:
-    """The ``KeyValue`` of a key in a queue; None if it has been deleted, even if it is back."""
+    """The ``KeyValue`` of a key in a queue; None if the key has been deleted, even if created
+    again."""
     created, key = rank
     entry = _entry(state, key)
     return key_value(state, key, entry) if entry is not None and entry.created == created else None
@@ -291,14 +295,14 @@ def _check_key(key: bytes) -> None:
 
 
 def _if(leader: Proto, operation: KvPut | KvDelete) -> KvTxn:
-    """``operation``, if the key of ``leader`` is still the one that it campaigned with."""
+    """``operation``, if the key of ``leader`` is still the key that the leader campaigned with."""
     return KvTxn((KvCompare(leader.key, b"", "created", "=", leader.rev),), (operation,))
 
 
 @contextmanager
 def _as_etcds_client(text: str | None = None) -> Iterator[None]:
-    """In etcd these calls go through its own client, which loses the code of a missing lease.
-    ``text`` replaces that of its error."""
+    """A block that turns NOT_FOUND into UNKNOWN. In etcd these calls go through etcd's own client,
+    which loses the code of a missing lease. ``text`` replaces the text of the error."""
     try:
         yield
     except RpcError as error:

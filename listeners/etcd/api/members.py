@@ -1,7 +1,7 @@
-"""The member list: this endpoint, and the others that a caller can use in its place.
+"""The member list: this endpoint, and the other endpoints that a caller can use instead.
 
-Clients replace their endpoints with it. Listeners report the address and the group of theirs, and
-the voters' heartbeats pass these reports on.
+Clients replace their endpoints with this list. Listeners report the address and the group of their
+endpoints, and the voters' heartbeats pass these reports on.
 """
 
 from __future__ import annotations
@@ -28,11 +28,12 @@ DEFAULT_PORTS: Final = (80, 443)
 MEMBERS_MAX: Final = 16
 """Maximum length of the list. Go's client connects to every member."""
 KEPT_S: Final = 600.0
-"""Seconds that an endpoint stays listed after it was last heard of: it may only be restarting."""
+"""Seconds that an endpoint stays listed after the last report. The endpoint may only be
+restarting."""
 YOUNG_S: Final = 10.0
-"""For this many seconds after its start, an endpoint expects to hear of more."""
+"""For this many seconds after starting, an endpoint expects to hear of more endpoints."""
 WAIT_S: Final = 3.0
-"""Seconds that a call waits for that. Clients give up after about 5."""
+"""Seconds that a call waits to hear of more endpoints. Clients give up after about 5."""
 
 
 class EndpointPlace(NamedTuple):
@@ -40,14 +41,16 @@ class EndpointPlace(NamedTuple):
 
     ip: str
     address: str
-    """``host:port`` for clients; "": unknown. A host of ANY_HOSTS is any of this machine."""
+    """``host:port`` for clients; "": unknown. A host of ANY_HOSTS means any address of this
+    machine."""
     kind: str
     """Equal for endpoints that the same clients reach, with the same credentials."""
 
 
 class Members:
-    """The endpoints that endpoint ``name`` has heard of. Its process sets :attr:`place` and
-    :attr:`group`. Without ``has_port``, as on a unix socket, it lists only itself."""
+    """The endpoints that endpoint ``name`` has heard of. The endpoint's process sets :attr:`place`
+    and :attr:`group`. Without ``has_port``, as on a unix socket, the list has only this
+    endpoint."""
 
     def __init__(self, name: str, *, has_port: bool) -> None:
         self.place = EndpointPlace("", "", "")
@@ -66,7 +69,7 @@ class Members:
         for row in digest.rows:
             report, before = row.report, self._heard.pop(row.report.name, None)
             if before and report.etcd and not report.etcd_group and before[1].etcd_group:
-                report = before[1]  # it was restarted, and does not know its place yet
+                report = before[1]  # the endpoint was restarted, and does not know its place yet
             self._heard[report.name] = time.monotonic(), report
         while len(self._heard) > LISTENERS_MAX:
             del self._heard[next(iter(self._heard))]
@@ -98,8 +101,9 @@ class Members:
     def _url_used_by(self, caller: RpcCaller) -> str:
         """The URL at which ``caller`` can reach this endpoint again. Raises :class:`RpcError`.
 
-        A gRPC client dials a host and a port. A name without a port comes from somewhere else,
-        such as the name of an ``upstream`` block, which nginx sends in place of the client's."""
+        A gRPC client dials a host and a port. A name without a port comes from somewhere else, such
+        as the name of an ``upstream`` block, which nginx sends in place of the name that the client
+        used."""
         scheme, _, asked = caller.url.partition("://")
         if split_port(asked):
             return caller.url
@@ -118,15 +122,16 @@ class Members:
         raise RpcError(Code.FAILED_PRECONDITION, why)
 
     def _is_whole(self) -> bool:
-        """Whether it has heard of itself, and of all that the voters know, each with its place."""
+        """True if this endpoint has heard of itself, and of all listeners that the voters know,
+        each with a place."""
         reports = [report for _, report in self._heard.values()]
         starts = any(each.etcd == EtcdState.STARTS and not each.etcd_group for each in reports)
         has_own = self.group and self._name in self._heard and self._heard[self._name][1].etcd_group
         return bool(has_own) and not starts and len(reports) >= (self._known or 0)
 
     def _others(self) -> dict[str, str]:
-        """The addresses of the others of its group. Names after its own come first, so that the
-        endpoints of a large group list different ones."""
+        """The addresses of the other endpoints of this group. Names that sort after this endpoint's
+        name come first, so that the endpoints of a large group give different lists."""
         since_s = time.monotonic() - KEPT_S
         found = {
             name: report.etcd_address
@@ -137,7 +142,8 @@ class Members:
 
     def _listed(self, caller: RpcCaller, addresses: dict[str, str]) -> dict[str, list[str]]:
         """The URLs of ``addresses``; none if the caller has come through a proxy, a mapped port or
-        another network. Go's client may name its first endpoint to all, so any member's counts."""
+        another network. Go's client may name its first endpoint to all members, so the address of
+        any member counts."""
         scheme, _, asked = caller.url.partition("://")
         host, port = split_port(asked) or (urlsplit(caller.url).hostname or "", 0)
         ip = caller.connection.get_extra_info("sockname")[0]  # type: ignore[attr-defined]

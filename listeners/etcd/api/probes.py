@@ -1,6 +1,6 @@
 """What load balancers and Kubernetes ask: etcd's pages of health, and gRPC's health service.
 
-They show no keys, so they need no credentials and no gate.
+The probes show no keys, so they need no credentials and no gate.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class _Probes:
         return body
 
     async def livez(self, _query: Proto, _caller: RpcCaller) -> bytes:
-        """It answers, so it lives. A restart would bring no leader back."""
+        """An endpoint that answers is alive, even without a leader. A restart would not bring a
+        leader back."""
         return b"ok\n"
 
     async def readyz(self, query: Proto, _caller: RpcCaller) -> bytes:
@@ -72,7 +73,8 @@ class _Probes:
         return b"ok\n"
 
     async def check(self, request: Proto, _caller: RpcCaller) -> bytes:
-        """As in etcd it needs no leader, and only the server as a whole has a status."""
+        """The health check of gRPC. As in etcd, the check needs no leader, and only the server as a
+        whole has a status."""
         if request.service:
             raise RpcError(Code.NOT_FOUND, "unknown service")
         status = "NOT_SERVING" if await self._trouble(needs_leader=False) else "SERVING"

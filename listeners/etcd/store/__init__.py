@@ -1,1 +1,3 @@
-"""The keys as etcd's clients see them: their history, reads from memory, and writes."""
+"""The keys as etcd's clients see them: their history, reads from memory, and writes.
+
+Start with ``keyspace``, through which all handlers read and write, and then ``history``."""

@@ -1,7 +1,7 @@
 """The responses to reads, writes and transactions.
 
 The voters only compare and write. What a response says of keys is worked out here, by running the
-command again on the state from before its slot.
+command again on the state from before the command's slot.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def answer_read(
     command: KvOperation,
     readable: Readable,
 ) -> Sliced[Parts]:
-    """The response in ``state`` to a request without writes, but for its header."""
+    """The response in ``state`` to a request without writes, without the header."""
     try:
         answer = _Answer(history, Allowance(), state.revision, state.revision)
         answer.begin(state, command, readable)
@@ -58,17 +58,17 @@ def answer_read(
 
 
 def needs_keys(request: Proto, done: KvDone) -> bool:
-    """Whether the response to a write needs more than ``done``."""
+    """True if the response to a write needs more than ``done``."""
     steps = list(_steps(request, iter(done.held)))
     if any(isinstance(each, messages.RangeRequest) or each.prev_kv for each in steps):
         return True
-    # A first step that changes nothing reports the revision before.
+    # A first step that changes nothing reports the previous revision.
     is_changed = done.revision == done.slot
     return is_changed and isinstance(steps[0], messages.DeleteRangeRequest) and not done.deleted[0]
 
 
 def answer_without_keys(history: KeyHistory, request: Proto, done: KvDone) -> Sliced[Parts]:
-    """The response to a write, but for its header, unless it :func:`needs_keys`."""
+    """The response, without the header, to a write for which :func:`needs_keys` is false."""
     answer = _Answer(history, Allowance(), done.revision, done.revision)
     answer.held, answer.deleted = iter(done.held), iter(done.deleted)
     return answer.to(request)
@@ -77,7 +77,7 @@ def answer_without_keys(history: KeyHistory, request: Proto, done: KvDone) -> Sl
 def answer_write(
     history: KeyHistory, request: Proto, command: KvOperation, done: KvDone, readable: Readable
 ) -> Sliced[Parts]:
-    """The response to a write whose slot ``history`` has taken, but for its header. The write was
+    """The response to a write whose slot ``history`` has taken, without the header. The write was
     applied, so if the history lacks what is needed, the error is "request timed out"."""
     try:
         if not history.reaches(done.slot - 1):
@@ -88,7 +88,8 @@ def answer_write(
         state = yield from history.state_at(done.slot - 1, keep=False)
         allowance = Allowance(". The writes of this request were applied")
         answer = _Answer(history, allowance, revision, done.revision)
-        checked = {"compacted": 0, "row_bytes": 0}  # by the voters, with the numbers of that time
+        # Checked by the voters, with the numbers of that time.
+        checked = {"compacted": 0, "row_bytes": 0}
         before = msgspec.structs.replace(state, slot=done.slot, revision=revision, **checked)
         answer.begin(before, command, readable)
         return (yield from answer.to(request))
@@ -117,8 +118,9 @@ def _in_slices(state: MetadataState, step: KvPut | KvDelete) -> Iterator[KvPut |
 
 
 class _Answer:
-    """A response in progress. Its steps report ``revision`` until one has changed a key, and then
-    ``after``. Without :meth:`begin` it has no keys, and ``held`` and ``deleted`` must be set."""
+    """A response in progress. The steps report ``revision`` until a step has changed a key, and
+    then ``after``. Without :meth:`begin` the response has no keys, and ``held`` and ``deleted``
+    must be set."""
 
     def __init__(
         self, history: KeyHistory, allowance: Allowance, revision: int, after: int
@@ -132,10 +134,11 @@ class _Answer:
         self._readable: Readable = ()
         self._steps: Iterator[KvPut | KvDelete | KvRead] = iter(())
         self._states: dict[int, MetadataState] = {}
-        """The state before the command, and the last older one that was read, by revision."""
+        """The state before the command, and the last older state that was read, by revision."""
 
     def begin(self, state: MetadataState, command: KvOperation, readable: Readable) -> None:
-        """Run the comparisons of ``command`` in ``state``. Its reads are cut to ``readable``."""
+        """Run the comparisons of ``command`` in ``state``. The command's reads are cut to
+        ``readable``."""
         self._readable = readable
         work = self._work = KvWork(state)
         self._steps = iter(work.steps_of(command))
@@ -143,7 +146,7 @@ class _Answer:
         self._states[state.revision] = state
 
     def to(self, request: Proto) -> Sliced[Parts]:
-        """Run ``request``, and return its response without the header."""
+        """Run ``request``, and return the response without the header."""
         if isinstance(request, messages.TxnRequest):
             return (yield from self._txn(request))
         work, allowance, parts = self._work, self._allowance, []

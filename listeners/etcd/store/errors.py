@@ -41,7 +41,7 @@ def of(reason: str) -> RpcError:
 
 def rejected(result: RejectedResult) -> RpcError:
     """The error for a command that the state machine rejects."""
-    if result.reason == Reason.QUOTA:  # etcd's text does not say which
+    if result.reason == Reason.QUOTA:  # etcd's text does not say which quota
         log_event(LOG, logging.WARNING, "etcd.quota.reached", {"why": result.detail})
     if result.reason in _REJECTIONS:
         return of(result.reason)
@@ -50,25 +50,26 @@ def rejected(result: RejectedResult) -> RpcError:
 
 
 def compacted() -> RpcError:
-    """The revision is older than the history."""
+    """The error for a revision that is older than the history."""
     return of(Reason.COMPACTED)
 
 
 def denied() -> RpcError:
-    """A certificate does not allow the call."""
+    """The error for a call that a certificate does not allow."""
     return of(Reason.DENIED)
 
 
 def timed_out() -> RpcError:
-    """There is no answer. A write may have been applied, or may be applied later."""
+    """The error for a request without an answer. A write may have been applied, or may be applied
+    later."""
     return etcd_error(Code.UNAVAILABLE, "request timed out")
 
 
 def no_leader() -> RpcError:
-    """The request surely was not carried out."""
+    """The error for a request that surely was not carried out."""
     return etcd_error(Code.UNAVAILABLE, "no leader")
 
 
 def invalid(text: str, reason: str = "") -> RpcError:
-    """The request is wrong."""
+    """The error for an invalid request."""
     return etcd_error(Code.INVALID_ARGUMENT, text, reason)

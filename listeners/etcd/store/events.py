@@ -18,8 +18,8 @@ _DELETE: Final = 1
 
 class KeyEvent(msgspec.Struct, eq=False, gc=False):
     """The change of ``key`` in ``revision``. ``new`` is None for a deletion. ``old`` is None for a
-    new key, and in the revision that a snapshot ends with. An event keeps the leases of both,
-    because a lease's etcd id is gone from the state when the lease has ended."""
+    new key, and in the revision that a snapshot ends with. An event keeps the leases of both
+    entries, because a lease's etcd id is gone from the state when the lease has ended."""
 
     key: bytes
     revision: int
@@ -30,25 +30,26 @@ class KeyEvent(msgspec.Struct, eq=False, gc=False):
 
     @property
     def size_bytes(self) -> int:
-        """The size of its entries, as the state's quota counts them."""
+        """The size of the event's entries, as the state's quota counts them."""
         old = row_bytes(self.old) if self.old else 0
         return old + (row_bytes(self.new) if self.new else 0) or ROW_BYTES + len(self.key)
 
     def deletion(self) -> bytes:
-        """As an encoded ``Event`` that deletes the key, without ``prev_kv``."""
+        """This event as an encoded ``Event`` that deletes the key, without ``prev_kv``."""
         gone = messages.KeyValue(key=self.key, mod_revision=self.revision)
         data: bytes = messages.Event(type=_DELETE, kv=gone).SerializeToString()
         return data
 
 
 class Revision(msgspec.Struct, frozen=True, gc=False):
-    """The events of one slot, in order. There is at least one, and at most one for each key."""
+    """The events of one slot, in order. There is at least one event, and at most one for each
+    key."""
 
     revision: int
     events: tuple[KeyEvent, ...]
     size_bytes: int
     previous: int
-    """The revision before it, which may have no events; 0 if it is not known."""
+    """The previous revision, which may have no events; 0 if not known."""
 
 
 def key_value(
@@ -63,7 +64,7 @@ def key_value(
 def leased_key_value(
     key: bytes, entry: ConfigEntry, lease: Lease | None, keys_only: bool = False
 ) -> Proto:
-    """The same for an ``entry`` whose ``lease`` is at hand."""
+    """As :func:`key_value`, for an ``entry`` whose ``lease`` is at hand."""
     return messages.KeyValue(
         key=key,
         create_revision=entry.created,
@@ -75,8 +76,8 @@ def leased_key_value(
 
 
 def undone(state: MetadataState, newest_first: Iterable[KeyEvent]) -> MetadataState:
-    """``state`` with the keys from before these events. It has the leases that the events name, and
-    the later ones too. Its other rows and numbers stay as they are."""
+    """``state`` with the keys from before these events. The result has the leases that the events
+    name, and the later leases too. All other rows and numbers are unchanged."""
     before: dict[str, ConfigEntry | None] = {}
     leases, aliases = state.leases, state.aliases
     for event in newest_first:

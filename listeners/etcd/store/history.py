@@ -1,8 +1,8 @@
 """The history: the newest revisions in memory, for watchers and for reads at old revisions.
 
-It has no gap. When its subscription skips slots, it drops what it has and begins again, and all
-that is older counts as compacted. The mark of ``Compact`` only hides revisions from new requests.
-After a start, ``refill`` adds older revisions.
+The history has no gap. When the subscription skips slots, the history drops all revisions and
+begins again, and all that is older counts as compacted. The mark of ``Compact`` only hides
+revisions from new requests. After a start, ``refill`` adds older revisions.
 """
 
 from __future__ import annotations
@@ -33,21 +33,21 @@ HISTORY_EVENTS_MAX: Final = 65_536
 HISTORY_BYTES: Final = 256 << 20
 """The default for the maximum size of the events, with their old values."""
 PINNED_BYTES_MAX: Final = 64 << 20
-"""By how much the history may exceed its size for writes that still need their answer. It may
-have twice the number of events for them."""
+"""By how much the history may exceed the maximum size for writes that still need their answer. For
+such writes, the history may also have twice the maximum number of events."""
 ENCODED_BYTES_MAX: Final = 8 << 20
 """Maximum size of the encoded keys that are kept for further watchers and gets."""
 OLD_STATES_KEPT: Final = 8
 """The number of states at old revisions that are kept for clients that page."""
 
 _KEPT_BYTES: Final = 256
-"""What Python needs to keep one."""
+"""The bytes of overhead that Python needs to keep one encoded key."""
 _NUMBER: Final = attrgetter("revision")
 
 
 class KeyHistory:
-    """The revisions of the keys of ``listener``. Its attributes agree with each other. They
-    change only across an await, or in :meth:`refresh`."""
+    """The revisions of the keys of ``listener``. The attributes agree with each other. They change
+    only across an await, or in :meth:`refresh`."""
 
     def __init__(
         self,
@@ -58,12 +58,12 @@ class KeyHistory:
         self.state = listener.state
         """The state after the newest revision."""
         self.first = 0
-        """All events from this revision on are kept. A watcher that needs older ones is lost."""
+        """All events from this revision on are kept. A watcher that needs older events is lost."""
         self.events = self._counted = 0
         self.size_bytes = 0
         self.on_change: Final[list[Callable[[], None]]] = []
-        """Called when there are new revisions, or slots were skipped. They must not raise.
-        Old revisions are dropped only afterwards, so they can read all that is new."""
+        """Called when there are new revisions, or slots were skipped. The callbacks must not raise.
+        Old revisions are dropped only afterwards, so the callbacks can read all that is new."""
         self.refilled: Final = asyncio.Event()
         """Set unless revisions before :attr:`first` may still come."""
         self.refilled.set()
@@ -73,13 +73,14 @@ class KeyHistory:
         self._limits = events_max, bytes_max
         self._taken = listener.applied
         self._revisions: list[Revision | None] = []
-        """Ascending. The first ``_dropped`` are None: a deque is slow in its middle."""
+        """The kept revisions, ascending. The first ``_dropped`` items are None. This is a list
+        because a deque is slow in the middle."""
         self._dropped = 0
         self._first_state = 0
         """The oldest revision whose state can be worked out."""
         self._begun = self._replica.revisions_from
         self._had_keys = bool(listener.applied)
-        """Whether keys may have changed before the history began."""
+        """True if keys may have changed before the history began."""
         self._pins: Counter[int] = Counter()
         self._old_states: dict[int, MetadataState] = {}
         self._encoded: dict[tuple[bytes, int], bytes] = {}
@@ -91,12 +92,14 @@ class KeyHistory:
 
     @property
     def revision(self) -> int:
-        """The newest revision. It may have no events, for example if it changed a hidden key."""
+        """The newest revision. A revision may have no events, for example if only a hidden key
+        changed."""
         return self.state.revision
 
     @property
     def oldest(self) -> int:
-        """The oldest revision at which a new watcher may start: its ``compact_revision``."""
+        """The oldest revision at which a new watcher may start: the ``compact_revision`` that
+        watchers are told."""
         return max(self.first, self.state.compacted)
 
     def since(self, revision: int) -> Iterator[Revision]:
@@ -129,14 +132,14 @@ class KeyHistory:
         return field_start(field, len(data)) + data
 
     def reaches(self, revision: int) -> bool:
-        """Whether :meth:`state_at` can work out the state at ``revision``."""
+        """True if :meth:`state_at` can work out the state at ``revision``."""
         return revision >= self._first_state
 
     def state_at(
         self, revision: int, spend: Callable[[int], bool] | None = None, *, keep: bool = True
     ) -> Sliced[MetadataState]:
         """The keys at ``revision``, whatever the compaction mark is. Raises "compacted". ``spend``
-        counts the work. With ``keep``, the next read at this revision has none."""
+        counts the work. With ``keep``, the next read at this revision needs no work."""
         if not self.reaches(revision):
             raise compacted()
         if revision >= self.state.revision:
@@ -186,7 +189,7 @@ class KeyHistory:
         return self._first_state if is_wanted else 0
 
     def may_come(self, revision: int) -> bool:
-        """Whether ``revision`` is too old now, but may still be fetched."""
+        """True if ``revision`` is too old now, but may still be fetched."""
         return self.state.compacted <= revision < self.first and not self.refilled.is_set()
 
     async def fetched(self, revisions: Iterable[int], deadline_s: float) -> None:
@@ -198,7 +201,7 @@ class KeyHistory:
                 raise timed_out() from None
 
     def has_room(self, events: int, size_bytes: int) -> bool:
-        """Whether so many more counted events of this size are within the limits."""
+        """True if so many more counted events of this size are within the limits."""
         events_max, bytes_max = self._limits
         return self._counted + events <= events_max and self.size_bytes + size_bytes <= bytes_max
 
@@ -224,14 +227,15 @@ class KeyHistory:
             self._replica.leave(self)
 
     def moved(self, *, plans_changed: bool) -> None:  # noqa: ARG002 - of ``ReplicaCallbacks``
-        """The listener has had a turn."""
+        """Take what the listener has applied in the last turn."""
         self.refresh()
 
     def ended(self, failure: Exception | None) -> None:
-        """The listener has stopped. That ends the block of the endpoint too."""
+        """Nothing to do: when the listener stops, the block of the endpoint ends too."""
 
     def refresh(self) -> None:
-        """Take all that the listener has applied. Its state runs ahead of its subscription."""
+        """Take all that the listener has applied. The listener's state runs ahead of the
+        subscription."""
         replica = self._replica
         if replica.kept.applied == self._taken:
             return
@@ -268,9 +272,10 @@ class KeyHistory:
 
     def _begin(self, start: int, deleted: tuple[str, ...] | None, later: list[Revision]) -> None:
         """Begin with the revision ``start``. Clients watch from the revision that they have read,
-        so its events are made from its keys, and from those that it ``deleted``."""
+        so the events of ``start`` are rebuilt from the keys that this revision wrote, and from the
+        keys that it ``deleted``."""
         self._clear(start if self._had_keys or deleted is None else 0)
-        if deleted is None:  # its state is known, but its events are not
+        if deleted is None:  # the revision's state is known, but the events are not
             self.first = start + 1
             return
         state = undone(self.state, (event for each in reversed(later) for event in each.events))
@@ -349,7 +354,8 @@ def revisions_of(
                 assert isinstance(new, ConfigEntry | None)
                 held = _lease_of(old, leases), _lease_of(new, leases)
                 events.append(KeyEvent(key, slot.slot, old, new, *held))
-        if events and isinstance(slot.changes[-1].old, Lease):  # hex names sort otherwise
+        # Keys that are named in hex sort differently.
+        if events and isinstance(slot.changes[-1].old, Lease):
             events.sort(key=attrgetter("key"))
         if events:
             revisions.append(_revision(slot.slot, events, max(previous, start)))

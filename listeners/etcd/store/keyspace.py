@@ -50,11 +50,12 @@ from trex_paxos.voters.driver.errors import (
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""
 DELETE_S: Final = 0.00025
-"""What each key of the cluster adds to that for the deletion of a range."""
+"""The seconds that each key of the cluster adds to ``REQUEST_S`` for the deletion of a range."""
 LEADERLESS_S: Final = 3.0
-"""After this many seconds without a sign of a leader, there is none."""
+"""After this many seconds without a sign of a leader, the cluster counts as having no leader."""
 RAFT_TERM: Final = 1
-"""The term in all headers. Patroni leaves an endpoint whose term is lower than one that it saw."""
+"""The term in all headers. Patroni leaves an endpoint whose term is lower than a term seen
+before."""
 READ_ONLY: Final = (
     "this endpoint only reads, because it has no credentials to write. Run `trex cert issue --role "
     "writer etcd`, and start the listener with that folder as --write-credentials"
@@ -62,8 +63,8 @@ READ_ONLY: Final = (
 
 
 class Keyspace:
-    """The keys of ``listener``. Writes go through ``driver``; None: there are none. Its methods
-    raise :class:`RpcError`."""
+    """The keys of ``listener``. Writes go through ``driver``; with None, writes are refused. The
+    methods raise :class:`RpcError`."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class Keyspace:
         self.listener: Final = listener
         self._driver = driver
         self.on_new_driver: Final[set[Callable[[], None]]] = set()
-        """Called when :attr:`driver` was replaced. They must not raise."""
+        """Called when :attr:`driver` was replaced. The callbacks must not raise."""
         self.reader: Driver | None = None
         """Asks the leader for the time of a lease while there is no :attr:`driver`."""
         self.history: Final = history
@@ -86,7 +87,7 @@ class Keyspace:
         self.cluster_id: Final = id_of(self._replica.cluster_id)
         self.member_id: Final = id_of(name.encode())
         self._is_usable = False
-        """Whether it has once been up to date with a cluster that has level 4."""
+        """True once the endpoint has been up to date with a cluster that has feature level 4."""
         self._told = 0
         self._written = 0
         """The newest slot of a write that was answered."""
@@ -110,28 +111,28 @@ class Keyspace:
 
     @property
     def state(self) -> MetadataState:
-        """The newest state in memory. Reading it brings :attr:`history` up to it."""
+        """The newest state in memory. Reading this property brings :attr:`history` up to date."""
         self.history.refresh()
         return self.history.state
 
     @property
     def revision(self) -> int:
-        """The newest revision that this endpoint has or has told."""
+        """The newest revision that this endpoint has applied, or has told a client."""
         return max(self.state.revision, self._told)
 
     @property
     def has_leader(self) -> bool:
-        """Whether there was a sign of a leader in the last LEADERLESS_S seconds."""
+        """True if there was a sign of a leader in the last LEADERLESS_S seconds."""
         return time.monotonic() - max(self._replica.led_s, self._answered_s) < LEADERLESS_S
 
     @property
     def is_stalled(self) -> bool:
-        """Whether there is a leader, but it commits none of its proposals."""
+        """True if there is a leader, but the leader commits none of its proposals."""
         return self.has_leader and self._replica.commit_wait_ms > STALL_MS
 
     def may_have_leader(self) -> bool:
-        """As :attr:`has_leader`, but true while the endpoint is too new to have heard one. A client
-        that is told "no leader" ends its watch for good."""
+        """As :attr:`has_leader`, but true while the endpoint is too new to have heard a leader. A
+        client that is told "no leader" ends its watch for good."""
         return self.has_leader or time.monotonic() - self._started_s < LEADERLESS_S
 
     def header(self, revision: int | None = None) -> Proto:
@@ -154,7 +155,7 @@ class Keyspace:
         return self._usable()
 
     async def serializable(self) -> MetadataState:
-        """A state with every write that this endpoint has answered. It needs no voter, once the
+        """A state with every write that this endpoint has answered. No voter is needed once the
         endpoint has caught up."""
         if not self._is_usable:
             if not self._replica.ready.is_set() or self.state.level < ETCD_LEVEL:
@@ -193,14 +194,16 @@ class Keyspace:
     # --- writes -----------------------------------------------------------------------------
 
     def patience_s(self, command: Level4) -> float:
-        """The longest wait for ``command``. A range may have all keys, and take long."""
+        """The longest wait for ``command``. A range may have all keys, and so take long to
+        delete."""
         return self.request_s + (
             len(self.state.config) * DELETE_S if _deletes_range(command) else 0
         )
 
     async def write(self, command: Level4, caller: RpcCaller) -> KvDone:
-        """Have ``command`` applied, if the caller and the endpoint may. It returns when the leader
-        has answered, so :attr:`state` may still be older. A ``KvRevoke`` gets its prefixes here."""
+        """Have ``command`` applied, if the caller and the endpoint are allowed to. Returns when the
+        leader has answered, so :attr:`state` may still be older. A ``KvRevoke`` gets the prefixes
+        here."""
         driver, left_s = self.driver, self.patience_s(command)
         if driver is None:
             raise etcd_error(Code.PERMISSION_DENIED, READ_ONLY)
@@ -247,7 +250,8 @@ def error_of(error: TrexError) -> RpcError:
 
 
 def _allowed(command: Level4, *grants: Grant | None) -> Level4:
-    """``command`` as it may be sent for all of ``grants``. Raises "permission denied"."""
+    """``command`` in the form that may be sent for all of ``grants``. Raises "permission
+    denied"."""
     limited = [
         grant
         for grant in grants
@@ -257,7 +261,8 @@ def _allowed(command: Level4, *grants: Grant | None) -> Level4:
         return command
     if isinstance(command, KvRevoke):
         both = shared_prefixes(*(grant.prefixes for grant in limited))
-        command = KvRevoke(command.lease, both)  # without any, it is denied below
+        # Without any shared prefix, the command is denied below.
+        command = KvRevoke(command.lease, both)
     named, request = kv_changes(command), Submit(0, Kind.COMMAND, 0, 0, 0, b"")
     if any(why_denied(grant, request, lambda _: named) for grant in limited):
         raise errors.denied()

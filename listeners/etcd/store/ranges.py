@@ -24,13 +24,13 @@ READ_ROWS_MAX: Final = 2_000_000
 """Maximum number of keys that one request visits: ten times the largest state."""
 SORT_ORDERS: Final = range(3)
 SORT_TARGETS: Final = ("key", "version", "created", "slot", "raw")
-"""What is sorted by, in the order of etcd's numbers."""
+"""The fields to sort by, in the order of etcd's numbers."""
 
 _DESCEND: Final = 2
 _ROW_BYTES: Final = 2048
 """Copying this many bytes counts as much as visiting a key."""
 _ROW_COUNTED: Final = 1024
-"""So does counting this many keys, which goes by chunks."""
+"""Counting this many keys costs as much as visiting one key, because counting goes by chunks."""
 _SMALL_BYTES: Final = [bytes([number]) for number in range(128)]
 
 _Found: TypeAlias = tuple[bytes, ConfigEntry]
@@ -39,15 +39,15 @@ Parts: TypeAlias = list[bytes]
 
 
 class Allowance:
-    """What one request has used of its limits, and of its present slice. ``note`` ends the text of
-    its errors."""
+    """What one request has used of the limits, and of the present slice. ``note`` ends the text of
+    the errors."""
 
     def __init__(self, note: str = "") -> None:
         self._note = note
         self._rows = self._bytes = self._sliced = 0
 
     def spend(self, rows: int, size_bytes: int = 0) -> bool:
-        """Count visited rows, and bytes of the response. Returns whether a slice is over."""
+        """Count visited rows, and bytes of the response. Returns True if a slice is over."""
         self._rows += rows
         self._bytes += size_bytes
         if self._bytes > RESPONSE_BYTES_MAX:
@@ -66,7 +66,8 @@ class Allowance:
 
 
 def field_start(number: int, size_bytes: int) -> bytes:
-    """What precedes a message of this size as the field ``number`` (below 16) of another."""
+    """The tag and length that precede a message of this size as the field ``number`` (below 16) of
+    another message."""
     start = _SMALL_BYTES[number << 3 | 2]
     while size_bytes > 127:
         start += (size_bytes & 127 | 128).to_bytes()
@@ -75,7 +76,8 @@ def field_start(number: int, size_bytes: int) -> bytes:
 
 
 def joined(start: bytes, work: Sliced[Parts]) -> Sliced[bytes]:
-    """``start`` and the parts that ``work`` makes, in one piece. Even copying them takes long."""
+    """``start`` and the parts that ``work`` makes, in one piece. Even copying the parts takes
+    long."""
     parts = yield from work
     if sum(map(len, parts)) < SLICE_ROWS * _ROW_BYTES:
         return b"".join([start, *parts])
@@ -91,7 +93,7 @@ def joined(start: bytes, work: Sliced[Parts]) -> Sliced[bytes]:
 def read_range(
     state: MetadataState, request: Proto, allowance: Allowance, readable: Readable
 ) -> Sliced[Parts]:
-    """The ``RangeResponse`` to ``request``, without its header, as if ``state`` had only the keys
+    """The ``RangeResponse`` to ``request``, without the header, as if ``state`` had only the keys
     that are ``readable``."""
     spans, limit = parts_of(readable, request.key, request.range_end), max(0, request.limit)
     count = sum([count_in(state, *span) for span in spans])
@@ -143,9 +145,10 @@ def key_values(
 def _chosen(
     found: Iterator[_Found], request: Proto, bounds: tuple[int, ...], allowance: Allowance
 ) -> Sliced[tuple[Iterator[_Found], int]]:
-    """Those of ``found`` that are within ``bounds``, in the order that ``request`` wants, as far as
-    its limit needs them; and their number, or one above that limit. Ties are in the order of keys.
-    Each slice is sorted on its own, and the caller's slices merge them."""
+    """The entries of ``found`` that are within ``bounds``, in the order that ``request`` wants, as
+    far as the request's limit needs them. Also returns their number, or a number above that limit.
+    Ties are in the order of keys. Each slice is sorted separately, and the caller's slices merge
+    the sorted runs."""
     mod_min, mod_max, create_min, create_max = bounds
     target, descends = request.sort_target, request.sort_order == _DESCEND
     rank_of = attrgetter(SORT_TARGETS[target])

@@ -1,7 +1,7 @@
 """Limits on reading, in etcd's terms: keys are bytes, and two certificates may apply.
 
-A key that a request names must be readable, whether it exists or not. A range is cut to its
-readable parts. A comparison is never cut, because its result would then be false.
+A key that a request names must be readable, whether it exists or not. A range is cut to the
+readable parts. A comparison is never cut, because the result would then be wrong.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def readable_by(*grants: Grant | None) -> Readable:
 
 
 def is_readable(readable: Readable, key: bytes) -> bool:
-    """Whether ``key``, and so every key that begins with it, is within the limit."""
+    """True if ``key``, and so every key that begins with ``key``, is within the limit."""
     return readable is None or key.startswith(readable)
 
 
@@ -47,7 +47,7 @@ def parts_of(readable: Readable, key: bytes, end: bytes) -> list[tuple[bytes, by
 
 def check_txn(readable: Readable, txn: KvTxn, reads: list[Proto]) -> None:
     """Raise "permission denied" if any branch of ``txn`` compares what is not readable, or if one
-    of its ``reads`` names such a key."""
+    of the ``reads`` names such a key."""
     if readable is None:
         return
     for read in reads:
@@ -60,5 +60,5 @@ def check_txn(readable: Readable, txn: KvTxn, reads: list[Proto]) -> None:
 
 
 def _end_of(prefix: bytes) -> bytes:
-    """The lowest key above all that begin with ``prefix``. UTF-8 has no byte 255."""
+    """The lowest key above all keys that begin with ``prefix``. UTF-8 has no byte 255."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

@@ -1,7 +1,8 @@
-"""The refill: after a start, it gets the history from before the loaded snapshot back.
+"""The refill: after a start, recovering the history from before the loaded snapshot.
 
-It applies the voters' log to a replica of its own, from the first slot or else from their oldest
-snapshot. Archives serve it with the lowest priority, and it rests as long as it has worked.
+The refill applies the voters' log to a separate replica, from the first slot or else from the
+voters' oldest snapshot. Archives serve the refill with the lowest priority, and after each slice
+the refill rests for as long as the slice took.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class _Refill:
         """All revisions after this one are in ``_found``."""
 
     async def run(self) -> None:
-        """Raises ``TimeoutError``."""
+        """Replay the old log, and prepend the revisions to the history. Raises ``TimeoutError``."""
         while self._last and self._history.missing == self._last:
             if self._past.applied == self._last:
                 self._history.prepend(self._after, self._found)
@@ -95,8 +96,8 @@ class _Refill:
                 await anyio.sleep(time.monotonic() - began_s)
 
     async def _ask(self) -> CatchupEntries | None:
-        """The next entries. If no log has them, it goes on from the oldest snapshot; None if that
-        is too new."""
+        """The next entries. If no log has them, the refill goes on from the oldest snapshot; None
+        if that snapshot is too new."""
         ends_s = time.monotonic() + GIVE_UP_S
         while time.monotonic() < ends_s:
             offers = []

@@ -1,4 +1,4 @@
-"""Etcd's checks of requests, in its order, and the commands that requests become."""
+"""Etcd's checks of requests, in etcd's order, and the commands that requests become."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _TARGETS: Final[tuple[tuple[Literal["version", "created", "slot", "value", "leas
     ("value", "value"),
     ("lease", "lease"),
 )
-"""By etcd's number of a target: its name in a command, and the field with its operand."""
+"""By etcd's number of a target: the target's name in a command, and the field with the operand."""
 
 
 def check_size(request: Proto) -> None:
@@ -74,8 +74,9 @@ def _key_of(request: Proto) -> bytes:
 
 
 class TxnPlan:
-    """A checked ``TxnRequest``: its ``command``, the ``reads`` of all its branches, and whether any
-    of them ``writes``. A read at a revision in ``refused`` gets one that the voters reject."""
+    """A checked ``TxnRequest``: the ``command``, the ``reads`` of all branches, and whether any
+    branch ``writes``. A read at a revision in ``refused`` gets a revision that the voters
+    reject."""
 
     NEVER: Final = (1 << 63) - 1
 
@@ -133,10 +134,12 @@ def _compare_of(compare: Proto) -> KvCompare:
 
 
 def _writes_of(branch: tuple[KvOperation, ...]) -> tuple[set[bytes], list[KvDelete]]:
-    """The keys that ``branch`` may put, and its deletions. Raises if a put meets another write.
+    """The keys that ``branch`` may put, and the branch's deletions. Raises if a put meets another
+    write.
 
-    The rule is etcd's: it takes a branch's deletions, then its transactions, then its puts, and
-    compares each put with what it has taken before. It finds no key in a range without an end."""
+    The rule is etcd's: etcd takes a branch's deletions, then the transactions, then the puts, and
+    compares each put with the writes taken before. The rule finds no key in a range without an
+    end."""
     deletes = [(-1, each) for each in branch if isinstance(each, KvDelete)]
     puts: list[tuple[bytes, int]] = []
     for turn, each in enumerate(branch):

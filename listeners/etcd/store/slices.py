@@ -23,8 +23,8 @@ SLICE_ROWS: Final = 2048
 TURN_S: Final = 0.003
 """No further slice begins in a turn of the event loop whose slices have taken this many seconds."""
 LONG_AT_ONCE: Final = 3
-"""Maximum number of calls that are past their first slice, each of another connection. It bounds
-their memory."""
+"""Maximum number of calls that are past their first slice, each on a different connection. The
+limit bounds their memory."""
 
 T = TypeVar("T")
 Sliced: TypeAlias = Generator[None, None, T]
@@ -38,7 +38,8 @@ class Slicer:
         self._wait_s = wait_s
         self._places = asyncio.Semaphore(LONG_AT_ONCE)
         self._long: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
-        """By connection: held by its one call that has a place, or is next to get one."""
+        """A lock for each connection, held by the connection's one call that has a place or is next
+        to get a place."""
         self._waiting: dict[object, deque[tuple[Callable[[], Any], asyncio.Future[Any]]]] = {}
         """The slices by connection. The first connection is next."""
         self._left_s = TURN_S
@@ -53,8 +54,8 @@ class Slicer:
         return await done
 
     async def run(self, caller: RpcCaller, begin: Callable[[], Sliced[T]]) -> T:
-        """The result of the work that ``begin`` makes; it may be begun twice. Raises "request timed
-        out" if it needs a place, and gets none in time."""
+        """The result of the work that ``begin`` makes; ``begin`` may be called twice. Raises
+        "request timed out" if the work needs a place, and gets none in time."""
         work = begin()
 
         def advance() -> tuple[T] | None:

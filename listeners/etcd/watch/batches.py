@@ -16,19 +16,21 @@ from trex_paxos.listeners.etcd.wire import messages
 BATCH_BYTES_MAX: Final = 1 << 20
 """Maximum size of a response with the events of several revisions."""
 FRAGMENT_BYTES: Final = 2 << 20
-"""From this size on, a revision is split for a watcher that allows it. It is etcd's number."""
+"""From this size on, a revision is split for a watcher that allows it. etcd uses the same size."""
 
 _HEAD_BYTES: Final = 64
-"""At least the size of a response without its events."""
+"""An upper bound on the size of a response without the events."""
 _EVENT_BYTES: Final = KEY_BYTES_MAX + 64
-"""At least what an encoded event has beyond its ``size_bytes``: a deletion has its key twice."""
+"""An upper bound on what an encoded event has beyond the event's ``size_bytes``: a deletion has the
+key twice."""
 _EVENTS_FIELD: Final = 11
 _FRAGMENT: Final[bytes] = messages.WatchResponse(fragment=True).SerializeToString()
 _ENCODE_STEPS: Final = 8
 
 
 class WatchView(NamedTuple):
-    """What a watcher wants of the events of its range, and which it may see."""
+    """Which events of the range a watcher wants, in which form, and which keys the watcher may
+    see."""
 
     puts: bool = True
     deletes: bool = True
@@ -45,8 +47,9 @@ class EventBatch(NamedTuple):
     view: WatchView
 
     async def encoded(self, keyspace: Keyspace, pace: TurnBudget) -> list[bytes]:
-        """As a ``WatchResponse`` without its id, or the fragments of one. The fields of a message
-        may come in any order, so each watcher only appends its id."""
+        """The batch as a ``WatchResponse`` without the watch id, or as the fragments of such a
+        response. The fields of a message may come in any order, so each watcher only appends its
+        id."""
         head = messages.WatchResponse(header=keyspace.header(self.through)).SerializeToString()
         view, encoded = self.view, keyspace.history.encoded
         responses: list[bytes] = []
@@ -65,7 +68,8 @@ class EventBatch(NamedTuple):
 
 
 def batch_of(events: list[KeyEvent], start: int, through: int, view: WatchView) -> EventBatch:
-    """Those of ``events`` from the revision ``start`` on that pass the filters of ``view``."""
+    """A batch of the ``events`` from the revision ``start`` on that pass the filters of
+    ``view``."""
     if start > events[0].revision or not (view.puts and view.deletes):
         events = [
             event
@@ -79,7 +83,7 @@ def batch_of(events: list[KeyEvent], start: int, through: int, view: WatchView) 
 
 def first_slice(revisions: Iterable[Revision], last: int) -> tuple[list[Revision], int]:
     """As many of ``revisions`` up to ``last`` as surely fit one response, but at least one. Also
-    the revision up to which these are all."""
+    returns the revision up to which the result is complete."""
     taken: list[Revision] = []
     size = _HEAD_BYTES
     for each in revisions:

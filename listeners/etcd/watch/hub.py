@@ -1,9 +1,10 @@
-"""The hub: it brings each watcher the events of its range, each once and in order.
+"""The hub, which brings each watcher the events of the watched range, each event once and in order.
 
-A watcher is *live* or *behind*. One task serves all live watchers: it looks up those of each new
-event, and never waits for a client. A watcher that cannot be written to falls behind. It has no
-queue, only its place in the history. The task of its receiver serves it from there, together with
-the receiver's other watchers that are behind, until it is live again or the history has dropped it.
+A watcher is *live* or *behind*. One task serves all live watchers: the task looks up the watchers
+of each new event, and never waits for a client. A watcher that cannot be written to falls behind.
+Such a watcher has no queue, only a place in the history. The task of the watcher's receiver serves
+the watcher from there, together with the receiver's other watchers that are behind, until the
+watcher is live again or the history has dropped that place.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from trex_paxos.listeners.etcd.watch.pace import TurnBudget
 from trex_paxos.runtime.http.shares import Shares
 
 UNSENT_BYTES_MAX: Final = 64 << 20
-"""Maximum size of the revisions that wait for the hub. Beyond it, all watchers fall behind."""
+"""Maximum size of the revisions that wait for the hub. Beyond this size, all watchers fall
+behind."""
 
 _SEND_STEPS: Final = 8
 _SLICE_STEPS: Final = 128
@@ -44,17 +46,19 @@ class RangeWatcher:
         self.start: Final = start
         self.view: Final = view
         self.next = start
-        """It needs no event before this revision. The hub does not move it for a live watcher."""
+        """The watcher needs no event before this revision. The hub does not advance this revision
+        for a live watcher."""
         self.index: RangeIndex[RangeWatcher] | None = None
-        """That of the live watchers, or of its receiver's that are behind; None: it has ended."""
+        """The index that holds the watcher: the hub's index of live watchers, or the receiver's
+        index of watchers that are behind. None if the watcher has ended."""
         self.id = 0
         self.suffix = b""
-        """Its id as a field of a response."""
+        """The watcher's id, encoded as a field of a response."""
         self.is_quiet = True
-        """Whether it has had no event since the last round of progress notifications."""
+        """True if the watcher has had no event since the last round of progress notifications."""
 
     def move(self, index: RangeIndex[RangeWatcher] | None) -> None:
-        """Leave its index for another."""
+        """Move the watcher from the present index to ``index`` (None: to no index)."""
         if self.index is not None:
             self.index.remove(self.bounds, self)
         self.index = index
@@ -71,7 +75,7 @@ class WatchHub:
         self.taken = self._seen = keyspace.history.revision
         """The revision up to which live watchers have their events, or are getting them."""
         self.is_sending = False
-        """Whether some live watchers may still lack events up to :attr:`taken`."""
+        """True if some live watchers may still lack events up to :attr:`taken`."""
         self.after_sending: Final[set[Callable[[], None]]] = set()
         """Called whenever all live watchers have their events up to :attr:`taken`."""
         self.catch_up_pace: Final = TurnBudget()
@@ -83,7 +87,8 @@ class WatchHub:
         """The number of watchers that have ended because their events were not kept."""
         self._pace = TurnBudget()
         self._unsent: deque[Revision] = deque()
-        """The history may drop a revision right after it came, so the hub keeps it for itself."""
+        """The revisions that the hub has yet to send. The history may drop a revision at once, so
+        the hub keeps references here."""
         self._unsent_bytes = 0
         self._has_gap = False
         self._changed = asyncio.Event()
@@ -94,7 +99,7 @@ class WatchHub:
         return self.shares.total
 
     def add(self, watcher: RangeWatcher) -> None:
-        """Serve ``watcher`` from its ``next`` revision on."""
+        """Serve ``watcher`` from the watcher's ``next`` revision on."""
         if watcher.next > self.taken:
             watcher.move(self.live)
         else:
@@ -155,7 +160,7 @@ class WatchHub:
 
 
 class _SharedBatches:
-    """The ``events`` of one range, encoded once for all watchers that want the same of them."""
+    """The ``events`` of one range, encoded once for all watchers that have the same view."""
 
     def __init__(
         self, hub: WatchHub, events: list[KeyEvent], through: int, pace: TurnBudget
@@ -182,7 +187,8 @@ class _SharedBatches:
 
 
 class Receiver(abc.ABC):
-    """Where the events of some watchers go. Run :meth:`catch_up` while it has any."""
+    """Where the events of some watchers go. Run :meth:`catch_up` while the receiver has
+    watchers."""
 
     def __init__(self, hub: WatchHub) -> None:
         self.hub: Final = hub
@@ -192,15 +198,15 @@ class Receiver(abc.ABC):
     @property
     @abc.abstractmethod
     def blocked(self) -> bool:
-        """Whether it can take no events now."""
+        """True if the receiver can take no events now."""
 
     @abc.abstractmethod
     async def unblocked(self) -> None:
-        """Wait until it can take events."""
+        """Wait until the receiver can take events."""
 
     @abc.abstractmethod
     def deliver(self, watcher: RangeWatcher, responses: list[bytes]) -> None:
-        """Take the next events of ``watcher``. It must neither wait nor raise."""
+        """Take the next events of ``watcher``. This method must neither wait nor raise."""
 
     @abc.abstractmethod
     def lose(self, watcher: RangeWatcher) -> None:
@@ -208,10 +214,10 @@ class Receiver(abc.ABC):
 
     @abc.abstractmethod
     def caught_up(self) -> None:
-        """No watcher is behind any more."""
+        """Called when no watcher is behind any more."""
 
     def fall_behind(self, watcher: RangeWatcher) -> None:
-        """Serve ``watcher`` from the history, from its ``next`` revision on."""
+        """Serve ``watcher`` from the history, from the watcher's ``next`` revision on."""
         watcher.move(self.behind)
         self._fell_behind.set()
 
@@ -266,8 +272,8 @@ class Receiver(abc.ABC):
 async def _events_by_range(
     index: RangeIndex[RangeWatcher], revisions: list[Revision], pace: TurnBudget
 ) -> dict[Bounds, list[KeyEvent]]:
-    """The events of each range of ``index`` that has any. They are complete only for the ranges
-    that stay in the index meanwhile."""
+    """The events of each range of ``index`` that has any. The lists are complete only for the
+    ranges that stay in the index meanwhile."""
     found: dict[Bounds, list[KeyEvent]] = {}
     for revision in revisions if index.items else ():
         for event in revision.events:

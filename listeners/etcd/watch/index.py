@@ -1,4 +1,4 @@
-"""An index of ranges: it finds those that hold a key, without asking each."""
+"""An index of ranges, which finds the ranges that hold a key without testing each range."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from typing import Final, Generic, TypeAlias, TypeVar
 from trex_paxos.core.metadata.kv.commands import TO_LAST
 
 Bounds: TypeAlias = tuple[bytes, bytes]
-"""A key and the end of a range, as in etcd's requests. Without an end it is the one key."""
+"""A key and the end of a range, as in etcd's requests. Without an end, the range is that one
+key."""
 T = TypeVar("T")
 
 
 class RangeIndex(Generic[T]):
-    """Items by their ranges. A range is filed under the longest prefix that all its keys have, so
-    a search looks at one prefix of the key for each length that is in use."""
+    """Items by their ranges. A range is filed under the longest prefix that all keys of the range
+    have, so a search looks at one prefix of the key for each length that is in use."""
 
     def __init__(self) -> None:
         self.items: Final[dict[Bounds, dict[T, None]]] = {}

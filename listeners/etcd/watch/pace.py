@@ -19,7 +19,8 @@ class TurnBudget:
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def allows(self, steps: int) -> bool:
-        """Take ``steps`` from this turn, unless it is used up. Then use :meth:`take`."""
+        """Take ``steps`` from this turn, and return True. If the turn is used up, return False:
+        then use :meth:`take`."""
         if self._left <= 0:
             return False
         self._left -= steps

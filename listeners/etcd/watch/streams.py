@@ -21,9 +21,9 @@ STREAM_WATCHERS_MAX: Final = 50_000
 PROGRESS_NOTIFY_S: Final = 5.0
 """A watcher with ``progress_notify`` gets the revision after this many seconds without events."""
 UNREAD_ANSWERS_MAX: Final = 256
-"""The number of requests that are served while the client does not read. Further ones wait."""
+"""The number of requests that are served while the client does not read. Further requests wait."""
 PROGRESS_REQUESTS_MAX: Final = 64
-"""The number of progress requests that wait for an answer each. Older ones share it."""
+"""The number of progress requests that wait for an answer each. Older requests share an answer."""
 LOST_IDS_KEPT: Final = 1024
 """Maximum number of compacted watchers whose ids stay in use until the client cancels them."""
 
@@ -56,16 +56,16 @@ class _WatchStream(Receiver):
         self._lost: dict[int, None] = {}
         self._next_id = 0
         self._latest_start: int | None = 0
-        """The highest ``start`` of its watchers; None: to be worked out."""
+        """The highest ``start`` of the stream's watchers; None: to be worked out."""
         self._asked: deque[int] = deque(maxlen=PROGRESS_REQUESTS_MAX)
-        """For each progress request without an answer, the revision that it must reach."""
+        """For each progress request without an answer, the revision that the answer must reach."""
         self._notified: dict[RangeWatcher, None] = {}
         self._due: list[RangeWatcher] = []
         self._timer: asyncio.TimerHandle | None = None
         self._retry: asyncio.Task[None] | None = None
 
     async def serve(self) -> None:
-        """Serve the stream until it is cancelled, also after the client has closed its half."""
+        """Serve the stream until cancelled, also after the client has closed its half."""
         tasks = [asyncio.create_task(each()) for each in (self._read, self.catch_up, self._resume)]
         try:
             await asyncio.gather(*tasks)
@@ -88,7 +88,8 @@ class _WatchStream(Receiver):
         unread, is_first = 0, True
         while (request := await self._stream.receive()) is not None:
             if is_first or request.create_request.start_revision:
-                await self._keyspace.serializable()  # it has a compaction that was answered here
+                # This state includes any compaction that this endpoint has answered.
+                await self._keyspace.serializable()
                 is_first = False
             unread = unread + 1 if self.blocked else 0
             if unread > UNREAD_ANSWERS_MAX:
@@ -103,7 +104,7 @@ class _WatchStream(Receiver):
                     self._asked.append(self._keyspace.revision)
                     self._tell_progress()
                 case _:
-                    pass  # etcd ignores it too
+                    pass  # etcd ignores an unknown request too
 
     def _create(self, request: Proto) -> None:
         key, end, number = request.key or b"\0", request.range_end, request.watch_id
@@ -138,8 +139,9 @@ class _WatchStream(Receiver):
             self._wind_timer()
 
     def _is_compacted(self, start: int) -> bool:
-        """Whether an event from ``start`` on is dropped, or is below the compaction mark. A start
-        below the mark may be in the hole just before it, and then it misses nothing."""
+        """True if an event from ``start`` on is dropped, or is below the compaction mark. A start
+        below the mark may be in the hole just before the mark, and then the watcher misses
+        nothing."""
         history = self._keyspace.history
         if start >= history.oldest:
             return False
@@ -240,8 +242,8 @@ class _WatchStream(Receiver):
 
     def _tell_progress(self) -> None:
         """Answer the progress requests and send the notifications that are due, as far as the
-        watchers have their events. A client resumes after the revision that it is told, so that is
-        never before the start of a watcher either."""
+        watchers have their events. A client resumes after the revision reported here, so that
+        revision is never before the start of a watcher either."""
         hub, asked = self.hub, self._asked
         if not hub.is_sending:
             while self._due and not self.blocked:

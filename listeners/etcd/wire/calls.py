@@ -1,4 +1,5 @@
-"""Calls, whatever carries them: who is admitted, how a handler is run, and what all may hold."""
+"""What calls by gRPC and by JSON share: who is admitted, how a handler is run, and how much memory
+all calls may hold."""
 
 from __future__ import annotations
 
@@ -40,14 +41,15 @@ QUEUED_BYTES_MAX: Final = 512 << 20
 CALLS_MAX: Final = 32_768
 """Maximum number of open calls by gRPC. See :class:`Shares`."""
 JSON_CALLS_MAX: Final = 2048
-"""Maximum number of open calls by JSON. By HTTP/1, each has a connection. See :class:`Shares`."""
+"""Maximum number of open calls by JSON. By HTTP/1, each call has a connection. See
+:class:`Shares`."""
 BLOCKED_BYTES: Final = 64 << 10
-"""A call is blocked while this much of its responses waits."""
+"""A call is blocked while this many bytes of the call's responses wait to be sent."""
 REQUEST_S: Final = 65.0
 """Seconds that the request of a call that does not stream may take to arrive."""
 REFUSAL_S: Final = 5.0
 """Seconds that the refusal of a gRPC stream waits for the client's first request. If the stream
-ended before the client has sent it, Go's client would report only "EOF"."""
+ended before the client has sent that request, Go's client would report only "EOF"."""
 REQUESTS_PER_TURN: Final = 32
 """Requests of one stream after which other tasks get a turn."""
 LOG: Final = logging.getLogger("trex.etcd")
@@ -58,7 +60,7 @@ WRITES: Final = re.compile(
 BEFORE_LOGIN: Final = frozenset(
     {"/version", "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Auth/Authenticate"}
 )
-"""The calls that a client with a password makes before it has a token. Patroni makes all three."""
+"""The calls that a client with a password makes before having a token. Patroni makes all three."""
 _OK: Final = RpcError(Code.OK, "")
 _CANCELLED: Final = RpcError(Code.CANCELLED, "context canceled")
 _LATE: Final = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
@@ -70,35 +72,36 @@ _HOST: Final = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?", re.ASCI
 
 
 class CallerInfo(NamedTuple):
-    """What is known of a caller before it is admitted."""
+    """What is known of a caller before admission."""
 
     session: ssl.SSLObject | None
-    """The TLS session of its connection, which has the client's certificate."""
+    """The TLS session of the caller's connection, which has the client's certificate."""
     host: str
-    """``Host`` or ``:authority`` as it was sent. Some gRPC clients send one that is no host."""
+    """``Host`` or ``:authority`` as sent. Some gRPC clients send a value that is not a host."""
     origin: str | None
     """The header ``Origin``, which browsers send."""
     is_grpc: bool
     is_page: bool = False
     token: str = ""
-    """What it has sent as its token of ``Authenticate``."""
+    """What the caller has sent as the token from ``Authenticate``."""
     is_probe: bool = False
-    """Whether its call needs no credentials. :meth:`at` sets this, and what follows."""
+    """True if the call needs no credentials. :meth:`at` sets this field and the following
+    fields."""
     is_before_login: bool = False
     address: str = ""
 
     def at(self, transport: asyncio.BaseTransport, method: RpcMethod) -> CallerInfo:
-        """This caller, as it calls ``method`` on that connection."""
+        """This caller, with the fields set for a call of ``method`` on ``transport``."""
         path = method.path
         return CallerInfo(*self[:6], path in PROBES, path in BEFORE_LOGIN, address_of(transport))
 
 
 Admit: TypeAlias = Callable[[CallerInfo], Grant | None]
-"""Returns the grant of a caller's certificate or user (None: it has neither), or raises
-:class:`RpcError`. It is asked before each call, and every ``AGAIN_S`` while the call is open."""
+"""Returns the grant of a caller's certificate or user (None: the caller has neither), or raises
+:class:`RpcError`. Called before each call, and every ``AGAIN_S`` while the call is open."""
 CallEnded: TypeAlias = Callable[[str, RpcError, float], None]
-"""Is told of each call that has ended or was refused: its gRPC path ("" if that is unknown), its
-status, and how many seconds it took."""
+"""Called for each call that has ended or was refused, with the gRPC path ("" if unknown), the
+status, and the duration in seconds."""
 
 
 def too_large(size: int) -> RpcError:
@@ -116,8 +119,8 @@ def seconds_of(timeout: str) -> float:
 
 
 def not_grpc(headers: dict[bytes, bytes]) -> tuple[HTTPStatus, str] | None:
-    """The status and the reason for a request of HTTP/2 that is no call of gRPC. Its client would
-    take gRPC's usual 200 for success."""
+    """The status and the reason for a request of HTTP/2 that is no call of gRPC. The client of such
+    a request would take gRPC's usual 200 for success."""
     if not _GRPC_MEDIA.fullmatch(headers.get(b"content-type", b"")):
         return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "this path is for gRPC: send JSON below /v3/"
     if headers.get(b"content-encoding", b"identity") != b"identity":
@@ -128,13 +131,14 @@ def not_grpc(headers: dict[bytes, bytes]) -> tuple[HTTPStatus, str] | None:
 
 
 def address_of(transport: asyncio.BaseTransport) -> str:
-    """The client's IP address; "" if it has none."""
+    """The client's IP address; "" if the client has none."""
     peer = transport.get_extra_info("peername")
     return peer[0] if isinstance(peer, tuple) else ""
 
 
 def url_of(transport: asyncio.BaseTransport, host: str) -> str:
-    """The endpoint as a client has addressed it; or its socket, if ``host`` is no host."""
+    """The URL of the endpoint as a client has addressed it; or the URL of the socket, if ``host``
+    is not a valid host."""
     secure = "s" if transport.get_extra_info("ssl_object") else ""
     name = transport.get_extra_info("sockname")
     if not isinstance(name, tuple):
@@ -146,7 +150,8 @@ def url_of(transport: asyncio.BaseTransport, host: str) -> str:
 
 class ByteBudget:
     """Bytes that all calls together may hold. Above the limit, the calls of the caller that holds
-    most are ended, on its greediest connection first: so it cannot make another one fail."""
+    most are ended, on that caller's greediest connection first. So one caller cannot make another
+    caller fail."""
 
     def __init__(self, limit: int, name: str, what: str, advice: str) -> None:
         self.total = 0
@@ -158,7 +163,7 @@ class ByteBudget:
         self._held: dict[OpenCall, int] = {}
 
     def hold(self, call: OpenCall, size: int) -> None:
-        """Note that ``call`` now holds ``size`` bytes. That may end it, or others."""
+        """Note that ``call`` now holds ``size`` bytes. That may end this call, or other calls."""
         more = size - self._held.pop(call, 0)
         self.total += more
         if size:
@@ -175,7 +180,7 @@ class ByteBudget:
             self._held, key=lambda c: (-shares[c.who], -shares[c.transport], -self._held[c])
         ):
             call.end(RpcError(Code.RESOURCE_EXHAUSTED, self._text, self._reason))
-            if self.total <= self._limit * 7 // 8:  # so that this is not done for each frame
+            if self.total <= self._limit * 7 // 8:  # so that calls are not shed for each frame
                 return
 
 
@@ -193,7 +198,7 @@ class Switchboard:
         self.ended = ended
         self.open: set[OpenCall] = set()
         self.tasks: set[asyncio.Task[None]] = set()
-        """The handlers that run. One that was cancelled may outlast its call."""
+        """The handlers that run. A handler that was cancelled may outlast its call."""
         self.grpc_calls, self.json_calls = Shares(), Shares()
         self.is_stopping = False
         self._emptied = asyncio.Event()
@@ -250,7 +255,7 @@ class Switchboard:
                     call.end(error)
 
     def refusal(self, visitor: CallerInfo, grant: Grant | None) -> RpcError | None:
-        """Why ``visitor`` is no longer admitted with ``grant``; None if it is."""
+        """Why ``visitor`` is no longer admitted with ``grant``; None if still admitted."""
         try:
             is_same = self.admit(visitor) == grant
         except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
@@ -280,7 +285,7 @@ class Switchboard:
 
 
 def _as_status(error: Exception, where: str) -> RpcError:
-    """``error`` as a client gets it. An unexpected one is logged."""
+    """Convert ``error`` to the status that a client gets. An unexpected error is logged."""
     if isinstance(error, RpcError):
         return error
     fields: dict[str, object] = {"call": where, "why": repr(error)}
@@ -290,10 +295,10 @@ def _as_status(error: Exception, where: str) -> RpcError:
 
 
 class OpenCall(abc.ABC):
-    """One call; its handler sees it as an :class:`~trex_paxos.listeners.etcd.rpc.RpcStream`.
+    """One call. The handler sees the call as an :class:`~trex_paxos.listeners.etcd.rpc.RpcStream`.
 
-    A transport gives it bytes with :meth:`feed`, takes bytes with :meth:`take`, and sends
-    :attr:`status` after the last of them. Then it calls :meth:`close`."""
+    A transport passes bytes in with :meth:`feed`, takes bytes with :meth:`take`, and sends
+    :attr:`status` after the last bytes. Then the transport calls :meth:`close`."""
 
     def __init__(
         self,
@@ -307,7 +312,7 @@ class OpenCall(abc.ABC):
         self.visitor = visitor
         self.grant: Grant | None = None
         self.who = ""
-        """The name of the caller, once it is admitted."""
+        """The name of the caller, once admitted."""
         self.status: RpcError | None = None
         """How the call has ended, also if that is OK; None while it goes on."""
         self.inbox = bytearray()
@@ -328,7 +333,7 @@ class OpenCall(abc.ABC):
         self._deadline: asyncio.TimerHandle | None = None
         self._may_refuse = not (method.streaming and visitor.is_grpc)
         self._withheld: tuple[RpcError, asyncio.TimerHandle] | None = None
-        """An error that waits for the first request, and the end of that wait."""
+        """An error that waits for the first request, and the timer that ends the wait."""
 
     @abc.abstractmethod
     def cut(self) -> Proto | None:
@@ -340,7 +345,7 @@ class OpenCall(abc.ABC):
 
     @abc.abstractmethod
     def queue(self, response: bytes) -> None:
-        """Append ``response`` to :attr:`outbox` as the client expects it."""
+        """Append ``response`` to :attr:`outbox` in the form that the client expects."""
 
     @abc.abstractmethod
     def want_more(self) -> None:
@@ -359,12 +364,12 @@ class OpenCall(abc.ABC):
 
     @property
     def has_request(self) -> bool:
-        """Whether the handler has got a request."""
+        """True if the handler has got a request."""
         return self._requests > 0
 
     def start(self, url: str, timeout: str | None, *, needs_leader: bool, is_exempt: bool) -> None:
         """Run the handler, or refuse the call. ``timeout`` is the header ``grpc-timeout``. A call
-        that ``is_exempt`` runs however many are open."""
+        that ``is_exempt`` runs however many calls are open."""
         board, self._needs_leader = self._board, needs_leader
         try:
             grant = board.admit(self.visitor)
@@ -404,11 +409,12 @@ class OpenCall(abc.ABC):
         return handler
 
     def overdue(self, late_s: float) -> RpcError | None:
-        """Why the call cannot go on: it needs a leader, or has lacked its request since before
-        ``late_s``."""
+        """Why the call cannot go on: the call needs a leader and there is none, or the call has
+        lacked a request since before ``late_s``."""
         if self.status is not None:
             return None
-        # A write that is being handled may yet be done, and "no leader" says that it was not.
+        # A write that is being handled may yet be done, and "no leader" says that the write was not
+        # done.
         is_harmless = self.method.streaming or not self.has_request
         if self._needs_leader and is_harmless and not self._board.has_leader():
             return etcd_error(Code.UNAVAILABLE, "no leader")
@@ -437,7 +443,7 @@ class OpenCall(abc.ABC):
             self._conclude(status)
 
     def _conclude(self, status: RpcError) -> None:
-        """As :meth:`finish`, but the refusal of a stream waits for its first request."""
+        """As :meth:`finish`, but the refusal of a stream waits for the first request."""
         if self._may_refuse or status.code is Code.OK or self.status is not None:
             self.finish(status)
         else:
@@ -479,7 +485,8 @@ class OpenCall(abc.ABC):
         return None
 
     def send(self, response: bytes) -> None:
-        """Queue an encoded response. A stream gets nothing that is newer than its revocation."""
+        """Queue an encoded response. A stream gets nothing that is newer than the revocation of the
+        caller's access."""
         if self.method.streaming and (error := self._board.refusal(self.visitor, self.grant)):
             self.end(error)
         if self.status is None:
@@ -489,7 +496,7 @@ class OpenCall(abc.ABC):
 
     @property
     def blocked(self) -> bool:
-        """Whether the client has not read enough of what was sent, or never will."""
+        """True if the client has not read enough of what was sent, or never will."""
         return len(self.outbox) >= BLOCKED_BYTES or self.status is not None
 
     async def unblocked(self) -> None:
@@ -516,13 +523,14 @@ class OpenCall(abc.ABC):
             self.wake()
 
     def end(self, error: RpcError) -> None:
-        """End the call at once: cancel its handler, and drop what is queued. A write that
-        its handler has got may be done all the same, so it gets no error that says "not done"."""
+        """End the call at once: cancel the handler, and drop what is queued. A write that the
+        handler has got may be done all the same, so the client gets no error that says "not
+        done"."""
         if self._may_be_done and error.code not in (Code.CANCELLED, Code.DEADLINE_EXCEEDED):
             text = f"the write may have been done, but its call was ended: {error.text}"
             error = RpcError(Code.UNAVAILABLE, text)
         if self.outbox:
-            self.status = None  # the client has not got all, so it must not be told "OK"
+            self.status = None  # the client has not got all responses, so must not be told "OK"
             self.outbox.clear()
             self._board.queued.hold(self, 0)
         self.finish(error)
@@ -531,7 +539,7 @@ class OpenCall(abc.ABC):
             self._task = None
 
     def close(self) -> None:
-        """Forget the call: its status has been sent, or its client has gone."""
+        """Forget the call: the status has been sent, or the client has gone."""
         if self.status is None or self.outbox:
             self.end(_CANCELLED)
         if self._deadline is not None:
@@ -546,7 +554,8 @@ class OpenCall(abc.ABC):
 
 
 def _alone(error: Exception) -> Exception:
-    """The error within the groups that task groups have put around it, if there is only one."""
+    """The error within the groups that task groups have put around the error, if there is only
+    one."""
     while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error

@@ -32,8 +32,8 @@ PAGES: Final = {
     path: RpcMethod(path, (), Unserved, Unserved, streaming=False) for path in PAGE_PATHS
 }
 """What is served for GET. The handler of a page has the page's path, and is a :data:`Unary` that
-gets the ``QueryParams`` and returns the body. It may raise an :class:`RpcError` whose text is a
-JSON object: that is then the body, and the code decides the status."""
+gets the ``QueryParams`` and returns the body. The handler may raise an :class:`RpcError` whose text
+is a JSON object: that object is then the body, and the code decides the status."""
 _ROUTES: Final = PAGES | {
     f"/{version}/{path}": method
     for version in ("v3", "v3beta", "v3alpha")
@@ -61,7 +61,8 @@ class GatewayConnection(Connection):
 
     @property
     def connections_max(self) -> int:
-        """More than there are calls, so that a call too many can be told why it is refused."""
+        """More connections than calls, so that a call beyond the limit can be told the reason for
+        the refusal."""
         return JSON_CALLS_MAX + JSON_CALLS_MAX // 4 + 256
 
 
@@ -79,7 +80,7 @@ def _failure(error: RpcError, status: HTTPStatus | None = None) -> Response:
 
 
 def last_line(error: RpcError) -> bytes:
-    """An error in a stream that has begun."""
+    """The line that reports an error in a stream that has begun."""
     status = _status_of(error)
     body = {
         "grpc_code": error.code,
@@ -91,8 +92,8 @@ def last_line(error: RpcError) -> bytes:
 
 
 def json_method(verb: str, path: str, headers: Headers) -> RpcMethod | Response:
-    """The method that a request calls, or the response that refuses it. Its ``Content-Type`` does
-    not matter: curl's is that of a form."""
+    """The method that a request calls, or the response that refuses the request. The
+    ``Content-Type`` does not matter: curl sends the type of a form."""
     method = _ROUTES.get(path)
     if method is None:
         text = "Not Found: etcd's calls are below /v3/, such as POST /v3/kv/range"
@@ -117,8 +118,9 @@ class JsonCall(OpenCall):
 
     query = b""
     is_chunked = False
-    """Whether each response is one chunk of HTTP/1, as in etcd: some clients parse each chunk
-    alone. The server would make a chunk of each piece that is sent, so they are framed here."""
+    """True if each response is one chunk of HTTP/1, as in etcd: some clients parse each chunk
+    alone. The server would make a chunk of each piece that is sent, so the responses are framed
+    here."""
 
     def __init__(
         self,
@@ -138,7 +140,8 @@ class JsonCall(OpenCall):
     def run(self) -> None:
         """Start the call as its headers ask."""
         is_probe = self.method.path in PAGES
-        self.is_half_closed = is_probe  # no limit refuses it, so it must not wait for a body
+        # No limit refuses a probe, so a probe must not wait for a body.
+        self.is_half_closed = is_probe
         needs_leader = self._headers.get("grpc-metadata-hasleader") == "true"
         url, timeout = url_of(self.transport, self.visitor.host), self._headers.get("grpc-timeout")
         self.start(url, timeout, needs_leader=needs_leader, is_exempt=is_probe)
@@ -149,7 +152,7 @@ class JsonCall(OpenCall):
         return _TEXTS.get(self.method.path, _JSON).encode()
 
     def refusal(self, error: RpcError) -> Response:
-        """The response of a call that has ended with ``error`` before it has sent anything."""
+        """The response of a call that has ended with ``error`` before sending anything."""
         if self.method.path in PAGES and error.text.startswith("{"):
             return Response(error.text, _status_of(error), media_type=_JSON)
         return _failure(error)
@@ -163,7 +166,7 @@ class JsonCall(OpenCall):
         return QueryParams(self.query) if self.method.path in PAGES else self.method.request()
 
     def queue(self, response: bytes) -> None:
-        """Append ``response`` as JSON. Those of a stream are lines."""
+        """Append ``response`` as JSON. Each response of a stream is one line."""
         if self.method.path in PAGES:
             self.outbox += response
             return
@@ -175,7 +178,7 @@ class JsonCall(OpenCall):
             self.outbox += msgspec.json.encode(fields)
 
     async def reply(self, response: bytes) -> None:
-        """Queue ``response``. A large one is converted in slices."""
+        """Queue ``response``. A large response is converted in slices."""
         if len(response) <= SLICE_BYTES or self.method.path in PAGES:
             self.send(response)
             return
@@ -211,7 +214,7 @@ class _Http1Call(JsonCall):
         self._woken.set()
 
     async def read(self, receive: Receive) -> None:
-        """Read the body as fast as the handler takes its requests."""
+        """Read the body as fast as the handler takes the requests."""
         while not self.is_half_closed:
             await self._wanted.wait()
             self._wanted.clear()

@@ -1,4 +1,5 @@
-"""gRPC and JSON on HTTP/2: the calls of one connection, and its turns at reading and writing."""
+"""gRPC and JSON on HTTP/2: the calls of one connection, and the connection's turns at reading and
+writing."""
 
 from __future__ import annotations
 
@@ -38,8 +39,8 @@ from trex_paxos.listeners.etcd.wire.http2.headers import Fields, encoded
 from trex_paxos.listeners.etcd.wire.messages import METHODS, RpcMethod, Unserved
 
 CONNECTIONS_MAX: Final = 4096
-"""Maximum number of gRPC connections. A further one evicts the one that has been idle longest,
-or else the newest of the certificate that has most."""
+"""Maximum number of gRPC connections. A further connection evicts the connection that has been idle
+longest, or else the newest connection of the certificate that has most."""
 STREAMS_MAX: Final = 4096
 """Maximum number of open calls on one connection."""
 STREAMS_MIN: Final = 8
@@ -47,21 +48,23 @@ STREAMS_MIN: Final = 8
 WRITE_BYTES: Final = 256 << 10
 """Bytes of responses in one write."""
 UNREAD_BYTES_MAX: Final = 1 << 20
-"""With this much in its socket's buffer, a client is not read until it has read."""
+"""With this many bytes in the socket's write buffer, nothing more is read from a client until the
+client has read."""
 BACKLOG_BYTES_MAX: Final = 32 << 20
 """With this much of unread responses, a connection's further calls wait. Streams neither count nor
-wait: each is blocked by itself."""
+wait: each stream is blocked separately."""
 FRAMES_PER_TURN: Final = 64
-"""Frames of one connection after which the others get a turn."""
+"""Frames of one connection after which the other connections get a turn."""
 IDLE_FRAMES_PER_S: Final = 1000
 """Frames that lead to no response, such as resets, are read no faster than this."""
 IDLE_FRAMES_BURST: Final = 16_384
 FRAMES_PER_RESPONSE: Final = 16
-"""Frames that each response pays for: a call, its pings and its window updates."""
+"""Frames that each response pays for: the frames of one call, including pings and window
+updates."""
 PING_S: Final = 0.05
-"""The answer to a lone ping waits this long for a write that it can join. gRPC clients ping after
-each response, to size their windows, unless a ping is still open: so this halves the pings of a
-busy client, and saves a write for each."""
+"""The answer to a lone ping waits this long for a write to join. gRPC clients ping after each
+response, to size their windows, unless a ping is still open: so this halves the pings of a busy
+client, and saves a write for each."""
 
 _MESSAGE_HEAD_BYTES: Final = 5
 _LARGE_BYTES: Final = 1024
@@ -76,7 +79,8 @@ _NO_COMPRESSION: Final = "grpc: compression is not supported: switch it off in t
 
 
 def cut_message(inbox: bytearray, kind: Proto) -> Proto | None:
-    """Remove the first message from ``inbox``, if it is whole. Raises :class:`RpcError`."""
+    """Remove the first message from ``inbox``, if the message is whole. Raises
+    :class:`RpcError`."""
     if len(inbox) < _MESSAGE_HEAD_BYTES:
         return None
     if inbox[0]:
@@ -111,7 +115,7 @@ def _too_many_streams() -> RpcError:
 
 
 def _is_for_gateway(headers: dict[bytes, bytes]) -> bool:
-    """Whether a request neither says that it is gRPC nor has a path of gRPC."""
+    """True if a request has neither the content type nor a path of gRPC."""
     if headers.get(b"content-type", b"").startswith(b"application/grpc"):
         return False
     return b":path" in headers and headers[b":path"].decode("latin-1") not in METHODS
@@ -137,9 +141,9 @@ class _StreamCall(OpenCall):
     begin = _BEGIN
     """The response's headers."""
     has_begun = False
-    """Whether they have been sent."""
+    """True if the response's headers have been sent."""
     backlog = 0
-    """What it adds to its connection's backlog."""
+    """The bytes that this call adds to the connection's backlog."""
 
     @abc.abstractmethod
     def end_stream(self, http2: Http2, status: RpcError) -> None:
@@ -178,14 +182,15 @@ class _GrpcCall(_StreamCall):
 
 
 class _Http2JsonCall(JsonCall, _StreamCall):
-    """A call of the gateway. It has no trailers: an error is its body, or its last line."""
+    """A call of the gateway. The response has no trailers: an error is the body, or the last
+    line."""
 
     is_head = False
     refused: Response | None = None
-    """The response, if the request names no method that it may call."""
+    """The response, if the request names no method that may be called."""
     waits_for_body = True
-    """Whether a final response waits for the end of the request, for ``REFUSAL_S`` at most. curl
-    reports only a broken stream if it is asked to stop sending."""
+    """True if a final response waits for the end of the request, for ``REFUSAL_S`` at most. curl
+    reports only a broken stream when asked to stop sending."""
     _waiting: asyncio.TimerHandle | None = None
     _is_between_lines = True
 
@@ -223,8 +228,9 @@ class _Http2JsonCall(JsonCall, _StreamCall):
         return data
 
     def end_stream(self, http2: Http2, status: RpcError) -> None:
-        """The text of an error is left out if the client's window has no space for it. Waiting
-        would let a caller without credentials fill the memory with refused calls."""
+        """End the response. The text of an error is left out if the client's window has no space
+        for the text. Waiting would let a caller without credentials fill the memory with refused
+        calls."""
         stream = self.stream
         window = min(http2.window, http2.window_of(stream))
         if status.code is Code.OK:
@@ -247,8 +253,8 @@ class _Http2JsonCall(JsonCall, _StreamCall):
 
 
 class GrpcConnection(asyncio.Protocol):
-    """The connection of one gRPC client. ``connections`` has all of the port's, those that have
-    been idle longest first."""
+    """The connection of one gRPC client. ``connections`` has all connections of the port, the
+    longest idle first."""
 
     def __init__(self, board: Switchboard, connections: dict[GrpcConnection, None]) -> None:
         self._board = board
@@ -257,8 +263,9 @@ class GrpcConnection(asyncio.Protocol):
         self._http2 = Http2()
         self._transport: asyncio.Transport
         self._calls: dict[int, _StreamCall] = {}
-        self._ready: dict[_StreamCall, None] = {}  # they have something to send, in turn
-        self._opened: tuple[Http2Stream, _Route] | None = None  # the next frame may have all of it
+        self._ready: dict[_StreamCall, None] = {}  # the calls that have something to send, in turn
+        # The next frame may have the whole request.
+        self._opened: tuple[Http2Stream, _Route] | None = None
         self._address = ("", "")  # the last :authority, and its URL
         self._reading: asyncio.Handle | None = None
         self._writing: asyncio.Handle | None = None
@@ -267,10 +274,10 @@ class GrpcConnection(asyncio.Protocol):
         self._is_closed = False
         self._backlog = 0
         self.has_room = asyncio.Event()
-        """Whether the backlog is within its limit."""
+        """Set while the backlog is within the limit."""
         self.has_room.set()
         self.frames = TokenBucket(IDLE_FRAMES_PER_S, IDLE_FRAMES_BURST, self._loop.time())
-        """What the client may send without getting a response."""
+        """The budget of frames that the client may send without getting a response."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the settings, and evict an idle connection if there are too many."""
@@ -304,13 +311,13 @@ class GrpcConnection(asyncio.Protocol):
             self._transport.write(self._http2.take())
 
     def close(self, fault: Fault = Fault.NO_ERROR, why: str = "") -> None:
-        """Say why, and close the connection. What its socket does not take at once is lost."""
+        """Say why, and close the connection. What the socket does not take at once is lost."""
         self.go_away(fault, why)
         self._transport.abort()
         self.connection_lost(None)
 
     def data_received(self, data: bytes) -> None:
-        """Read frames, unless that has to wait."""
+        """Read frames, unless reading has to wait."""
         self._http2.feed(data)
         if self._reading is None:
             self._read()
@@ -321,7 +328,8 @@ class GrpcConnection(asyncio.Protocol):
                 self.frames.spend(len(self._ready) // 256)
 
     def _read(self) -> None:
-        """Handle one turn's frames. No more is taken from the socket until all are handled."""
+        """Handle one turn's frames. No more is taken from the socket until all frames are
+        handled."""
         self._reading = None
         if self._is_closed:
             return
@@ -399,7 +407,7 @@ class GrpcConnection(asyncio.Protocol):
         return route
 
     def _answer_at_once(self, event: Received) -> bool:
-        """Answer a small call that is whole, if neither its handler nor its response must wait."""
+        """Answer a small call that is whole, if neither the handler nor the response must wait."""
         if self._opened is None or not event.stream.is_half_closed:
             return False
         (stream, route), http2, data = self._opened, self._http2, event.data
@@ -468,7 +476,7 @@ class GrpcConnection(asyncio.Protocol):
             self._connections[self] = self._connections.pop(self)
 
     def reopen(self, call: _StreamCall) -> None:
-        """Let the client send on ``call``'s stream as much as it has sent."""
+        """Let the client send on ``call``'s stream as much again as has been received."""
         if self._http2.reopen(call.stream):
             self._write_soon()
 
@@ -527,8 +535,8 @@ class GrpcConnection(asyncio.Protocol):
             pongs.clear()
 
     def _send(self, call: _StreamCall, room: int) -> int:
-        """Send what the windows allow of ``call``'s responses, ``room`` bytes at most, and then its
-        status. Returns the number of bytes."""
+        """Send what the windows allow of ``call``'s responses, ``room`` bytes at most, and then the
+        call's status. Returns the number of bytes."""
         http2, stream = self._http2, call.stream
         del self._ready[call]
         if call.outbox and not call.has_begun:
@@ -541,7 +549,7 @@ class GrpcConnection(asyncio.Protocol):
         self.frames.spend(-(sent >> 10))  # the client answers with window updates and pings
         if call.outbox:
             if http2.window_of(stream) > 0:
-                self._ready[call] = None  # behind the others
+                self._ready[call] = None  # behind the other calls
         elif call.status is not None:
             call.end_stream(http2, call.status)
             if call.has_request and not call.has_begun:

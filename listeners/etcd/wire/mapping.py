@@ -1,7 +1,7 @@
 """Messages as JSON, the way that etcd's gateway reads and writes them.
 
 protobuf's own ``json_format`` would drop what is not base64 from a key, and an unknown name of an
-enum from a request, without a word.
+enum from a request, silently.
 """
 
 from __future__ import annotations
@@ -36,14 +36,15 @@ def _invalid(why: str) -> RpcError:
 
 
 class JsonCutter:
-    """Finds the requests in a body that arrives piece by piece. It looks at each byte once."""
+    """Finds the requests in a body that arrives piece by piece. Each byte is scanned once."""
 
     def __init__(self) -> None:
         self._at = self._depth = self._parts = 0
         self._in_text = False
 
     def cut(self, inbox: bytearray, kind: Proto) -> Proto | None:
-        """Remove the first request from ``inbox``, if it is whole. Raises :class:`RpcError`."""
+        """Remove the first request from ``inbox``, if the request is whole. Raises
+        :class:`RpcError`."""
         if not self._at:
             del inbox[: _end_of(_SPACE, inbox, 0)]
             if inbox and not inbox.startswith(b"{"):
@@ -70,7 +71,8 @@ class JsonCutter:
         return request
 
     def _scan(self, inbox: bytearray) -> bool:
-        """Go on to the end of the request, or of ``inbox``. Returns whether it is the former."""
+        """Scan on to the end of the request, or of ``inbox``. Returns True if the request has
+        ended."""
         while True:
             if self._in_text:
                 self._at = _end_of(_TEXT, inbox, self._at)
@@ -143,7 +145,7 @@ def _set(message: Proto, field: Proto, value: object) -> None:
 
 
 def _scalar(field: Proto, value: object) -> object:
-    """``value`` as protobuf takes it for ``field``. Raises :class:`ValueError`."""
+    """``value`` in the form that protobuf takes for ``field``. Raises :class:`ValueError`."""
     if isinstance(value, bool):
         if field.type == field.TYPE_BOOL:
             return value
@@ -167,7 +169,8 @@ def _scalar(field: Proto, value: object) -> object:
 
 
 def _standard(text: str) -> str:
-    """Base64 of either alphabet in the standard one, without the line ends that ``base64`` adds."""
+    """Convert base64 of either alphabet to the standard alphabet, without the line ends that
+    ``base64`` adds."""
     return text.replace("-", "+").replace("_", "/").replace("\n", "").replace("\r", "")
 
 

@@ -109,8 +109,9 @@ HealthCheckResponse: status:ServingStatus
 HealthCheckResponse.ServingStatus: UNKNOWN SERVING NOT_SERVING
 """,
 }
-"""The types of each package. A field is ``name[=number]:type[*][|oneof]``: its number is that of
-the field before plus one, unless given, and ``*`` repeats it. An enum lists its values from 0."""
+"""The types of each package. A field is ``name[=number]:type[*][|oneof]``: the field's number is
+the previous field's number plus one, unless given, and ``*`` marks a repeated field. An enum lists
+its values from 0."""
 _FIELD: Final = re.compile(r"(\w+)(?:=(\d+))?:([\w.]+)(\*)?(?:\|(\w+))?")
 
 
@@ -125,7 +126,7 @@ def _add_fields(message: Proto, words: list[str]) -> None:
         else:
             field.type_name = kind
         if oneof:
-            field.oneof_index = 0  # no message has two
+            field.oneof_index = 0  # no message has two oneofs
             if not message.oneof_decl:
                 message.oneof_decl.add(name=oneof)
 
@@ -155,7 +156,8 @@ def _build() -> dict[str, Proto]:
 
 
 CLASSES: Final = _build()
-"""All message classes by name. ``Unserved`` stands for those of calls that are not served."""
+"""All message classes by name. ``Unserved`` stands for the messages of calls that are not
+served."""
 KeyValue: Final = CLASSES["KeyValue"]
 Event: Final = CLASSES["Event"]
 ResponseHeader: Final = CLASSES["ResponseHeader"]
@@ -230,13 +232,13 @@ class RpcMethod(NamedTuple):
     """One call of the API."""
 
     path: str
-    """Its gRPC path, such as "/etcdserverpb.KV/Range"."""
+    """The gRPC path, such as "/etcdserverpb.KV/Range"."""
     json_paths: tuple[str, ...]
-    """Its paths in the JSON gateway, below "/v3/"."""
+    """The paths in the JSON gateway, below "/v3/"."""
     request: Proto
     response: Proto
     streaming: bool
-    """Whether its handler is a :data:`~trex_paxos.listeners.etcd.rpc.Streaming`."""
+    """True if the handler is a :data:`~trex_paxos.listeners.etcd.rpc.Streaming`."""
 
 
 _CALLS: Final = """
@@ -291,8 +293,8 @@ v3electionpb.Election/Observe Leader* election/observe
 v3electionpb.Election/Resign Resign election/resign
 grpc.health.v1.Health/Check HealthCheck
 """
-"""Each call: its gRPC path; how the names of its messages begin ("-": not served), with ``*`` if it
-streams; its JSON paths."""
+"""One line for each call: the gRPC path; how the names of the messages begin ("-": not served),
+with ``*`` if the call streams; and the JSON paths."""
 
 
 def _method(path: str, messages: str, *json_paths: str) -> RpcMethod:
@@ -306,4 +308,4 @@ def _method(path: str, messages: str, *json_paths: str) -> RpcMethod:
 METHODS: Final = {
     method.path: method for method in (_method(*line.split()) for line in _CALLS.split("\n")[1:-1])
 }
-"""All calls by gRPC path. Those that are not served have the request and response ``Unserved``."""
+"""All calls by gRPC path. Calls that are not served have the request and response ``Unserved``."""

@@ -21,9 +21,11 @@ from trex_paxos.runtime.http.connection import IDLE_S
 from trex_paxos.runtime.http.credentials import Tls
 
 SILENT_MAX: Final = 1024
-"""Maximum number of connections that have sent nothing yet. A further one evicts the oldest."""
+"""Maximum number of connections that have sent nothing yet. A further connection evicts the
+oldest."""
 ALPN: Final = ("h2", "http/1.1")
-"""A proxy may offer both, and then sends gRPC by the one that is chosen. JSON works by both."""
+"""The protocols that TLS offers. A proxy may offer both, and then sends gRPC by the chosen
+protocol. JSON works by both."""
 _HTTP2: Final = b"PRI "
 _TCP_OPTIONS: Final = (
     (socket.IPPROTO_TCP, "TCP_NODELAY", 1),
@@ -36,8 +38,9 @@ _TCP_OPTIONS: Final = (
 
 
 class _FirstBytes(asyncio.Protocol):
-    """Reads the first bytes of a connection, and hands it to the protocol that ``choose`` makes for
-    them. ``silent`` has all that still wait, the oldest first."""
+    """Reads the first bytes of a connection, and hands the connection to the protocol that
+    ``choose`` makes for those bytes. ``silent`` has all connections that still wait, the oldest
+    first."""
 
     def __init__(
         self, choose: Callable[[bytes], asyncio.Protocol], silent: dict[_FirstBytes, None]
@@ -52,7 +55,7 @@ class _FirstBytes(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         sock = transport.get_extra_info("socket")
         for level, name, value in _TCP_OPTIONS:
-            with suppress(OSError, AttributeError):  # a unix socket, or a system without it
+            with suppress(OSError, AttributeError):  # a unix socket, or a system without the option
                 sock.setsockopt(level, getattr(socket, name), value)
         self._late = asyncio.get_running_loop().call_later(IDLE_S, self.abort)
         self._silent[self] = None

@@ -48,7 +48,8 @@ SETTINGS_MAX: Final = 64
 STREAM_WINDOW_BYTES: Final = 256 << 10
 """What a client may send on a stream before :meth:`Http2.reopen`."""
 WINDOW_BYTES: Final = 16 << 20
-"""The window of a connection. It is reopened at once, so that no stream holds up another."""
+"""The window of a connection. This window is reopened at once, so that no stream holds up
+another."""
 RESETS_KEPT: Final = 256
 """Number of reset streams whose late frames get no further reset."""
 
@@ -60,41 +61,43 @@ _GOAWAY_BYTES_MIN: Final = 8
 
 
 class Http2Stream(msgspec.Struct, eq=False, gc=False):
-    """An open stream. Its owner only reads ``id`` and ``is_half_closed``."""
+    """An open stream. The connection's owner only reads ``id`` and ``is_half_closed``."""
 
     id: int
     expected: int | None
-    """What ``content-length`` still promises."""
+    """The number of bytes that ``content-length`` still promises."""
     is_half_closed: bool
-    """Whether the client has sent all."""
+    """True if the client has sent the whole request."""
     window: int = STREAM_WINDOW_BYTES
-    """What the client may still send."""
+    """The number of bytes that the client may still send."""
     credit: int = 0
-    """What may be sent to the client, beyond the initial window of its settings."""
+    """The number of bytes that may be sent to the client, beyond the initial window of the client's
+    settings."""
 
 
 class Requested(msgspec.Struct, gc=False):
-    """A request has begun. If its stream is half closed, it has no body."""
+    """A request has begun. If the stream is half closed, the request has no body."""
 
     stream: Http2Stream
     fields: Fields
 
 
 class Received(msgspec.Struct, gc=False):
-    """A piece of a request's body has come: the last, if its stream is half closed."""
+    """A piece of a request's body has come: the last piece, if the stream is half closed."""
 
     stream: Http2Stream
     data: bytes
 
 
 class Widened(msgspec.Struct, gc=False):
-    """More may be sent on a stream; None: on all of them."""
+    """More may be sent on a stream; None: on all streams."""
 
     stream: Http2Stream | None
 
 
 class Dropped(msgspec.Struct, gc=False):
-    """A stream was reset, by the client or for its fault. Nothing may be sent on it."""
+    """A stream was reset, by the client or because of the client's error. Nothing may be sent on
+    the stream."""
 
     stream: Http2Stream
 
@@ -103,16 +106,17 @@ Http2Event: TypeAlias = Requested | Received | Widened | Dropped
 
 
 class Http2:
-    """The server's side of a connection. Its owner calls :meth:`feed` and then :meth:`events`,
+    """The server's side of a connection. The owner calls :meth:`feed` and then :meth:`events`,
     answers with the ``send_`` methods, and writes what :meth:`take` returns.
 
-    It announces no limit on streams, at which clients would wait in silence: the owner ends those
-    that are too many. A client's GOAWAY changes nothing, since it only concerns pushes (6.8)."""
+    The server announces no limit on streams, at which clients would wait in silence: the owner ends
+    the streams that are too many. A client's GOAWAY changes nothing, since that frame only concerns
+    pushes (6.8)."""
 
     def __init__(self) -> None:
         self.streams: Final[dict[int, Http2Stream]] = {}
         self.window = FIRST_WINDOW_BYTES
-        """What may be sent on all streams together."""
+        """The number of bytes that may be sent on all streams together."""
         self.pongs: Final[list[bytes]] = []
         """The answers to pings. The owner decides when to send them, and removes them."""
         self.cost = 0
@@ -160,7 +164,7 @@ class Http2:
             self.cost += 1 if kind == DATA else 1 + size // 64
             if event := self._frame(kind, flags, stream_id & NUMBER_MAX, data[at : at + size]):
                 yield event
-        if self.cost < cost_max:  # a connection that waits keeps only its unfinished frame
+        if self.cost < cost_max:  # a connection that waits keeps only the unfinished frame
             self._input, self._at = data[self._at :], 0
 
     def _frame(self, kind: int, flags: int, stream_id: int, body: bytes) -> Http2Event | None:
@@ -198,7 +202,7 @@ class Http2:
         return None  # also for priorities (5.3.2) and unknown types (5.5)
 
     def _stream(self, stream_id: int) -> Http2Stream | None:
-        """An open stream; None for a closed one. An idle one is an error (5.1)."""
+        """An open stream; None for a closed stream. An idle stream is an error (5.1)."""
         stream = self.streams.get(stream_id)
         if stream is None and (stream_id > self._highest or not stream_id % 2):
             raise Http2Error(f"stream {stream_id} was never opened")
@@ -232,7 +236,8 @@ class Http2:
             self._unfinished = stream_id, flags, block
             return None
         self._unfinished = None
-        fields = self._reader.read(block)  # 4.3: also if it is dropped, since it changes the table
+        # 4.3: decode even a dropped block, since it changes the table.
+        fields = self._reader.read(block)
         self.cost += fields.count // 16  # one byte can stand for a field
         if stream_id <= self._highest or not stream_id % 2:
             return self._trailers(flags, stream_id, fields)
@@ -259,7 +264,8 @@ class Http2:
                 raise Http2Error("a window grows by nothing")
             _check_window(self.window)
             return None
-        if (stream := self._stream(stream_id)) is None:  # 6.9: the client may not know it yet
+        # 6.9: the client may not know yet that the stream is closed.
+        if (stream := self._stream(stream_id)) is None:
             return None
         stream.credit += more
         if not more:
@@ -294,7 +300,8 @@ class Http2:
         return Widened(None) if self._first_window > before else None
 
     def _reset(self, stream_id: int, fault: Fault) -> Dropped | None:
-        """A stream error (5.4.2). It is sent once: the client may have sent more meanwhile."""
+        """Send a stream error (5.4.2). The error is sent only once: the client may have sent more
+        meanwhile."""
         if stream_id not in self._resets:
             self._output.append(frame(RST_STREAM, 0, stream_id, fault.to_bytes(4)))
             self._resets[stream_id] = None
@@ -306,11 +313,12 @@ class Http2:
     # --- to the client ----------------------------------------------------------------------
 
     def window_of(self, stream: Http2Stream) -> int:
-        """What ``stream``'s own window lets through. It may be negative (6.9.2)."""
+        """The number of bytes that ``stream``'s own window lets through. The number may be negative
+        (6.9.2)."""
         return self._first_window + stream.credit
 
     def send_headers(self, stream: Http2Stream, block: bytes, *, is_last: bool = False) -> None:
-        """Send a ``block`` that ``headers.encoded`` has made, and that fits a frame. The last one
+        """Send a ``block`` that ``headers.encoded`` has made, and that fits a frame. The last block
         closes the stream, and asks a client that is still sending to stop (8.1)."""
         flags = END_HEADERS | END_STREAM if is_last else END_HEADERS
         self._output.append(frame(HEADERS, flags, stream.id, self._before_block + block))
@@ -343,8 +351,8 @@ class Http2:
             self._output += HEAD.pack(len(piece) << 8 | DATA, 0, stream.id), piece
 
     def reopen(self, stream: Http2Stream) -> bool:
-        """Let the client send a whole window on ``stream`` again, if it has used half of it.
-        Returns whether there is something to :meth:`take` for that."""
+        """Let the client send a whole window on ``stream`` again, if half of the window is used.
+        Returns True if there is something to :meth:`take` for that."""
         if stream.window > STREAM_WINDOW_BYTES // 2 or stream.is_half_closed:
             return False
         self._widen(stream.id, STREAM_WINDOW_BYTES - stream.window)
@@ -355,9 +363,10 @@ class Http2:
         self._output.append(frame(WINDOW_UPDATE, 0, stream_id, more.to_bytes(4)))
 
     def go_away(self, fault: Fault = Fault.NO_ERROR, why: str = "") -> None:
-        """Tell the client to open no more streams. Those that are open go on (6.8). The owner must
-        refuse any that is opened later, since the client may send it again elsewhere (8.7)."""
-        self._last = min(self._last, self._highest)  # a second one may not name a higher stream
+        """Tell the client to open no more streams. Open streams go on (6.8). The owner must refuse
+        any stream that is opened later, since the client may send that request again elsewhere
+        (8.7)."""
+        self._last = min(self._last, self._highest)  # a second GOAWAY may not name a higher stream
         body = self._last.to_bytes(4) + fault.to_bytes(4) + why.encode()
         self._output.append(frame(GOAWAY, 0, 0, body))
 
@@ -369,7 +378,7 @@ class Http2:
 
 
 def _content(flags: int, body: bytes, skipped: int = 0) -> bytes:
-    """A frame's body without its padding, and without ``skipped`` bytes at its start (6.1, 6.2)."""
+    """A frame's body without the padding, and without ``skipped`` bytes at the start (6.1, 6.2)."""
     start = skipped + (1 if flags & PADDED else 0)
     if len(body) < start:  # 4.2
         raise Http2Error("a frame is too short for its flags", Fault.FRAME_SIZE_ERROR)

@@ -8,11 +8,11 @@ from typing import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEAD: Final = struct.Struct(">IBI")
-"""The head of a frame: its size shifted above its type, its flags, and its stream (4.1)."""
+"""The head of a frame: the size shifted above the type, the flags, and the stream (4.1)."""
 HEAD_BYTES: Final = HEAD.size
 SETTING: Final = struct.Struct(">HI")
 NUMBER_MAX: Final = (1 << 31) - 1
-"""The highest stream id and the largest window. As a mask, it drops the reserved bit."""
+"""The highest stream id and the largest window. As a mask, this number drops the reserved bit."""
 FIRST_WINDOW_BYTES: Final = 65_535
 FRAME_BYTES_MAX: Final = 16 << 10
 """The size that every peer must accept. No larger frame is read or sent."""
@@ -38,7 +38,8 @@ class Fault(enum.IntEnum):
 
 
 class Http2Error(Exception):
-    """A connection error (5.4.1): the connection must be closed, after a GOAWAY with these."""
+    """A connection error (5.4.1): the connection must be closed, after a GOAWAY with ``fault`` and
+    ``why``."""
 
     def __init__(self, why: str, fault: Fault = Fault.PROTOCOL_ERROR) -> None:
         super().__init__(why)

@@ -1,4 +1,5 @@
-"""Blocks of headers: reading and checking those of requests, and encoding those of responses."""
+"""Blocks of headers: reading and checking the blocks of requests, and encoding the blocks of
+responses."""
 
 from __future__ import annotations
 
@@ -12,13 +13,14 @@ from trex_paxos.listeners.etcd.wire.http2.frames import Fault, Http2Error
 HEADER_BYTES_MAX: Final = 16 << 10
 """Maximum size of the headers of a request, compressed or not."""
 EMPTY_TABLE: Final = b"\x20"
-"""At the start of a block, it says that the sender's table has the size 0."""
+"""At the start of a block, this byte says that the sender's table has the size 0."""
 
 _BLOCKS_KEPT: Final = 16
 _INDEXED: Final = re.compile(rb"[\x81-\xfe]{1,32}")
-"""A block that only names entries of the table, and so leaves it as it is."""
+"""A block that only names entries of the table, and so leaves the table unchanged."""
 _RESIZING: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\0-\x7f]){17}")
-"""Too many sizes of the table in a row. Two are enough, and no other limit counts them."""
+"""Matches too many updates of the table's size in a row. Two are enough, and no other limit counts
+them."""
 _NAME: Final = re.compile(rb"[!-9;-@\[-~]+")  # 8.2.1: no space, colon or capital letter
 _VALUE: Final = re.compile(rb"(?![ \t])[^\0\r\n]*(?<![ \t])")
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
@@ -49,16 +51,17 @@ class Fields:
         )
         self.is_trailer: Final = is_sound and not pseudo  # 8.1
         self.is_request: Final = is_sound and _names_a_target(pseudo, values)
-        """Whether it may begin a stream. If not, the request is malformed (8.1.1)."""
+        """True if the block may begin a stream. If not, the request is malformed (8.1.1)."""
         has_length = is_sound and b"content-length" in values
         self.length: Final = int(values[b"content-length"]) if has_length else None
         self.meaning: object = None
-        """For the owner of the connection: what it has made of them."""
+        """For the owner of the connection: a cache of what the owner has derived from these
+        fields."""
 
 
 def _is_allowed(name: bytes, value: bytes, values: dict[bytes, bytes]) -> bool:
-    """Whether a field may follow the pseudo-headers. A further one may not (8.3)."""
-    if name == b"content-length":  # if it is repeated, all must be equal
+    """True if a field may follow the pseudo-headers. A further pseudo-header may not (8.3)."""
+    if name == b"content-length":  # if the header is repeated, all values must be equal
         return value == values[name] and _LENGTH.fullmatch(value) is not None
     if name == b"te":  # 8.2.2
         return value.lower() == b"trailers"
@@ -82,7 +85,7 @@ class HeaderReader:
         self._known: dict[bytes, Fields] = {}
 
     def read(self, block: bytes) -> Fields:
-        """The next block. Raises :class:`Http2Error`."""
+        """Decode the next block. Raises :class:`Http2Error`."""
         if (fields := self._known.get(block)) is not None:
             return fields
         if _RESIZING.match(block):
@@ -108,5 +111,6 @@ def too_large(fault: Fault) -> Http2Error:
 
 
 def encoded(*pairs: tuple[bytes, bytes]) -> bytes:
-    """Fields that use no table. So their bytes hold on any connection, and can be joined."""
+    """Encode fields without using the table. So their bytes are valid on any connection, and can be
+    joined."""
     return hpack.Encoder().encode([(*pair, True) for pair in pairs], huffman=False)
