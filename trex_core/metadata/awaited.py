@@ -1,4 +1,5 @@
-"""The members that a wait for an applied slot includes, and whose reports count for each."""
+"""Which members must have applied a slot before a wait for that slot ends, and whose reports count
+for each member."""
 
 from __future__ import annotations
 
@@ -17,16 +18,16 @@ class Awaited(NamedTuple):
 
 
 def is_awaited(member: Member) -> bool:
-    """Whether others wait until ``member`` has applied a slot."""
+    """True if a wait for an applied slot includes ``member``."""
     if member.node is None:
         return member.state != "down"
-    # A node that is down and on a lease is returning. It already reads and writes for its program.
+    # A node that is down and on a lease is returning, and already reads and writes for its program.
     return member.lease != 0 and member.node.listens
 
 
 def awaited(members: Iterable[Member]) -> Awaited:
-    """What to ask a voter in order to wait for ``members``. It leaves out those that nobody waits
-    for."""
+    """The fields of a request to a voter to wait for ``members``. Members for which
+    :func:`is_awaited` is false are left out."""
     live = [member for member in members if is_awaited(member)]
     return Awaited(
         tuple(member.id for member in live),

@@ -1,8 +1,9 @@
 """The encoding of a service's calls, results and snapshots, beside those of the metadata.
 
 A service is a user's class that runs in the same log as the metadata (``trex_paxos.service``). This
-module needs no class, so any node can tell the two apart. To an older program, a service's commands
-and snapshots are metadata of feature level 255, and it stops with ``TooOld``::
+module does not need the class, so any replica can tell a service's data from metadata. To an older
+program, a service's commands and snapshots are metadata of feature level 255, so that program stops
+with ``TooOld``::
 
     request    0xC1 0xFF, then a MessagePack array (tag, fields in order)
     snapshot   pieces, each a 4-byte big-endian length and its data: [255, 0]; the StateHead; the
@@ -34,10 +35,10 @@ _T = TypeVar("_T")
 
 
 class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A call of a command or a query that needs the service level ``level``. ``arguments`` are
-    those that the caller gave, by name, each encoded by its annotation. Only a call of a sharded
-    class has a ``bucket``. A call ``is_masked`` if its caller has no class, and its result has
-    parts to hide from such a caller."""
+    """A call of a command or a query that needs the service level ``level``. ``arguments`` has the
+    arguments that the caller gave, by name, each encoded by its annotation. Only a call of a
+    sharded class has a ``bucket``. ``is_masked`` is true if the caller does not have the class, and
+    the result has parts to hide from such a caller."""
 
     method: str
     level: Number
@@ -53,12 +54,12 @@ class ServiceRaise(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class ServiceDescribe(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A query for the service's methods. It returns an array of :class:`MethodSummary`."""
+    """A query for the service's methods. Returns an array of :class:`MethodSummary`."""
 
 
 class ServiceParse(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A query that turns the arguments of a command line into a call, and does not run it. It
-    returns the encoded :class:`ServiceCall`, or is declined."""
+    """A query that turns the arguments of a command line into a call, without running the call.
+    Returns the encoded :class:`ServiceCall`, or is declined."""
 
     method: str
     texts: tuple[str, ...]
@@ -66,20 +67,19 @@ class ServiceParse(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class ServiceParseJson(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """A query that turns a JSON object of arguments into a call, and does not run it. It returns a
-    :class:`ParsedCall`. An older voter declines it."""
+    """A query that turns a JSON object of arguments into a call, without running the call. Returns
+    a :class:`ParsedCall`. An older voter declines this query."""
 
     method: str
     body: bytes
 
 
 class ServiceSchema(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """A query that returns a :class:`SchemaReport`. An older voter declines it."""
+    """A query that returns a :class:`SchemaReport`. An older voter declines this query."""
 
 
 class ShardsAsk(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A query for a group's class and buckets. It returns a
-    ``service.shards.buckets.GroupReport``."""
+    """A query for a group's class and buckets. Returns a ``service.shards.buckets.GroupReport``."""
 
 
 class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
@@ -91,9 +91,9 @@ class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class BucketPart(msgspec.Struct, frozen=True, array_like=True):
-    """The bytes from ``offset`` of a bucket's data, which has ``size`` bytes and ``digest``.
-    ``source`` describes the service that wrote them. ``shape`` is that of the receiving class.
-    Data of several parts ends with an empty part."""
+    """One part of a bucket's data, beginning at ``offset``. ``size`` (in bytes) and ``digest``
+    describe the whole data. ``source`` describes the service that wrote the data, and ``shape`` is
+    the shape of the receiving class. Data of several parts ends with an empty part."""
 
     offset: Offset
     size: Offset
@@ -116,8 +116,8 @@ class BucketStep(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class BucketRead(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """A query for a :class:`BucketPart` of a bucket that is frozen at ``epoch``. It returns nil
-    while the voter is encoding the bucket, and the result is :class:`Moved` if it is not frozen."""
+    """A query for a :class:`BucketPart` of a bucket that is frozen at ``epoch``. Returns nil while
+    the voter is encoding the bucket, and :class:`Moved` if the bucket is not frozen."""
 
     bucket: Bucket
     epoch: Epoch
@@ -140,7 +140,8 @@ class BucketPlace(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MethodSummary(msgspec.Struct, frozen=True, array_like=True):
-    """A method, for a caller without the class. ``summary`` is the first line of its docstring."""
+    """A method, for a caller without the class. ``summary`` is the first line of the method's
+    docstring."""
 
     name: str
     is_command: bool
@@ -151,8 +152,10 @@ class MethodSummary(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ParsedCall(msgspec.Struct, frozen=True):
-    """An encoded :class:`ServiceCall`. One that ``is_for_all`` is a query for each bucket, and has
-    none yet. Or else a ``fault``, which is one word, and the ``group`` to ask instead, if known."""
+    """The answer to a :class:`ServiceParseJson`. ``call`` is the encoded :class:`ServiceCall`. If
+    ``is_for_all`` is true, the call is a query for every bucket, and names no bucket yet. After a
+    failure, ``fault`` names the problem in one word, and ``group`` is the group to ask instead, if
+    known."""
 
     call: bytes = b""
     is_command: bool = False
@@ -163,7 +166,7 @@ class ParsedCall(msgspec.Struct, frozen=True):
 
 
 class MethodSchema(msgspec.Struct, frozen=True):
-    """A method with its docstring, and the JSON schemas of its arguments and its result."""
+    """A method's docstring, and the JSON schemas of the arguments and the result."""
 
     is_command: bool
     level: Number
@@ -186,8 +189,9 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
 
 
 class Masked(Returned, frozen=True, array_like=True, tag=70, gc=False):
-    """The result of a call that ``is_masked``. It is decoded as :class:`Returned`. Replicas compare
-    only ``digest``, four bytes for the whole value: a serializer may write a set in any order."""
+    """The result of a call that has ``is_masked`` set. Callers decode this as :class:`Returned`.
+    Replicas compare only ``digest``, four bytes for the whole value, because a serializer may write
+    a set in any order."""
 
     digest: bytes
 
@@ -202,7 +206,7 @@ class Raised(msgspec.Struct, frozen=True, array_like=True, tag=71, gc=False):
 
 
 class Lost(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=False):
-    """The method returned, but its result is too large or cannot be encoded."""
+    """The method returned, but the result is too large or cannot be encoded."""
 
     why: str = ""
 
@@ -214,14 +218,14 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
 
 
 class Moved(msgspec.Struct, frozen=True, array_like=True, tag=74):
-    """The method was not run, because this group does not serve its bucket."""
+    """The method was not run, because this group does not serve the call's bucket."""
 
     place: BucketPlace
 
 
 class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot or a bucket says about its service: its name and level, the highest level of
-    the class that wrote it, and the time of its newest command in ms since 1970."""
+    """What a snapshot or a bucket records about the service: the name, the level, the highest level
+    of the class that wrote the data, and the time of the newest command in ms since 1970."""
 
     name: str
     level: Number
@@ -232,8 +236,9 @@ class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
 
 class StateHead(ServiceHead, frozen=True, array_like=True):
     """The head of a snapshot. ``layout`` says what the numbers and positions in the state mean
-    (``service.values.layout``). Older programs write none, and ignore it. ``origin`` describes the
-    program that wrote it (``service.calls.origin``), so it may differ between equal replicas."""
+    (``service.values.layout``). Older programs neither write nor read ``layout``. ``origin``
+    describes the program that wrote the snapshot (``service.calls.origin``), so ``origin`` may
+    differ between equal replicas."""
 
     layout: bytes = b""
     origin: bytes = b""
@@ -258,23 +263,23 @@ _WITH_TEXTS: Final = frozenset(
 
 
 def is_service(data: bytes) -> bool:
-    """Whether a command or query is for the service, and not for the metadata."""
+    """True if a command or query is for the service, and not for the metadata."""
     return data[:2] == _MARK
 
 
 def is_for_admins(data: bytes) -> bool:
-    """Whether a request of a service changes the shards or reads a bucket's data."""
+    """True if a request of a service changes the shards or reads a bucket's data."""
     if data[2:4] in (b"\x94\x01", b"\x95\x01"):  # a call, which need not be decoded
         return False
     try:
         return isinstance(decode_request(data), ShardsInit | BucketStep | BucketRead)
-    except CommandError as error:  # with more room on its stack, a voter might yet decode it
+    except CommandError as error:  # with more stack space, a voter might decode the request
         return isinstance(error.__cause__, RecursionError)
 
 
 def encode_request(request: ServiceRequest) -> bytes:
     """Encode a command or query of a service."""
-    if type(request) is ServiceCall and not request.is_masked:  # it ends before unused fields
+    if type(request) is ServiceCall and not request.is_masked:  # leave out unused last fields
         fields = (1, request.method, request.level, request.arguments, request.bucket)
         return _MARK + _encoder.encode(fields[:-1] if request.bucket is None else fields)
     return _MARK + _encoder.encode(request)
@@ -315,7 +320,7 @@ def without_texts(result: bytes) -> bytes:
 
 
 def describe_request(data: bytes) -> tuple[str, str | None]:
-    """As ``describe_command``, for a command of a service."""
+    """Like ``describe_command``, for a command of a service."""
     try:
         request = decode_request(data)
     except CommandError:

@@ -2,7 +2,7 @@
 
 The claims of one name are granted in id order. So the holders are always at the front of the queue,
 and the waiters follow the newest granted claim. An operation therefore visits only the claims that
-it ends or grants, however many are waiting.
+end or are granted, however many are waiting.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class _Queue(msgspec.Struct, frozen=True):
     holders: int
     """The number of granted claims."""
     shared: bool
-    """Whether the granted claims are shared, so that their number has no limit."""
+    """True if the granted claims are shared, so that their number has no limit."""
     newest: int
     """The id of the newest granted claim, which may have ended since. Later claims are waiting."""
 
     def fits(self, claim: Claim) -> bool:
-        """Whether ``claim`` is compatible with the current holders."""
+        """True if ``claim`` is compatible with the current holders."""
         return self.holders < self.permits or (self.shared and claim.shared)
 
     def granted(self, claim: Claim) -> _Queue:
@@ -40,8 +40,8 @@ class _Queue(msgspec.Struct, frozen=True):
 
 
 class Claims(msgspec.Struct, frozen=True):
-    """All claims by id (``rows``), with derived indexes: the queue of each (kind, name), those
-    pairs in order, and the claims on each lease."""
+    """All claims by id (``rows``), with derived indexes: the queue of each (kind, name), the sorted
+    (kind, name) pairs, and the claims on each lease."""
 
     rows: Map[int, Claim]
     queues: Map[tuple[str, str], _Queue]
@@ -53,9 +53,9 @@ NO_CLAIMS: Final = Claims(Map(), Map(), NOTHING, Map())
 
 
 def claimed(claims: Claims, slot: int, put: ClaimPut) -> tuple[Claims, Claim]:
-    """Add the claim that ``put`` requests in ``slot``. It is granted if it is compatible with the
-    holders and no claim is waiting. ``put`` must be valid and its lease alive. Raises
-    :class:`Rejection`."""
+    """Add the claim that ``put`` requests in ``slot``. The claim is granted if it is compatible
+    with the holders and no other claim is waiting. ``put`` must be valid and name a live lease.
+    Raises :class:`Rejection`."""
     place = put.kind, put.name
     names = claims.names
     queue = claims.queues.get(place)
@@ -130,7 +130,7 @@ def ended(claims: Claims, slot: int, gone: Sequence[Claim]) -> tuple[Claims, lis
 
 
 def listed(claims: Claims, asked: ClaimList) -> Iterator[Claim]:
-    """The claims that match ``asked``, in order, ignoring its limit."""
+    """The claims that match ``asked``, in order, ignoring ``asked.limit``."""
     name, last = asked.after
     for place in claims.names.since((asked.kind, max(asked.prefix, name))):
         if place[0] != asked.kind or not place[1].startswith(asked.prefix):

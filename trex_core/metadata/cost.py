@@ -1,4 +1,5 @@
-"""Which commands may take long to apply. The estimate never changes what a command does."""
+"""An estimate of which commands may take long to apply. The estimate never changes what a command
+does."""
 
 from __future__ import annotations
 
@@ -34,11 +35,12 @@ from trex_paxos.core.metadata.state import MetadataState
 QUICK_ROWS: Final = 256
 """A command that touches at most this many rows takes a few milliseconds at most."""
 QUICK_BYTES: Final = 16 << 10
-"""A longer transaction is not decoded for an estimate, because that alone may take long."""
+"""A longer transaction is not decoded for an estimate, because decoding alone may take long."""
 RANGE_ROWS: Final = 4
 """Finding a range of level 4 takes about as long as touching this many rows."""
 RING_KEY_ROWS: Final = 16
-"""Changing a key of a ring, which is checked against all others, takes as long as this many."""
+"""Changing a key of a ring takes about as long as touching this many rows, because the key is
+checked against all other keys of rings."""
 _TAGS: Final = frozenset(
     bytes((tag,))
     for kind in (Txn, LeaseRevoke, LeaseExpire, ClaimEnd, KvTxn, KvDelete, KvRevoke)
@@ -48,7 +50,7 @@ _TAGS: Final = frozenset(
 
 
 def may_take_long(state: MetadataState, command: bytes) -> bool:
-    """Whether applying ``command`` to ``state`` may touch more than QUICK_ROWS rows."""
+    """True if applying ``command`` to ``state`` may touch more than QUICK_ROWS rows."""
     if command[3:4] not in _TAGS:
         return False
     if len(command) > QUICK_BYTES:
@@ -97,6 +99,6 @@ def _further_rows(state: MetadataState, part: object) -> int:
 
 
 def _grants(state: MetadataState, id_: int) -> int:
-    """The waiters that the end of a claim may grant: each of them, if they are all shared."""
+    """The number of waiters that may be granted when a claim ends: all, if they are all shared."""
     claim = state.claims.rows[id_]
     return len(state.claims.queues[claim.kind, claim.name].ids) - 1

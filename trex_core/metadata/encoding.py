@@ -1,8 +1,8 @@
 """The encoding of a whole metadata state, as it is stored in snapshots.
 
-It is a series of chunks, each a 4-byte big-endian length and a MessagePack array. The first chunk
-is (feature level, slot). From level 4 on, the second is (revision, compacted, deleted). The others
-hold rows: leases by id, then configuration by key, then members and claims by id.
+The encoding is a series of chunks, each a 4-byte big-endian length and a MessagePack array. The
+first chunk is (feature level, slot). From level 4 on, the second is (revision, compacted, deleted).
+The others hold rows: leases by id, then configuration by key, then members and claims by id.
 """
 
 from __future__ import annotations
@@ -61,14 +61,14 @@ def _pieces(rows: Iterator[Row]) -> Iterator[bytes]:
 
 
 def piece_of(*parts: bytes) -> bytes:
-    """The joined ``parts``, after their length."""
+    """The joined ``parts``, prefixed with their total length."""
     body = b"".join(parts)
     return _PIECE.pack(len(body)) + body
 
 
 def state_from(data: bytes) -> MetadataState:
-    """Decode a state from its concatenated chunks. Raises :class:`StateError`, or :class:`TooOld`
-    if this program does not support its feature level."""
+    """Decode a state from the concatenated chunks. Raises :class:`StateError`, or :class:`TooOld`
+    if this program does not support the state's feature level."""
     try:
         bodies = pieces_in(data)
         level, slot = _head.decode(next(bodies, b""))

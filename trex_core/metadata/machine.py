@@ -39,15 +39,15 @@ _Result = tuple[MetadataState, bytes, tuple[Change, ...]]
 
 
 class MetadataMachine:
-    """The metadata service as a ``Machine``. It is total, so its guard needs no rollback data.
+    """The metadata service as a ``Machine``. The machine is total (any bytes give a result), so its
+    guard needs no rollback data.
 
-    ``state`` is the newest state, and ``changes`` are those of the last ``apply``. Both are
+    ``state`` is the newest state, and ``changes`` are the changes of the last ``apply``. Both are
     immutable values, and must be read in the thread that applies.
 
     Most commands write one ordinary key, and the state is rarely read between them. Such writes are
-    buffered in a dict and merged into the state when it is read. :func:`apply` defines the
-    behaviour and handles all other commands. tests/core/test_sessions_fastpath.py compares the two
-    paths.
+    buffered in a dict and merged when the state is read. :func:`apply` defines the behaviour and
+    handles all other commands. tests/core/test_sessions_fastpath.py compares the two paths.
     """
 
     level_known: Final = LEVEL
@@ -60,12 +60,12 @@ class MetadataMachine:
         self.kept_rings: Final = KeptRings()
         self.kept_ring: Final = self.kept_rings.default
         self._prepared: tuple[MetadataState, int, bytes, _Result, list[Change]] | None = None
-        """From a :meth:`preparation`: the arguments and the result of :func:`apply`, and those of
-        its changes that may concern a ring."""
+        """The outcome of a :meth:`preparation`: the arguments and the result of :func:`apply`, and
+        the changes that may concern a ring."""
         self._decoded: tuple[bytes, MetadataState] | None = None
         self.slot_time_ms: Callable[[], int] = int
-        """The time in the slot that is being applied. The replica sets this, and
-        ``on_error`` for a subclass that runs a service."""
+        """Returns the time of the slot that is being applied. The replica sets this attribute, and
+        also ``on_error`` for a subclass that runs a service."""
         self.on_error: OnError = lambda *_: None
 
     @property
@@ -96,8 +96,8 @@ class MetadataMachine:
         return self._state.leases
 
     def _collect(self, slot: int, key: str, value: str) -> bool:
-        """Buffer the write of a key and return True, unless it involves a lease, a binary value,
-        the ring or a limit."""
+        """Buffer the write of a key and return True, unless the write involves a lease, a binary
+        value, the ring or a limit."""
         written, config = self._written, self._state.config
         grown = len(value) if value.isascii() else len(value.encode())
         if grown > limits.CONFIG_VALUE_BYTES_MAX or key.startswith(_SPECIAL):
@@ -110,7 +110,7 @@ class MetadataMachine:
                 return False
             grown += limits.ROW_BYTES + key_bytes
         elif type(old) is ConfigEntry or (type(old) is CountedEntry and not old.lease):
-            key = old.key  # one copy of it in memory
+            key = old.key  # keep one copy of the key in memory
             grown -= len(old.value) if old.value.isascii() else len(old.value.encode())
         else:
             return False
@@ -129,7 +129,7 @@ class MetadataMachine:
         return True
 
     def apply(self, slot: int, command: bytes) -> bytes:
-        """Apply; raises only ``TooOld``."""
+        """Apply ``command`` in ``slot``, and return the encoded result. Raises only ``TooOld``."""
         put = plain_put(command)
         if put is not None and self._collect(slot, put.key, put.value):
             return _encoder.encode(Done(slot))
@@ -145,12 +145,13 @@ class MetadataMachine:
         return result
 
     def why_no_call(self, command: bytes) -> str:  # noqa: ARG002 - a subclass looks at it
-        """Why a leader must not propose this command for a service; "" if it may."""
+        """Why a leader must not propose this command for a service; "" if the leader may."""
         return "this cluster runs no service. Its voters were started without --service"
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """For a command that may take long: a function that computes its effect on the current
-        state, so that :meth:`apply` is quick. Any thread may call it. It changes no state."""
+        """For a command that may take long, return a function that computes the command's effect on
+        the current state, so that :meth:`apply` is quick. Any thread may call that function, which
+        changes no state."""
         if is_put(command) or not may_take_long(self.state, command):
             return None
         state = self.state
@@ -193,7 +194,7 @@ class MetadataMachine:
         return kept.of(self.state)
 
     def query(self, query: bytes) -> bytes:
-        """Answer an encoded question; total."""
+        """Answer an encoded question. Any bytes give a reply."""
         return answer(self.state, query, self.kept_rings)
 
     def snapshot(self) -> Iterator[bytes]:
@@ -202,7 +203,7 @@ class MetadataMachine:
 
     def prepare_restore(self, data: bytes | None) -> None:
         """Decode ``data``, so that :meth:`restore` is quick; None: drop what was decoded. Any
-        thread may call it. It changes no state, and raises what ``restore`` would."""
+        thread may call this method. It changes no state, and raises what ``restore`` would."""
         self._decoded = None if data is None else (data, state_from(data))
 
     def restore(self, data: bytes) -> None:

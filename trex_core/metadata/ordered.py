@@ -1,9 +1,9 @@
-"""A persistent sorted sequence: each edit returns a new one that shares the unchanged parts.
+"""A persistent sorted sequence: each edit returns a new sequence that shares the unchanged parts.
 
-It holds ring tokens, configuration keys and member ids: hundreds of thousands of items, edited a
-few at a time and read in order from any position. Items are stored in chunks of at most CHUNK_MAX.
-An edit copies the affected chunks and the list of chunks. Two levels and this chunk size are
-fastest for eight edits among 100,000 items; most of the cost is reference counting.
+Such sequences hold ring tokens, configuration keys and member ids: hundreds of thousands of items,
+edited a few at a time and read in order from any position. Items are stored in chunks of at most
+CHUNK_MAX. An edit copies the affected chunks and the list of chunks. Two levels and this chunk size
+are fastest for eight edits among 100,000 items; most of the cost is reference counting.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, TypeVar
 from trex_paxos.core.maps import Map
 
 CHUNK_MAX: Final = 96
-"""Maximum number of items in a chunk. One more splits it in two."""
+"""Maximum number of items in a chunk. A chunk with one more item is split in two."""
 CHUNK_FILL: Final = 64
 """Items per chunk when a sequence is built all at once."""
 STEP_ITEMS: Final = 4096
@@ -40,7 +40,7 @@ class Ordered(Generic[T]):
 
     @classmethod
     def of(cls, ascending: Iterable[T]) -> Ordered[T]:
-        """From items that are already ascending and distinct."""
+        """Build a sequence from items that are already ascending and distinct."""
         items = list(ascending)
         starts = range(0, len(items), CHUNK_FILL)
         return cls([tuple(items[at : at + CHUNK_FILL]) for at in starts], len(items))
@@ -116,7 +116,7 @@ class Ordered(Generic[T]):
 
     def count(self, start: T, end: T | None, enough: int) -> int:
         """The number of items from ``start`` up to but excluding ``end`` (None: no upper bound).
-        Counting may stop once it exceeds ``enough``."""
+        Counting may stop once the count exceeds ``enough``."""
         at, index = self.find(start)
         last, beyond = (len(self.chunks), 0) if end is None else self.find(end)
         if (last, beyond) <= (at, index):
@@ -138,8 +138,9 @@ class Ordered(Generic[T]):
 def sorting(items: Iterable[T]) -> Generator[None, None, Ordered[T]]:
     """Sort distinct ``items`` in short steps, and yield after each.
 
-    It sorts runs of STEP_ITEMS, cuts all runs at the same evenly spaced samples, and sorts each
-    part (sorting by regular sampling). So a part is small for any distribution of the items.
+    The function sorts runs of STEP_ITEMS, cuts all runs at the same evenly spaced samples, and
+    sorts each part (sorting by regular sampling). So a part is small for any distribution of the
+    items.
     """
     runs: list[tuple[T, ...]] = []
     samples: list[T] = []
@@ -161,7 +162,7 @@ def sorting(items: Iterable[T]) -> Generator[None, None, Ordered[T]]:
         part.sort()
         chunks += Ordered.of(part).chunks
         yield
-    while runs:  # even dropping them all at once takes long
+    while runs:  # even freeing all runs at once takes long
         runs.pop()
         yield
     return Ordered(chunks, sum(starts))

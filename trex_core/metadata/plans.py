@@ -11,17 +11,18 @@ slot:
 3. *finished*: in one slot, the ring changes and the plan is deleted. Or *cancelled*: the plan is
    deleted and the ring stays as it was.
 
-The moves are recorded instead of derived again, because a member that has fetched a range must keep
-it until the plan is deleted, whatever happens to the ring meanwhile. A plan can be finished only if
-the ring would still change in exactly the recorded way.
+The moves are recorded instead of derived again, because a member must keep a fetched range until
+the plan is deleted, whatever happens to the ring meanwhile. A plan can be finished only if the ring
+would still change in exactly the recorded way.
 
-A plan of a named ring moves thousands of ranges, so its key holds them packed: ``holders`` lists
-the members once, and each of ``packed`` is (start, end, before, after) with positions in that list.
+A plan of a named ring moves thousands of ranges, so the plan's key holds them packed: ``holders``
+lists the members once, and each item of ``packed`` is (start, end, before, after) with positions in
+that list.
 
 The nodes of a store carry out their plans themselves (``nodes.steps``). Nothing else can change
-their ring, so such a plan records only the new places of its members, and no moves. From level 8
-on it may remove several nodes, or change the ring's settings. Its ``member`` is then the ring's
-prefix and ``@settings``.
+their ring, so such a plan records only the new places of the members, and no moves. From level 8
+on, such a plan may remove several nodes, or change the ring's settings. In a plan of settings,
+``member`` is the ring's prefix followed by ``@settings``.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.metadata.transitions import apply
 
 PLAN_PREFIX: Final = "ring-plans/"
-"""The prefix of the keys of plans. The member id follows it."""
+"""The prefix of the keys of plans. The member id follows the prefix."""
 FETCHED_PREFIX: Final = "ring-fetched/"
 """The prefix of the keys that record which members have fetched their ranges."""
 PLAN_BYTES_MAX: Final = 512 << 10
@@ -72,7 +73,8 @@ PLAN_BYTES_MAX: Final = 512 << 10
 ChangeKind: TypeAlias = Literal["join", "leave", "move", "replace", "settings"]
 Step: TypeAlias = Literal["prepared", "started"]
 _SEVERAL: Final = "leave_several"
-"""The stored change of a plan with ``others``. An older client would else finish only a part."""
+"""The stored ``change`` of a plan with ``others``. An older client would otherwise finish only a
+part of the plan."""
 _Position: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -94,34 +96,36 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     zone: str | None = None
     tokens: tuple[int, ...] | None = None
     made_member: bool = False
-    """Whether the plan created the member. If so, cancelling the plan removes it."""
+    """True if the plan created the member. If so, cancelling the plan removes the member."""
     lease: int = 0
-    """The member's lease. The plan is deleted when it ends."""
+    """The member's lease. The plan is deleted when that lease ends."""
     member: str = ""
     slot: int = 0
     ring: str = ""
     time_ms: int = 0
-    """When it took its last step, in milliseconds since 1970 by the client's clock; 0: unknown."""
+    """The time of the plan's last step, in milliseconds since 1970 by the client's clock; 0:
+    unknown."""
     accepts_loss: bool = False
-    """Whether an operator has let it go on although ranges have no source."""
+    """True if an operator has allowed the plan to go on although some ranges have no source."""
     of_nodes: bool = False
-    """Whether its members are nodes of a store. Only such a plan has the fields below."""
+    """True if the plan's members are nodes of a store. Only such a plan has the fields below."""
     places: tuple[RingPlace, ...] = ()
-    """Once it is started: the places that members get."""
+    """The places that members get. Stored once the plan is started, and kept by a join that is
+    queued again."""
     successor: str = ""
     """The node that replaces ``member``."""
     is_automatic: bool = False
-    """Whether the ring has begun it, because ``member`` was down for long."""
+    """True if the ring began the plan automatically, because ``member`` was down for long."""
     others: tuple[str, ...] = ()
     """The nodes that leave together with ``member``."""
     settings: RingSettings | None = None
     """The settings that the ring gets."""
     passes: int = 0
-    """How often it has taken so long that it has let another plan pass."""
+    """How often the plan has taken so long that another plan was allowed to pass."""
 
     @property
     def leavers(self) -> tuple[str, ...]:
-        """The members that it removes."""
+        """The members that the plan removes."""
         return (self.member, *self.others) if self.change in ("leave", "replace") else ()
 
     @property
@@ -161,7 +165,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Packed(msgspec.Struct, frozen=True):
-    """What the key of a named ring's plan has in place of ``moves``."""
+    """The fields that are stored in place of ``moves`` for a plan of a named ring."""
 
     holders: tuple[str, ...]
     packed: tuple[tuple[int, int, tuple[_Position, ...], tuple[_Position, ...]], ...]
@@ -170,7 +174,7 @@ class _Packed(msgspec.Struct, frozen=True):
 def member_after(
     member: Member | None, command: MemberJoin | MemberUpdate | MemberLeave
 ) -> Member | None:
-    """The member after ``command``, ignoring its lease. Raises :class:`PlanError` if the command is
+    """The member after ``command``, ignoring the lease. Raises :class:`PlanError` if the command is
     rejected."""
     rows = [] if member is None else [with_node(msgspec.structs.replace(member, lease=0), None)]
     _, result, changes = apply(state_of(0, rows), 1, encode_command(command))
@@ -218,7 +222,7 @@ def _decoded(text: bytes) -> Plan:
 
 def _check_places(plan: Plan) -> None:
     """Raise unless members could have the places that ``plan`` gives. Any writer can put any text
-    into its key, and every node and listener builds the ring after it."""
+    into a plan's key, and every node and listener builds the ring that follows from the plan."""
     for zone, weight, tokens in {(each.zone, each.weight, each.tokens) for each in plan.places}:
         member_after(None, MemberJoin("any", zone=zone, weight=weight))
         if tokens is not None and not _are_tokens(tokens, plan):
@@ -233,7 +237,8 @@ def _check_places(plan: Plan) -> None:
 
 
 def _are_tokens(tokens: tuple[int, ...], plan: Plan) -> bool:
-    """A node that moves may have kept more tokens under a new name than others can be given."""
+    """True if a member can have ``tokens``. A node that moves has a higher limit, because a renamed
+    node may have kept more tokens than other members can be given."""
     most = RENAMED_TOKENS_MAX if plan.change == "move" else MEMBER_TOKENS_MAX
     is_counted = 0 < len(tokens) == len(set(tokens)) <= most
     return is_counted and min(tokens) >= 0 and max(tokens) <= TOKEN_MAX
@@ -248,12 +253,12 @@ def settings_fault(ring: str, settings: RingSettings) -> str:
 
 
 def plan_text(plan: Plan) -> str:
-    """The plan as JSON, to be stored in its key."""
+    """The plan as JSON, to be stored in the plan's key."""
     stored = msgspec.structs.replace(plan, member="", slot=0)
     if not plan.ring and not plan.of_nodes:
         return msgspec.json.encode(stored).decode()
     fields = msgspec.to_builtins(msgspec.structs.replace(stored, moves=()))
-    del fields["moves"]  # so a version that does not know such a plan cannot misread it
+    del fields["moves"]  # so a version that does not know such plans cannot misread this one
     if plan.others:
         fields["change"] = _SEVERAL
     if plan.of_nodes:
@@ -269,8 +274,8 @@ def plan_text(plan: Plan) -> str:
 
 def fetched_prefix(plan: Plan) -> str:
     """The prefix of the keys with which members report that they have fetched their ranges, for
-    this exact version of the plan. In a named ring it has the member's id, so that a certificate
-    can be limited to the reports of one ring."""
+    this exact version of the plan. In a named ring the prefix includes the member's id, so that a
+    certificate can be limited to the reports of one ring."""
     return FETCHED_PREFIX + (f"{plan.member}@{plan.slot}/" if plan.ring else f"{plan.slot}/")
 
 
@@ -285,30 +290,31 @@ def unreported(plan: Plan, keys: Container[str]) -> tuple[str, ...]:
 
 
 def lost_sources(plan: Plan, members: Mapping[str, Member]) -> tuple[str, ...]:
-    """The owners of those ranges of ``plan`` that nobody could fetch, because all are down."""
+    """The owners of the ranges of ``plan`` that nobody could fetch, because all their owners are
+    down."""
     down = {name for name, member in members.items() if member.state == "down"}
     lacking = (move for move in plan.moves if move.gained and down.issuperset(move.before))
     return tuple(sorted({name for move in lacking for name in move.before}))
 
 
 def failure_key(member: str) -> str:
-    """The key that says why ``member`` fails to get its ranges. It is on the member's lease."""
+    """The key that says why ``member`` fails to fetch ranges. The key is on the member's lease."""
     return f"{FETCHED_PREFIX}{member}@failure"
 
 
 def progress_key(member: str) -> str:
-    """The key with the time at which a long copy of ``member`` has last got an answer."""
+    """The key with the time at which a long copy by ``member`` last received an answer."""
     return f"{FETCHED_PREFIX}{member}@progress"
 
 
 def probe_key(member: str) -> str:
     """A key that is written for ``member`` to learn which nodes are running now. Each node reports
-    its slot early, and only a running one can have applied that write."""
+    its applied slot early, and only a running node can have applied that write."""
     return f"{FETCHED_PREFIX}{member}@probe"
 
 
 def writers(key: str | bytes, ring: Ring, plans: Iterable[Plan]) -> tuple[str, ...]:
-    """The members that must get a write of ``key``: its owners in order, then future ones."""
+    """The members that must get a write of ``key``: the owners in order, then the future owners."""
     token = key_token(key)
     found = ring.replicas_at(token)
     for plan in plans:

@@ -56,14 +56,15 @@ from trex_paxos.core.metadata.rings.specs import ring_of as ring_of  # noqa: PLC
 from trex_paxos.core.metadata.state import MetadataState, token_counts
 
 RING_CHANGES_MAX: Final = 4096
-"""If more members than this change between two reads of the ring, it is rebuilt instead."""
+"""If more members than this change between two reads of the ring, the ring is rebuilt instead of
+updated."""
 FREED_PER_STEP: Final = 4096
-"""One step frees ``Ring.parts`` of an old ring, until they had this many tokens."""
+"""One step frees ``Ring.parts`` of an old ring until the freed parts total this many tokens."""
 
 
 def version_of(state: MetadataState, kind: str, key: str) -> int:
-    """The slot that last wrote a row; 0 if the row is absent. ``kind`` and ``key`` are as in its
-    :class:`Change`. A claim is written when it is created and when it is granted."""
+    """The slot that last wrote a row; 0 if the row is absent. ``kind`` and ``key`` are as in a
+    :class:`Change` of the row. A claim is written when created and again when granted."""
     if kind == "config":
         entry = state.config.get(key)
         return entry.slot if entry is not None else 0
@@ -80,16 +81,16 @@ def version_of(state: MetadataState, kind: str, key: str) -> int:
 class KeptRing:
     """A cache of the ring ``name`` of a changing state, because a large ring is slow to build.
 
-    The ring is built on first use. Each later use applies the changes since the previous one (about
+    The ring is built on first use. Each later use applies the changes since the previous use (about
     10 µs for each token), or rebuilds the ring if that is cheaper. Changes cost almost nothing
-    while the ring is not used. :meth:`of` does all that work at once, and :meth:`step` a few
-    milliseconds of it.
+    while the ring is not used. :meth:`of` does all that work at once, and :meth:`step` does a few
+    milliseconds of the work.
     """
 
     def __init__(self, name: str = "") -> None:
         self.name: Final = name
         self.ring: Ring | None = None
-        """The ring of the state at ``slot``; None before it is built, and while it is updated."""
+        """The ring of the state at ``slot``; None before the first build, and during an update."""
         self.slot = 0
         self._changed: dict[tuple[str, str], Change] | None = None
         """The newest change of each row since the work on ``ring`` began; None: not known."""
@@ -97,7 +98,7 @@ class KeptRing:
 
     @property
     def is_current(self) -> bool:
-        """Whether ``ring`` has all changes that were noted."""
+        """True if ``ring`` has all changes that were noted."""
         return self.ring is not None and self._changed == {}
 
     def note(self, changes: Iterable[Change]) -> None:
@@ -115,7 +116,8 @@ class KeptRing:
         self._changed = None
 
     def of(self, state: MetadataState) -> Ring:
-        """The ring of ``state``. All changes up to it must have been passed to :meth:`note`."""
+        """The ring of ``state``. All changes up to ``state`` must have been passed to
+        :meth:`note`."""
         while not self.is_current:
             self.step(state)
         assert self.ring is not None
@@ -188,7 +190,7 @@ class KeptRings:
         _free_some(self._unused)
 
     def forget(self) -> None:
-        """As :meth:`KeptRing.forget`, for all rings."""
+        """Like :meth:`KeptRing.forget`, for all rings."""
         for kept in self._kept.values():
             kept.forget()
 
@@ -243,7 +245,7 @@ def placement(ring: Ring, key: str) -> Placement:
 
 def answer(state: MetadataState, question: bytes, rings: KeptRings | None = None) -> bytes:
     """The encoded reply to an encoded query; :class:`Unreadable` for invalid bytes. ``rings`` is
-    the caller's cache for this state, if it has one."""
+    the caller's cache for this state, if there is one."""
     try:
         decoded = decode_question(question)
     except CommandError as error:

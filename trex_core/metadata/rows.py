@@ -39,12 +39,13 @@ Applied: TypeAlias = tuple[MetadataState, tuple[Change, ...]]
 
 
 def value_of(entry: ConfigEntry) -> str | bytes:
-    """The value as it is stored. Unlike ``raw``, this copies nothing."""
+    """The value in the stored form, text or bytes. Unlike ``raw``, this copies nothing."""
     return entry.raw if isinstance(entry, BytesEntry) else entry.value
 
 
 def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> Applied:
-    """Write a key. From level 4 on, its version counts the slots that have written it."""
+    """Write a key. From level 4 on, the key's version counts the slots that have written the
+    key."""
     old = state.config.get(key)
     if old is None or state.level < ETCD_LEVEL:
         new = entry_of(key, value, state.slot, lease)
@@ -87,7 +88,7 @@ def check_room_on_lease(state: MetadataState, lease: int, key: str) -> None:
 
 
 def with_lease(state: MetadataState, ttl_ms: int, alias: int = 0) -> Applied:
-    """Grant a lease. ``alias`` is a free etcd id for it (0: any)."""
+    """Grant a lease. ``alias`` is a free etcd id for the lease (0: any)."""
     if len(state.leases) >= limits.LEASES_MAX:
         raise Rejection(Reason.QUOTA, f"over {limits.LEASES_MAX} leases")
     slot, aliases = state.slot, state.aliases
@@ -106,8 +107,8 @@ def with_lease(state: MetadataState, ttl_ms: int, alias: int = 0) -> Applied:
 
 
 def merge_changes(merged: dict[tuple[str, str], Change], changes: Iterable[Change]) -> None:
-    """Add ``changes`` to the earlier ones of their slot. Each row keeps one change, in the order of
-    the last writes."""
+    """Add ``changes`` to ``merged``, the earlier changes of the same slot. Each row keeps one
+    change, in the order of the last writes."""
     for change in changes:
         row = change.kind, change.key
         old = merged.pop(row, change).old
@@ -166,7 +167,8 @@ def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataS
 
 
 def without_lease(state: MetadataState, lease: int) -> Applied:
-    """End a lease, with its members, keys and claims. A node of a store goes down instead."""
+    """End a lease, and remove the members, keys and claims on that lease. A node of a store goes
+    down instead."""
     old = state.leases.get(lease)
     if old is None:
         raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")
@@ -198,7 +200,7 @@ def without_lease(state: MetadataState, lease: int) -> Applied:
 
 
 def without_claims(state: MetadataState, gone: list[Claim]) -> Applied:
-    """End claims, and grant those that waited for them."""
+    """End claims, and grant the claims that waited for them."""
     claims, changes = ended(state.claims, state.slot, gone)
     bytes_ = state.row_bytes - sum(map(row_bytes, gone))
     return msgspec.structs.replace(state, claims=claims, row_bytes=bytes_), tuple(changes)

@@ -15,12 +15,12 @@ from trex_paxos.core.wire.messages import ServiceFigures
 
 
 class BaseServiceMachine(MetadataMachine, ABC):
-    """The metadata, with an instance of a user's class beside it."""
+    """The metadata machine, together with an instance of a user's class."""
 
     cls: type
     """The user's class."""
     service_level: int
-    """The level that the service has reached. It is independent of the cluster's feature level."""
+    """The level that the service has reached, independent of the cluster's feature level."""
     service_level_known: int
     """The highest level that the class knows."""
     interface: frozenset[int]
@@ -39,8 +39,9 @@ class BaseServiceMachine(MetadataMachine, ABC):
 
     @abstractmethod
     def why_too_new(self, command: bytes, lacking: Mapping[int, frozenset[int]]) -> str:
-        """Why a call that :meth:`why_no_call` has accepted would stop another voter; "" if it would
-        not. ``lacking`` has, by voter, what that voter's class lacks of :attr:`interface`."""
+        """Why a call that :meth:`why_no_call` has accepted would stop another voter; "" if no voter
+        would stop. ``lacking`` has, by voter, what that voter's class lacks of
+        :attr:`interface`."""
 
     @abstractmethod
     def figures(self, size: tuple[int, int]) -> ServiceFigures:
@@ -49,5 +50,5 @@ class BaseServiceMachine(MetadataMachine, ABC):
 
     @abstractmethod
     def figures_page(self, size: tuple[int, int], now_s: float) -> ServiceFigures | None:
-        """As :meth:`figures`, with the next few methods, which fit into a tip. None if the previous
-        page was taken too recently."""
+        """Like :meth:`figures`, but with only the next few methods, which fit into a tip. None if
+        the previous page was taken too recently."""

@@ -1,7 +1,7 @@
 """Transactions of the metadata service: comparisons, then the operations of one branch.
 
 This module evaluates the comparisons and merges the changes. ``transitions`` defines what each
-write does, both on its own and inside a transaction.
+write does, both alone and inside a transaction.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ _Read = TypeVar("_Read", ConfigEntry, Member, Lease)
 def transact(
     state: MetadataState, txn: Txn, carry_out: CarryOut
 ) -> tuple[MetadataState, TxnDone, tuple[Change, ...]]:
-    """The state after ``txn`` in ``state.slot``, its result, and one change for each row that was
+    """The state after ``txn`` in ``state.slot``, the result, and one change for each row that was
     written. Raises :class:`Rejection`."""
     for part, given, most in (
         ("compare", txn.compare, limits.TXN_COMPARES_MAX),
@@ -112,12 +112,12 @@ def between(names: Ordered[str], start: str, end: str) -> Iterator[str]:
 
 
 class _Work:
-    """A transaction in progress: the state so far, its changes, and its use of the limits."""
+    """A transaction in progress: the state and the changes so far, and the use of the limits."""
 
     def __init__(self, state: MetadataState, carry_out: CarryOut) -> None:
         self.state = state
         self.changes: dict[tuple[str, str], Change] = {}
-        """By kind and key, in the order of their last writes."""
+        """The changes so far, by kind and key, in the order of the last writes."""
         self._carry_out: Final = carry_out
         self._granted = False
         self._rows = 0
@@ -126,7 +126,7 @@ class _Work:
     # --- comparisons ---
 
     def holds(self, compare: Compare) -> bool:
-        """Whether a comparison holds."""
+        """True if the comparison holds."""
         state = self.state
         match compare:
             case LeaseCompare(lease=lease, alive=alive):
@@ -164,7 +164,7 @@ class _Work:
     # --- operations ---
 
     def result_of(self, operation: Operation) -> OperationResult:
-        """Run one operation and return its result."""
+        """Run one operation and return the result."""
         self._count_bytes(limits.TXN_RESULT_BYTES)
         state = self.state
         match operation:
@@ -207,7 +207,7 @@ class _Work:
         return Done(state.slot)
 
     def _write(self, write: Write) -> int:
-        """Apply one write and return the number of rows that it changed."""
+        """Apply one write and return the number of changed rows."""
         self.state, changes = self._carry_out(self.state, write)
         merge_changes(self.changes, changes)
         return len(changes)
@@ -254,7 +254,7 @@ class _Work:
 
 
 def _check_has_condition(compare: Compare, names: int) -> None:
-    """Reject a comparison without a condition. Its first ``names`` fields only select the rows."""
+    """Reject a comparison without a condition. The first ``names`` fields only select the rows."""
     if all(field is None for field in msgspec.structs.astuple(compare)[names:]):
         raise Rejection(Reason.INVALID, "it does not say what to compare")
 

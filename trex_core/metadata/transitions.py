@@ -121,7 +121,7 @@ def apply(
 def _of_later_level(
     state: MetadataState, needed: int, command: Command
 ) -> tuple[MetadataState, Done | KvDone, tuple[Change, ...]]:
-    """As :func:`apply`, for a command that needs a level above 1. Raises :class:`Rejection`."""
+    """Like :func:`apply`, for a command that needs a level above 1. Raises :class:`Rejection`."""
     result = Done(state.slot)
     if isinstance(command, LevelRaise):
         if state.level < ETCD_LEVEL <= command.level:
@@ -152,7 +152,7 @@ def _of_later_level(
 
 
 def _apply_write(state: MetadataState, command: Write) -> Applied:  # noqa: C901 - a case for each
-    """Apply one write, on its own or as part of a transaction."""
+    """Apply one write, alone or as part of a transaction."""
     match command:
         case ConfigPut(key=key, value=value):
             return _config_put(state, key, value)
@@ -466,5 +466,5 @@ def _checked_tokens(tokens: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def _grown(old: Row | None, new: Row) -> int:
-    """How many bytes more ``new`` has than ``old``, which it replaces."""
+    """How many bytes the row grows when ``new`` replaces ``old``."""
     return row_bytes(new) - (row_bytes(old) if old is not None else 0)

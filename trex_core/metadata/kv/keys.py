@@ -1,8 +1,9 @@
 """The configuration keys as etcd's clients see them: bytes, in the order of bytes.
 
-A key that is UTF-8 is the configuration key of that text. Any other is BYTES_PREFIX and its bytes
-in hexadecimal. Both keep the order of bytes, so a range is two runs of the state's keys, merged.
-The cluster's own keys do not exist for etcd's clients.
+An etcd key that is UTF-8 is stored as the configuration key with that text. Any other etcd key is
+stored as BYTES_PREFIX followed by the bytes in hexadecimal. Both forms keep the order of bytes, so
+a range is two runs of the state's keys, merged. The cluster's own keys do not exist for etcd's
+clients.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class _Keys(Protocol):
 
 
 def config_key(key: bytes) -> str | None:
-    """The configuration key that holds etcd's ``key``; None if that is hidden."""
+    """The configuration key that holds etcd's ``key``; None if the key is hidden."""
     if key.startswith(_HIDDEN_BYTES):
         return None
     try:
@@ -75,7 +76,7 @@ def entries_in(state: _Keys, key: bytes, end: bytes) -> Iterator[tuple[bytes, Co
 
 
 def count_in(state: _Keys, key: bytes, end: bytes, enough: int = 1 << 62) -> int:
-    """The number of keys in a range, without visiting each. It may stop above ``enough``."""
+    """The number of keys in a range, without visiting each. Counting may stop above ``enough``."""
     if not end:
         return sum(1 for _ in entries_in(state, key, end))
     first, beyond = _binary_span(key, end)
@@ -102,7 +103,8 @@ def _binary_span(key: bytes, end: bytes) -> tuple[str, str]:
 
 
 def _text_spans(key: bytes, end: bytes) -> list[tuple[str, str | None]]:
-    """The runs that hold its other keys, ascending. Each excludes its end; None: it has none."""
+    """The runs of configuration keys that hold the UTF-8 keys of a range, ascending. Each run is
+    (start, exclusive end); an end of None means no upper bound."""
     spans: list[tuple[str, str | None]] = []
     low, high = _text_from(key), None if end == TO_LAST else _text_from(end)
     if low is None:
@@ -115,7 +117,7 @@ def _text_spans(key: bytes, end: bytes) -> list[tuple[str, str | None]]:
 
 
 def _text_from(bound: bytes) -> str | None:
-    """The lowest text whose UTF-8 is not below ``bound``; None if all texts are below it."""
+    """The lowest text whose UTF-8 is not below ``bound``; None if all texts are below ``bound``."""
     try:
         return bound.decode()
     except UnicodeDecodeError as error:

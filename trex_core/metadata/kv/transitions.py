@@ -69,7 +69,7 @@ def check_readable(state: MetadataState, revision: int) -> None:
 def apply_kv(
     state: MetadataState, command: Level4
 ) -> tuple[MetadataState, KvDone, tuple[Change, ...]]:
-    """The state after ``command`` in ``state.slot``, its result and its changes. The caller sets
+    """The state after ``command`` in ``state.slot``, the result and the changes. The caller sets
     the state's revision. Raises :class:`Rejection`."""
     if isinstance(command, KvPut):  # the most frequent command needs no plan of steps
         if command.lease:
@@ -97,7 +97,7 @@ def apply_kv(
 
 
 class KvWork:
-    """A put, deletion or transaction in progress, in the slot ``state.slot``. Its methods raise
+    """A put, deletion or transaction in progress, in the slot ``state.slot``. The methods raise
     :class:`Rejection`."""
 
     def __init__(self, state: MetadataState) -> None:
@@ -122,7 +122,7 @@ class KvWork:
         return steps
 
     def run(self, step: KvPut | KvDelete | KvRead) -> tuple[Change, ...]:
-        """Run one step, and return its changes."""
+        """Run one step, and return the changes."""
         changes: tuple[Change, ...] = ()
         if isinstance(step, KvPut):
             self.state, changes = _put(self.state, step)

@@ -4,30 +4,32 @@ A node is *current* if it has every acknowledged write of its ranges. *m* is the
 owners that a write needs. The modules here cite these rules, which docs/protocol.md explains:
 
 1. Silence moves nothing. The ring changes only by plans.
-2. A write goes to every live owner, and to those that a plan adds. It is acknowledged only if all
-   have it in their present epoch, *m* owners are current, and the writer's lease is surely held.
+2. A write goes to every live owner, and to the owners that a plan adds. The write is acknowledged
+   only if all have stored it in their present epoch, *m* owners are current, and the writer's lease
+   is surely held.
 3. A read is answered by an owner that is current in its own view, and surely holds its lease.
 4. A node copies in a new epoch, after the live nodes without stamps have seen that epoch begin.
 5. The source of a range is one of the *m* owners that were current last, if it has its data.
 6. Without a source nothing goes on, unless an operator accepts the loss.
 7. A dead node is removed by a plan. A ring may be set to begin that plan by itself.
 8. A plan finishes only if each range that it moves has *m* current owners afterwards.
-9. A node that a plan takes ranges from does not answer for them by its lease alone.
+9. A node that loses ranges by a plan does not rely on the lease alone to answer for them.
 
 Feature level 8 adds these, for programs that carry stamps:
 
-10. Each request tells its stamp. An answer has the newest that its node knows after it has stored
-    or read.
+10. Each request carries the sender's stamp. An answer carries the newest stamp that the answering
+    node knows after storing or reading.
 11. In place of the lease of rules 2 and 3: all live owners have answered, and none with a stamp
     that the sender's view lacks.
-12. A copy tells its source the stamp of its epoch, before the source reads.
-13. A write first asks all live owners for their versions, by rule 11, and takes a greater one.
+12. A node that copies sends the stamp of its epoch to the source, before the source reads.
+13. A write first asks all live owners for their versions, by rule 11, and takes a greater version.
 14. An owner that fails a write which *m* others answer is reported, and taken out of the writes
     if that fault still lasts. Any other complaint is only shown.
 15. Data that the ring does not know is never served, copied or deleted.
-16. A node that cannot catch up with a peer's stamp says that it is down. An idle one asks a peer.
+16. A node that cannot catch up with a peer's stamp reports itself down. An idle node asks a peer.
 17. A read also asks the next owner after a short time, and asks a silent owner last.
 
-``transitions`` is the state machine's part. Every other module decides from a ``view``.
-``core.node`` is the machine that a node's process runs on these.
+Start with ``view``, which describes one ring of nodes as of a slot. ``transitions`` is the state
+machine's part. The other modules decide from a view. ``core.node`` is the machine that a node's
+process runs, and is built on these modules.
 """

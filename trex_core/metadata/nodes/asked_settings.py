@@ -2,9 +2,9 @@
 
 Nodes finish plans, but may not write the settings of their ring. So the operator leaves the new
 settings in a key, and in the same command writes the ring's ``replication_factor`` again, with the
-value that it has. That needs the right to change the settings. While both keys have the same slot,
-they prove that somebody with this right has asked for exactly these settings. This is a part of
-level 8.
+present value. That write needs the right to change the settings. While both keys have the same
+slot, they prove that somebody with this right has asked for exactly these settings. This is a part
+of level 8.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from trex_paxos.core.metadata.rings.specs import SETTINGS, RingSpecs, key_of, ri
 from trex_paxos.core.metadata.state import MetadataState
 
 SETTINGS_ID: Final = "@settings"
-"""After the prefix of a ring, this stands in the place of a member in the plan of its settings."""
+"""In a plan of settings, ``member`` is the ring's prefix followed by this text."""
 _KEY_PREFIX: Final = "ring-fetched/"
 
 
@@ -87,8 +87,9 @@ def writes_of(state: MetadataState, key: str) -> list[tuple[str, str]]:
 
 
 def check_not_asked_again(after: MetadataState, txn: Txn) -> None:
-    """Reject ``txn``, which has led to ``after``, if it applies settings and asks for the next.
-    Applying writes the :func:`proof_key` without the right to, so that must prove nothing."""
+    """Reject ``txn``, which has led to ``after``, if it both applies settings and asks for new
+    settings. Applying writes the :func:`proof_key` without the right to do so, so that write must
+    prove nothing."""
     for each in (*txn.then, *txn.otherwise):
         if isinstance(each, SettingsApply) and _is_written_now(after, each.key):
             raise Rejection(Reason.INVALID, "one command cannot apply settings and ask for others")

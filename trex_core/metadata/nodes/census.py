@@ -18,25 +18,25 @@ from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 HOLDER_SUFFIX: Final = "@holder"
 
 Group: TypeAlias = Literal["listening", "deaf", "without stamps", "joining", "returning", "down"]
-"""The first three have only live nodes. A deaf one has no listener."""
+"""The first three groups have only live nodes. A deaf node has no listener."""
 _Line: TypeAlias = tuple[str, str, int, str]
 """A ring, a group, a rank in that group, and a node."""
 
 
 def holder_key(name: str) -> str:
-    """The key that a process with stamps and a label writes as it becomes the node ``name``. It
+    """The key that a process with stamps and a label writes on becoming the node ``name``. The key
     outlasts a join that is cut short, but not the node's removal."""
     return f"{FETCHED_PREFIX}{name}{HOLDER_SUFFIX}"
 
 
 def carries_stamps(config: Mapping[str, ConfigEntry], member: Member) -> bool:
-    """Whether the process that is the live node ``member`` carries stamps."""
+    """True if the process of the live node ``member`` carries stamps."""
     entry = config.get(holder_key(member.id))
     return entry is not None and entry.raw.startswith(b"%d " % member.lease)
 
 
 class Census(msgspec.Struct, frozen=True):
-    """Which nodes are in which group. It is immutable."""
+    """An immutable record of which nodes are in which group."""
 
     lines: Ordered[_Line] = NOTHING
     by_node: Map[str, tuple[_Line, ...]] = Map()
@@ -71,7 +71,7 @@ class Census(msgspec.Struct, frozen=True):
 def _groups_of(
     member: Member | None, config: Mapping[str, ConfigEntry]
 ) -> Iterator[tuple[Group, int]]:
-    """The groups of ``member``, each with its rank there."""
+    """The groups of ``member``, each with the member's rank in that group."""
     if member is None or member.node is None:
         return
     if member.lease:

@@ -1,7 +1,7 @@
-"""A node's own work: what it must copy, from whom, what it reports, and what it may delete.
+"""A node's own work: which ranges to copy, from whom, what to report, and what may be deleted.
 
-A return and a fetch for a plan take the same steps (rules 4 and 12): begin an epoch, make it
-known, copy, report. So each write either reaches the node in that epoch, or was stored at its
+A return and a fetch for a plan take the same steps (rules 4 and 12): begin an epoch, announce the
+epoch, copy, report. So each write either reaches the node in that epoch, or was stored at the
 source before the copy began. ``core.node.transfers`` takes these steps.
 """
 
@@ -34,8 +34,8 @@ NO_FAILURES: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 class Obstacle(msgspec.Struct, frozen=True):
-    """Why a plan or a return cannot go on: ``why`` in words, and the ``members`` that it waits for.
-    If it ``needs_operator``, no running node will end it."""
+    """Why a plan or a return cannot go on: ``why`` in words, and the awaited ``members``. If
+    ``needs_operator`` is true, no running node will remove the obstacle."""
 
     members: tuple[str, ...]
     why: str
@@ -43,8 +43,8 @@ class Obstacle(msgspec.Struct, frozen=True):
 
 
 class CopyTask(msgspec.Struct, frozen=True):
-    """The ``ranges`` that the node ``member`` must have, each with its present owners: for its
-    return, or else for ``plan``."""
+    """The ``ranges`` that the node ``member`` must copy, each with the present owners. The copy is
+    for ``plan``, or for the node's return if ``plan`` is None."""
 
     member: Member
     ranges: Sequence[Range]
@@ -52,7 +52,8 @@ class CopyTask(msgspec.Struct, frozen=True):
 
     @property
     def ticket(self) -> tuple[int, int]:
-        """The node's epoch, and the plan's slot or 0. A copy counts only while both stay."""
+        """The node's epoch, and the plan's slot or 0. A copy counts only while both are
+        unchanged."""
         return state_of_node(self.member).epoch, 0 if self.plan is None else self.plan.slot
 
 
@@ -68,14 +69,16 @@ def task_of(view: NodeRing, name: str) -> CopyTask | None:
 
 
 def has_fetched(view: NodeRing, plan: Plan, name: str) -> bool:
-    """Whether the node ``name`` has reported for ``plan`` in its present epoch. A node that has
-    stopped may be back before the lease of its earlier report ends, and has missed writes."""
+    """True if the node ``name`` has reported for ``plan`` in its present epoch. An earlier report
+    does not count: a node that has stopped, and so missed writes, may be back before the lease of
+    that report ends."""
     report = view.config.get(fetched_key(plan, name))
     return report is not None and report.slot > state_of_node(view.members[name]).epoch
 
 
 def accepts_loss(view: NodeRing, plan: Plan) -> bool:
-    """Whether an operator has let ``plan`` go on without a source: itself, or one of its joins."""
+    """True if an operator has allowed ``plan`` to go on without a source. The consent may be on the
+    plan, or on one of the plan's joining nodes."""
     rows = (view.members.get(place.id) for place in plan.places)
     return plan.accepts_loss or any(
         row and row.node and row.node.accepts_loss and status_of(row) == "joining" for row in rows
@@ -86,8 +89,8 @@ def copies_of(
     view: NodeRing, task: CopyTask, have: TokenRanges, failures: Mapping[str, int] = NO_FAILURES
 ) -> tuple[dict[str, TokenRanges], Obstacle | None]:
     """The ranges of ``task`` that the node does not ``have`` yet, by the member to copy them from,
-    and what keeps it from copying the others. It chooses the source with the fewest ``failures``,
-    so each gets its turn again."""
+    and the obstacle to copying the other ranges. The source with the fewest ``failures`` is chosen,
+    so each source is tried again in turn."""
     name = task.member.id
     may_lose = state_of_node(task.member).accepts_loss
     if task.plan is not None:
@@ -143,8 +146,8 @@ def new_epoch(member: Member) -> Txn:
 
 
 def report_of(task: CopyTask) -> Txn:
-    """The step with which a node reports that it has the ranges of ``task``. It holds only in the
-    epoch in which they were copied. A report for a plan ends with the node's lease."""
+    """The step with which a node reports having the ranges of ``task``. The transaction holds only
+    in the epoch in which the ranges were copied. A report for a plan ends with the node's lease."""
     member, plan = task.member, task.plan
     node = state_of_node(member)
     same: Compare = NodesCompare((member.id,), max(node.epoch, node.since_slot))
@@ -157,8 +160,9 @@ def report_of(task: CopyTask) -> Txn:
 
 
 def deletable(view: NodeRing, name: str, since_slot: int) -> TokenRanges | None:
-    """The ranges that the node ``name`` may delete; None if it must wait. It has owned the same
-    ranges since ``since_slot``. A return that began before that may be copying others from it."""
+    """The ranges that the node ``name`` may delete; None if the node must wait. The node has owned
+    the same ranges since ``since_slot``. A return that began before that slot may be copying other
+    ranges from this node."""
     if view.started is not None or not view.is_current(name):
         return None
     if why_not_deleting(view):

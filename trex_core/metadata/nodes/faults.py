@@ -1,9 +1,10 @@
 """Reports of nodes that run but do not work, and the steps that take them out (rule 14).
 
-A report is a key. A current node may be answering reads by its lease, so it reads the report and
-steps down itself. Others may take a node down only if it answers no such reads. The report outlasts
-that lease, and puts the node's next lives *on probation*: it answers no read by its lease alone, so
-its next failure holds up no write for the time of a lease.
+A report is a key. A current node may be answering reads on the strength of its lease, so that node
+reads the report and steps down voluntarily. Others may take down only a node that answers no such
+reads. The report outlasts the lease, and puts the node *on probation* for later leases: the node
+then answers no read by the lease alone, so another failure does not hold up writes until the lease
+ends.
 """
 
 from __future__ import annotations
@@ -36,20 +37,21 @@ FAULT_SUFFIX: Final = "@fault"
 TEXT_CHARS_MAX: Final = 300
 """The longest reason in a report."""
 PROBATION_MS: Final = 60_000
-"""A node deletes its report when it has been current for this long without another."""
+"""A node deletes the report on itself after being current for this long without another report."""
 PAUSES_MS: Final = (1000, 4000, 16_000, 60_000)
-"""How long a node stays down after its first fault in a row, its second, and so on."""
+"""How long a node stays down after the first fault in a row, after the second, and so on."""
 NEEDED_PAUSE_MS: Final = 2000
 """The longest pause of a node without which some keys cannot be written."""
 
 
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     """The report of ``by`` that a node on ``lease`` does not work, at ``time_ms`` by the reporter's
-    clock. ``times`` counts the leases in a row on which it was reported. If it ``is_held``, an
-    operator keeps the node out. ``slot`` has last written the report.
+    clock. ``times`` counts the leases in a row on which the node was reported. If ``is_held`` is
+    true, an operator keeps the node out. ``slot`` last wrote the report.
 
-    If it ``is_word``, it is only one writer's word (see ``words``). Then ``credit`` counts the
-    complaints of gateways that the node still outlasts, because it has stored a write."""
+    If ``is_word`` is true, this is only one writer's complaint (see ``words``). ``credit`` then
+    counts how many more complaints of gateways the node outlasts, because the node has stored a
+    write."""
 
     by: str
     why: str
@@ -95,19 +97,20 @@ def in_words(name: str, fault: Fault) -> str:
 
 
 def shortened(text: str) -> str:
-    """``text``, fit for a report."""
+    """``text``, cut to the length of a report and made valid as UTF-8."""
     return text[:TEXT_CHARS_MAX].encode(errors="replace").decode()
 
 
 def is_on_probation(view: NodeRing, member: Member) -> bool:
-    """Whether the live node ``member`` has a report from before its lease. Each view in which it is
-    on that lease then has the report, until that is written again or deleted."""
+    """True if the report on the live node ``member`` is older than the node's lease. Each view in
+    which the node is on that lease then has the report, until the report is written again or
+    deleted."""
     entry = view.config.get(fault_key(member.id))
     return entry is not None and entry.slot < member.lease and view.carries_stamps(member)
 
 
 def may_rely_on_lease(view: NodeRing, member: Member) -> bool:
-    """Whether the live node ``member`` may be reading or acknowledging by its lease."""
+    """True if the live node ``member`` may be relying on its lease to read or to acknowledge."""
     node = state_of_node(member)
     if not node.listens:
         return False
@@ -117,19 +120,20 @@ def may_rely_on_lease(view: NodeRing, member: Member) -> bool:
 
 
 def is_needed(view: NodeRing, name: str) -> bool:
-    """Whether some range of the node ``name`` has too few other current owners for a write."""
+    """True if some range of the node ``name`` has too few other current owners for a write."""
     others = view.relied_on((name,))
     ranges = view.layout.ranges_of(name)
     return any(len(others.intersection(each.replicas)) < view.min_current for each in ranges)
 
 
 def can_be_spared(view: NodeRing, member: Member) -> bool:
-    """Whether every key that can be written now still can without the live node ``member``."""
+    """True if every key that can be written now can also be written without the live node
+    ``member``."""
     return status_of(member) != "current" or not is_needed(view, member.id)
 
 
 def has_copies(view: NodeRing) -> bool:
-    """True if some node of the ring may be copying, so that its sources may stall."""
+    """True if some node of the ring may be copying, so that the sources of that copy may stall."""
     return bool(view.returning) or view.started is not None
 
 
@@ -140,7 +144,7 @@ def pause_ms(view: NodeRing, name: str, fault: Fault) -> int:
 
 
 def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) -> Fault:
-    """The next report on the node ``member``. An operator's hold stays as it is."""
+    """The next report on the node ``member``. An operator's hold is returned unchanged."""
     known = fault_of(view, member.id)
     if known is not None and known.is_held:
         return known
@@ -170,14 +174,15 @@ def reporting(view: NodeRing, member: Member, report: Fault) -> Txn:
 
 
 def giving_up(view: NodeRing, member: Member, report: Fault) -> Txn:
-    """The step with which the live node ``member`` goes down, even if it is needed."""
+    """The step with which the live node ``member`` goes down, even if writes need that node."""
     step = reporting(view, member, report)
     return Txn(step.compare, (*step.then, NodeUpdate(member.id, "down")))
 
 
 def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> Txn:
-    """The step that takes down ``member``, which :func:`can_be_spared`. It holds only if the nodes
-    that stand in for it are unchanged, so two owners of a range never go out together."""
+    """The step that takes down ``member``, which :func:`can_be_spared`. The transaction holds only
+    if the nodes that stand in for ``member`` are unchanged, so two owners of a range never go out
+    together."""
     is_current = status_of(member) == "current"
     others = view.relied_on((member.id,)) if is_current else ()
     compare: tuple[Compare, ...] = (
@@ -185,7 +190,7 @@ def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> T
         unchanged(view, member.id),
         NodesCompare((member.id, *sorted(others)), view.slot),
     )
-    if is_current:  # after a plan or with a greater m, they may not be enough
+    if is_current:  # after a plan or with a greater m, the other owners may not be enough
         compare += (entry_unchanged(view, key_of(view.name, "min_current")),)
         compare += settings_unchanged(view.name, view.slot)
         compare += tuple(places_unchanged(view.own_members, view.specs, view.name))

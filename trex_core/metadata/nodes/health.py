@@ -28,14 +28,14 @@ from trex_paxos.core.metadata.state import MetadataState
 
 ALL_TOKENS: Final = 1 << 64
 RECENT_MS: Final = 5 * faults.PAUSES_MS[-1]
-"""How long the report on a node that is no member is shown. If its program still runs, it has tried
-again by then. If not, nobody deletes the report."""
+"""How long the report on a node that is not a member is shown. If the node's program still runs,
+the program has tried again by then. If not, nobody deletes the report."""
 
 
 class ShortShares(msgspec.Struct, frozen=True):
-    """The shares of a ring (0 to 1) that have fewer current copies than its replication factor
-    (``degraded``), too few for a write (``unwritable``), and none (``unreadable``). Each includes
-    those after it."""
+    """The shares of a ring (0 to 1) that have fewer current copies than the replication factor
+    (``degraded``), too few for a write (``unwritable``), and none (``unreadable``). Each share
+    includes the later ones."""
 
     degraded: float = 0.0
     unwritable: float = 0.0
@@ -43,8 +43,8 @@ class ShortShares(msgspec.Struct, frozen=True):
 
 
 class PlanWait(msgspec.Struct, frozen=True):
-    """A plan, the ``members`` that it waits for, and ``why`` in words. It ``is_stuck`` if no
-    running node will end that wait."""
+    """A plan, the ``members`` that the plan waits for, and ``why`` in words. ``is_stuck`` is true
+    if no running node will end that wait."""
 
     plan: Plan
     members: tuple[str, ...]
@@ -53,8 +53,9 @@ class PlanWait(msgspec.Struct, frozen=True):
 
 
 class NodeWait(msgspec.Struct, frozen=True):
-    """A node that is not current, or has a ``report`` that counts. It has had its status since a
-    slot and a time (milliseconds since 1970). The other fields are as in :class:`PlanWait`."""
+    """A node that is not current, or has a ``report`` that counts. The node's status began in
+    ``since_slot``, at ``since_ms`` (milliseconds since 1970). The other fields are as in
+    :class:`PlanWait`."""
 
     id: str
     status: NodeStatus
@@ -67,8 +68,8 @@ class NodeWait(msgspec.Struct, frozen=True):
 
 
 def short_shares(view: NodeRing, without: Collection[str] = ()) -> ShortShares:
-    """What lacks copies now, or would ``without`` these members. It also works for a ring that has
-    no nodes: there a member counts as current while it is up."""
+    """The shares of the ring that lack copies now, or would ``without`` these members. This also
+    works for a ring that has no nodes: there a member in the state "up" counts as current."""
     ring = view.layout.ring
     current = _current(view).difference(without)
     if len(current) == ring.members >= ring.settings.replication_factor or not ring.members:
@@ -77,14 +78,14 @@ def short_shares(view: NodeRing, without: Collection[str] = ()) -> ShortShares:
 
 
 def zone_losses(view: NodeRing) -> dict[str, ShortShares]:
-    """For each zone, ascending: what would lack copies if it failed now."""
+    """For each zone, ascending: the shares that would lack copies if that zone failed now."""
     zones, current = _zones(view), _current(view)
     if not zones:
         return {}
     zone_of = {name: zone for zone, names in zones.items() for name in names}
     now = _tokens_by_copies(view, current)
     tokens = {zone: now.copy() for zone in sorted(zones)}
-    # One pass for all zones: a range changes only for the zones that hold it.
+    # One pass for all zones: a range changes only for the zones that hold a copy of the range.
     for owners, count in view.layout.shares.items():
         holders = owners & current
         for zone, lost in Counter(zone_of[name] for name in holders if name in zone_of).items():
@@ -94,7 +95,7 @@ def zone_losses(view: NodeRing) -> dict[str, ShortShares]:
 
 
 def stored_shares(view: NodeRing) -> dict[str, float]:
-    """For each member that has ranges, the share of the ring (0 to 1) of which it keeps a copy."""
+    """For each member that has ranges, the share of the ring (0 to 1) that the member stores."""
     tokens: Counter[str] = Counter()
     for owners, count in view.layout.shares.items():
         for name in owners:
@@ -123,7 +124,7 @@ def _shares_of(view: NodeRing, tokens: Counter[int]) -> ShortShares:
 
 
 def crowded_share(view: NodeRing) -> float:
-    """The share of the ring of which one zone holds more copies than it must."""
+    """The share of the ring of which one zone holds more copies than necessary."""
     ring, zones = view.layout.ring, _zones(view)
     wanted = min(ring.settings.replication_factor, ring.members)
     sizes = [len(names) for names in zones.values()]
@@ -159,8 +160,8 @@ def _zones(view: NodeRing) -> dict[str, list[str]]:
 
 def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str] = ()) -> str:
     """Why the members ``names`` must not be stopped together now; "" if every key that they own can
-    still be written then. The ``silent`` members do not count, although they are not down yet, and
-    nor do those that are reported."""
+    still be written then. The ``silent`` members and the reported members do not count as owners,
+    although they are not down yet."""
     answering = view.relied_on(names).difference(silent)
     others = {name for name in answering if report_of(view, name) is None}
     awaited: set[str] = set()
@@ -184,7 +185,8 @@ def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str]
 
 
 def plan_waits(view: NodeRing) -> list[PlanWait]:
-    """The plans of a ring of nodes, the started one first, with the joins that wait for theirs."""
+    """What each plan of a ring of nodes waits for, the started plan first. This includes the joins
+    that have no stored plan yet."""
     plans = waiting(view) if view.started is None else [view.started, *waiting(view)]
     return [_wait_of(view, plan) for plan in plans]
 
@@ -213,8 +215,8 @@ def _fetching_words(view: NodeRing, names: Collection[str]) -> str:
 
 
 def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str]) -> PlanWait:
-    """The wait of a plan whose member is no node, so that a client takes it through its steps.
-    ``keys`` has at least those below ``ring-fetched/``."""
+    """The wait of a plan whose member is not a node, so that a client takes the plan's steps.
+    ``keys`` has at least the keys below ``ring-fetched/``."""
     if plan.member not in members:
         return PlanWait(plan, (), "Its member is gone", is_stuck=True)
     if not plan.accepts_loss and (down := lost_sources(plan, members)):
@@ -228,7 +230,7 @@ def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str
 
 
 def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:
-    """The nodes that are not current or are reported, by id. ``plans`` are those of
+    """The nodes that are not current or are reported, by id. ``plans`` is the result of
     :func:`plan_waits`."""
     joins = {place.id: each for each in plans for place in each.plan.places}
     found = []
@@ -282,9 +284,9 @@ def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
 
 
 def report_of(view: NodeRing, name: str) -> faults.Fault | None:
-    """The report on the node ``name``, if an operator should know of it. A node that has become
+    """The report on the node ``name``, if the report matters to an operator. A node that has become
     current again since is only on probation, which is healthy. Without a report, this returns one
-    writer's word against the node."""
+    writer's complaint against the node."""
     fault, member = faults.fault_of(view, name), view.members.get(name)
     is_current = member is not None and member.state == "up"
     if fault is None or (
@@ -308,14 +310,14 @@ def reported_in(keys: Iterable[str]) -> list[str]:
 
 
 def reported_in_state(state: MetadataState) -> list[str]:
-    """As :func:`reported_in`, without a look at the other keys of ``state``."""
+    """Like :func:`reported_in`, without visiting the other keys of ``state``."""
     keys = state.keys.since(FETCHED_PREFIX)
     return reported_in(takewhile(lambda key: key.startswith(FETCHED_PREFIX), keys))
 
 
 def failed_joins(view: NodeRing, reported: Iterable[str], now_ms: int) -> list[NodeWait]:
-    """Those of the ``reported`` nodes that were taken out while they joined this ring, so that they
-    are no members now. Each is listed while it is held out, or its report is recent."""
+    """The ``reported`` nodes that were taken out while they joined this ring, so that they are not
+    members now. Such a node is listed while held out, or while the report is recent."""
     found = []
     for name in reported:
         if name in view.members or ring_name_of(view.specs, name) != view.name:
@@ -328,7 +330,7 @@ def failed_joins(view: NodeRing, reported: Iterable[str], now_ms: int) -> list[N
 
 
 def report_words(view: NodeRing, wait: NodeWait) -> str:
-    """What has become of the reported node of ``wait``, who has reported it, and why."""
+    """What has become of the reported node of ``wait``, who has reported the node, and why."""
     name, report = wait.id, wait.report
     assert report is not None, f"{name} is not reported"
     if name not in view.members:
@@ -354,7 +356,7 @@ def failing(view: NodeRing) -> list[str]:
 
 
 def holds_up_writes(wait: NodeWait) -> bool:
-    """Whether writes still wait for the node of ``wait``, although it does not work."""
+    """True if writes still wait for the node of ``wait``, although that node does not work."""
     return wait.status == "current" and _is_failure(wait.report)
 
 

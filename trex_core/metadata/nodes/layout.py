@@ -1,4 +1,4 @@
-"""What is slow to compute of a ring, kept for as long as no member changes its place."""
+"""A cache of what is slow to compute about a ring, valid until a member's place changes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Owners: TypeAlias = frozenset[str]
 
 
 class PlanOutcome:
-    """What a plan of nodes does to the ring ``before``. Each part is computed at its first use."""
+    """What a plan of nodes does to the ring ``before``. Each part is computed on first use."""
 
     def __init__(self, before: Ring, plan: Plan) -> None:
         self._before = before
@@ -52,7 +52,7 @@ class PlanOutcome:
         return tuple(sorted({name for before, after in self.handovers for name in after - before}))
 
     def gains(self, member: str) -> tuple[Range, ...]:
-        """The ranges that ``member`` gains, each with its present owners. This costs much less than
+        """The ranges that ``member`` gains, each with the present owners. This costs much less than
         :attr:`moves`."""
         if member not in self._gains:
             found = moves(self._before, self.ring, self.ring.ranges_of(member))
@@ -65,7 +65,7 @@ class PlanOutcome:
 
 
 class RingLayout:
-    """A ``ring``, and what follows from the places of its members alone."""
+    """A ``ring``, and what follows from the places of the members alone."""
 
     def __init__(self, ring: Ring) -> None:
         self.ring: Final = ring

@@ -1,7 +1,7 @@
-"""The keys by which a node tells operators about itself. Each ends with the node's lease.
+"""The keys by which a node informs operators. Each key ends with the node's lease.
 
-No rule of a store depends on them. The only key here that another writes is the question of
-``may-stop``.
+No rule of a store depends on these keys. The only key here that the node does not write is the
+question of ``may-stop``.
 """
 
 from __future__ import annotations
@@ -19,19 +19,20 @@ SLOT_DIGITS_MAX: Final = 19
 
 
 class WaitNote(msgspec.Struct, frozen=True):
-    """``why`` a node has not got its ranges yet, and the first ``members`` that it waits for."""
+    """``why`` a node has not received its ranges yet, and the first of the awaited ``members``."""
 
     why: str
     members: tuple[str, ...]
 
 
 def _note_of(view: NodeRing, member: Member, key: str) -> ConfigEntry | None:
-    """A node that has stepped down may be on a new lease before its old notes are deleted."""
+    """The entry of ``key``, if written during the node's present lease. A node that has stepped
+    down may be on a new lease before the old notes are deleted."""
     entry = view.config.get(key)
     return entry if entry is not None and 0 < member.lease < entry.slot else None
 
 
-# --- showing that it works ---------------------------------------------------------------------
+# --- showing that a node works -----------------------------------------------------------------
 
 
 def asked_key(name: str) -> str:
@@ -40,8 +41,9 @@ def asked_key(name: str) -> str:
 
 
 def shown_key(name: str) -> str:
-    """The answer to :func:`asked_key`: the slot of a question after which the node has worked. So
-    it also answers all earlier questions, and nobody has to delete it."""
+    """The key of the answer to :func:`asked_key`. The value is the slot of a question after which
+    the node has worked. So the answer also covers all earlier questions, and never has to be
+    deleted."""
     return f"{FETCHED_PREFIX}{name}@shown"
 
 
@@ -53,12 +55,12 @@ def slot_shown(entry: ConfigEntry | None) -> int:
 
 
 def answers_questions(view: NodeRing, member: Member) -> bool:
-    """Whether ``member`` answers an :func:`asked_key`. Any other may run TRex 0.3.0, and shows that
-    it runs by its listener."""
+    """True if ``member`` answers an :func:`asked_key`. Any other member may run TRex 0.3.0, and
+    only its listener shows that such a member runs."""
     return member.node is not None and (not member.node.listens or view.carries_stamps(member))
 
 
-# --- whom it waits for -------------------------------------------------------------------------
+# --- whom a node waits for ---------------------------------------------------------------------
 
 
 def wait_key(name: str) -> str:
@@ -72,7 +74,7 @@ def wait_step(member: Member, note: WaitNote) -> KeyPut:
 
 
 def wait_of(view: NodeRing, member: Member) -> WaitNote | None:
-    """The note of the node ``member``, if it has one."""
+    """The :class:`WaitNote` of the node ``member``, if there is one."""
     entry = _note_of(view, member, wait_key(member.id))
     try:
         return None if entry is None else msgspec.json.decode(entry.raw, type=WaitNote)
@@ -80,24 +82,26 @@ def wait_of(view: NodeRing, member: Member) -> WaitNote | None:
         return None
 
 
-# --- where it runs -----------------------------------------------------------------------------
+# --- where a node runs -------------------------------------------------------------------------
 
 
 def zone_key(name: str) -> str:
-    """The key with the zone in which the node ``name`` was started, if that is not its own."""
+    """The key with the zone in which the node ``name`` was started, if that differs from the
+    member's zone."""
     return f"{FETCHED_PREFIX}{name}@zone"
 
 
 def zone_step(member: Member, zone: str | None) -> KeyPut | None:
-    """The operation that shows that ``member`` was started in ``zone``; None if that is its own, or
-    its program names none."""
+    """The operation that shows that ``member`` was started in ``zone``; None if ``zone`` is the
+    member's zone, or the program names no zone."""
     if not zone or zone == member.zone:
         return None
     return KeyPut(zone_key(member.id), zone, member.lease)
 
 
 def other_zone_of(view: NodeRing, member: Member) -> str:
-    """The zone in which the node ``member`` runs; "" if that is its own, or is not known."""
+    """The zone in which the node ``member`` runs; "" if that is ``member.zone``, or is not
+    known."""
     entry = _note_of(view, member, zone_key(member.id))
     zone = "" if entry is None else entry.raw.decode(errors="replace")
     return "" if zone == member.zone else shortened(zone)

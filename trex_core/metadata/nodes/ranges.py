@@ -10,9 +10,9 @@ from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, key_token
 
 
 class TokenRanges:
-    """A part of the ring. ``key in ranges`` tells whether it has a key. Iterating gives ascending
-    pairs (first token, last token), from which ``TokenRanges(pairs)`` makes it again, for example
-    at the other end of a request."""
+    """A part of the ring. ``key in ranges`` is true if the key's token lies in this part. Iterating
+    gives ascending pairs (first token, last token), from which ``TokenRanges(pairs)`` rebuilds the
+    ranges, for example at the other end of a request."""
 
     def __init__(self, pairs: Iterable[Iterable[int]] = ()) -> None:
         self._pairs: Final[list[tuple[int, int]]] = []
@@ -43,7 +43,7 @@ class TokenRanges:
         return f"TokenRanges({self._pairs})"
 
     def covers(self, first: int, last: int) -> bool:
-        """Whether it has all tokens from ``first`` to ``last``."""
+        """True if these ranges include all tokens from ``first`` to ``last``."""
         at = bisect_right(self._pairs, (first, TOKEN_MAX)) - 1
         return at >= 0 and last <= self._pairs[at][1]
 

@@ -34,7 +34,7 @@ def why_not_deleting(view: NodeRing) -> str:
 def without_sources(state: MetadataState, time_ms: int) -> MetadataState:
     """``state`` with all nodes down, none of them a source, and no plans of nodes. A node that the
     backup shows as current may have missed writes since, so an operator has to decide (rule 6).
-    Each ring of nodes gets its :func:`restored_key`. ``time_ms`` is the time of the restore."""
+    Each ring of nodes gets a :func:`restored_key`. ``time_ms`` is the time of the restore."""
     for lease in sorted({state.members[name].lease for name in state.nodes} - {0}):
         state, _ = without_lease(state, lease)
     members = state.members

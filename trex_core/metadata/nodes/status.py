@@ -1,4 +1,4 @@
-"""The status of a node, and how its row changes with it."""
+"""The status of a node, and how the node's row changes with the status."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NodeStatus: TypeAlias = Literal["joining", "current", "down", "returning"]
 
 def status_of(member: Member) -> NodeStatus:
     """The status of a member. A returning node keeps the state ``down``, so that a program that
-    knows only states never reads from it."""
+    knows only states never reads from that node."""
     if member.state == "up":
         return "current"
     if member.state != "down":
@@ -29,22 +29,22 @@ def state_of_node(member: Member) -> NodeState:
 
 
 def changes_node(change: Change) -> bool:
-    """Whether ``change`` adds or removes a node, or changes more of it than its address and its
+    """True if ``change`` adds or removes a node, or changes more than a node's address and
     attributes."""
     old, new = (row.node if isinstance(row, Member) else None for row in (change.old, change.new))
     return old != new or (old is not None and place_of(change.old) != place_of(change.new))
 
 
 def in_status(member: Member, slot: int, state: str, lease: int, node: NodeState) -> Member:
-    """The node ``member`` in a status that begins in ``slot``. An operator's consent to a loss does
-    not outlast the status for which it was given."""
+    """The node ``member`` in a status that begins in ``slot``. An operator's consent to a loss
+    applies to one status only, and is cleared."""
     node = replace(node, since_slot=slot, since_ms=0, accepts_loss=False)
     return with_node(replace(member, state=state, lease=lease, updated_slot=slot), node)
 
 
 def gone_down(member: Member, slot: int) -> Member | None:
-    """``member`` after its lease has ended in ``slot``; None if it leaves. A node that owns ranges
-    keeps them (rule 1)."""
+    """``member`` after its lease has ended in ``slot``; None if the member leaves. A node that owns
+    ranges keeps them (rule 1)."""
     node = member.node
     if node is None or member.state == "joining":
         return None

@@ -1,9 +1,12 @@
-"""The plans of a ring of nodes: whose turn it is, what a plan waits for, and its next step.
+"""The plans of a ring of nodes: which plan is next, what a plan waits for, and the next step.
 
 One plan of a ring is *started* at a time. The others are *prepared*, and wait in the order of their
-slots. A joining node asks for a plan by being there, and all that wait join by one plan. A plan
-that cannot go on lets those behind it pass, since one of them may be what it waits for. So does one
-whose copies fail or stand still. Its next turn is twice as long, so a slow copy ends at last.
+slots. A joining node needs no request: all waiting nodes join by one plan. A plan that cannot go on
+lets later plans pass, since one of them may remove the obstacle. So does a plan whose copies fail
+or stand still. That plan's next turn is twice as long, so a slow copy ends eventually.
+
+Every step is a transaction that holds only if the state on which the decision was based is
+unchanged. So any client may take any step.
 
 Every step is a transaction that holds only if what it was decided from is unchanged. So any client
 may take it.
@@ -64,11 +67,12 @@ from trex_paxos.core.metadata.rings.specs import spans_of
 JOINS_MAX: Final = 512
 """Maximum number of nodes that join by one plan. If one of them stops, all begin again."""
 LEAVES_MAX: Final = 256
-"""Maximum number of nodes that leave by one plan. Its last step must fit into a transaction."""
+"""Maximum number of nodes that leave by one plan. The plan's last step must fit into a
+transaction."""
 FAILING_TURN_MS: Final = 10_000
 SILENT_TURN_MS: Final = 60_000
-"""How long the first turn of a plan lasts while others wait: if one of its copies has failed, and
-if none has shown progress."""
+"""How long the first turn of a plan lasts while others wait: FAILING_TURN_MS if one of the copies
+has failed, and SILENT_TURN_MS if no copy has shown progress."""
 _HELD: Final = "held"
 
 
@@ -82,7 +86,8 @@ class PlanStep(msgspec.Struct, frozen=True):
 
 
 def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
-    """What a runner does next; None if it must wait. ``now_ms`` is its time since 1970."""
+    """What a runner does next; None if the runner must wait. ``now_ms`` is the runner's time since
+    1970."""
     for each in view.plans:
         if _is_void(view, each):
             return PlanStep(cancellation(each))
@@ -103,7 +108,7 @@ def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
     obstacle = obstacle_of(view, plan)
     if obstacle is not None and obstacle.needs_operator:
         return _next_start(view, now_ms, _put_back(plan))
-    # Any other obstacle is a node that is returning, and its copy may fail or hang, too.
+    # Any other obstacle is a node that is returning, and that node's copy may fail or hang, too.
     names = fetching(view, plan) if obstacle is None else obstacle.members
     if not names:
         # A node that has not seen the plan would not know that it loses ranges (rule 9).
@@ -120,20 +125,20 @@ def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
 
 
 def _is_turn_over(view: NodeRing, plan: Plan, names: tuple[str, ...], now_ms: int) -> bool:
-    """Whether ``plan``, which waits for the nodes ``names`` to copy, must let another pass."""
+    """True if ``plan``, which waits for the nodes ``names`` to copy, must let another plan pass."""
     has_failed = any(failure_key(name) in view.config for name in names)
     turn_ms = FAILING_TURN_MS if has_failed else SILENT_TURN_MS
     working = (name for name in names if failure_key(name) not in view.config)
     since_ms = max([plan.time_ms, *(_time_in(view, progress_key(name)) for name in working)])
-    # Progress is reported seldom, so it always counts for the longer turn.
+    # Progress is reported seldom, so after progress the longer turn always applies.
     if since_ms > plan.time_ms:
         turn_ms = SILENT_TURN_MS
     return now_ms - since_ms >= turn_ms << min(max(plan.passes, 0), 20)
 
 
 def _next_start(view: NodeRing, now_ms: int, first: tuple[Operation, ...]) -> PlanStep | None:
-    """The step for the first waiting plan that can go on. ``first`` ends the turn of the started
-    one."""
+    """The step for the first waiting plan that can go on. The operations ``first`` end the turn of
+    the started plan."""
     for plan in waiting(view):
         if obstacle_of(view, plan) is None:
             if _renamed_place(view, plan) is not None:
@@ -144,8 +149,8 @@ def _next_start(view: NodeRing, now_ms: int, first: tuple[Operation, ...]) -> Pl
 
 
 def _awaited(view: NodeRing, plan: Plan) -> tuple[Member, ...]:
-    """The nodes that rely on their lease for what ``plan`` changes: those that lose ranges, and
-    those without stamps."""
+    """The nodes that rely on their lease for what ``plan`` changes: the nodes that lose ranges, and
+    the nodes without stamps."""
     handovers = view.layout.outcome(plan).handovers
     names = {name for before, after in handovers for name in before - after}
     names.update(each.id for each in view.without_stamps)
@@ -153,7 +158,8 @@ def _awaited(view: NodeRing, plan: Plan) -> tuple[Member, ...]:
 
 
 def waiting(view: NodeRing) -> list[Plan]:
-    """The plans that wait for their turn, in order, each with the places that it would give now."""
+    """The plans that wait for their turn, in order, each with the places that the plan would give
+    now."""
     taken = {plan.successor for plan in view.plans}
     if view.started is not None:
         taken.update(place.id for place in view.started.places)
@@ -166,7 +172,8 @@ def waiting(view: NodeRing) -> list[Plan]:
         if plan.change != "join":
             queue.append(_with_places(view, plan))
         elif rows := [free.pop(place.id) for place in plan.places if place.id in free]:
-            queue.append(replace(plan, places=tuple(map(_place, rows))))  # it has let others pass
+            # The join has let others pass.
+            queue.append(replace(plan, places=tuple(map(_place, rows))))
     if joining := list(free.values())[:JOINS_MAX]:
         first = joining[0]
         join = Plan("join", "prepared", (), member=first.id, slot=first.joined_slot, ring=view.name)
@@ -177,8 +184,8 @@ def waiting(view: NodeRing) -> list[Plan]:
 
 
 def _with_own_disks(view: NodeRing, joining: list[Member]) -> list[Member]:
-    """``joining`` without those that have the labelled disk of an owner. Such a node may only take
-    the place of that owner, or it would delete the owner's keys (rule 15)."""
+    """``joining`` without the nodes that have the labelled disk of an owner. Such a node may only
+    take the place of that owner, or it would delete the owner's keys (rule 15)."""
     if not joining:
         return joining
     disks = {state_of_node(each).disk for each in view.nodes if each.state != "joining"}
@@ -190,8 +197,8 @@ def _with_own_disks(view: NodeRing, joining: list[Member]) -> list[Member]:
 
 
 def fetching(view: NodeRing, plan: Plan) -> tuple[str, ...]:
-    """The nodes whose reports ``plan`` still needs. It needs none from a gainer that is down or
-    returning: that one copies all its ranges before it is current again."""
+    """The nodes whose reports ``plan`` still needs. No report is needed from a gainer that is down
+    or returning: such a node copies all its ranges before becoming current again."""
     return tuple(
         name
         for name in view.layout.outcome(plan).gainers
@@ -235,8 +242,9 @@ def why_unfit(view: NodeRing, settings: RingSettings) -> str:
 
 
 def _against_settings(view: NodeRing, settings: RingSettings) -> Obstacle | None:
-    """What no consent to a loss can overrule. With a greater m more owners count as sources, also
-    of the ranges that do not move, so none may have missed a write (rule 5)."""
+    """The obstacle to ``settings`` that no consent to a loss can overrule. With a greater m more
+    owners count as sources, also of the ranges that do not move, so no owner may have missed a
+    write (rule 5)."""
     if why := why_unfit(view, settings):
         return Obstacle((), why)
     wanted = min_current_of(view.config, view.name, settings)
@@ -248,13 +256,14 @@ def _against_settings(view: NodeRing, settings: RingSettings) -> Obstacle | None
 
 
 def _will_be_current(view: NodeRing, name: str) -> bool:
-    """Whether a node is current once the plan in which it gains ranges has finished."""
+    """True if the node ``name``, which gains ranges in a plan, is current once that plan has
+    finished."""
     return _is_node(view, name) and view.members[name].state != "down"
 
 
 def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
-    """The owners, before and after ``plan``, of the ranges that would have too few current ones. An
-    owner that has missed writes would count as their source (rule 8)."""
+    """The owners, before and after ``plan``, of the ranges that would have too few current owners.
+    An owner that has missed writes would count as a source of those ranges (rule 8)."""
     needed = min_current_of(view.config, view.name, plan.settings or view.layout.ring.settings)
     for before, after in view.layout.outcome(plan).handovers:
         current = sum(_will_be_current(view, name) for name in after)
@@ -280,11 +289,11 @@ def _place(member: Member) -> RingPlace:
 
 
 def _with_places(view: NodeRing, plan: Plan) -> Plan:
-    """The prepared ``plan`` with the places that it gives."""
+    """The prepared ``plan``, with ``places`` filled in."""
     if plan.settings is not None:
         if plan.settings.tokens_per_weight == view.layout.ring.settings.tokens_per_weight:
             return plan
-        # A node that has kept the tokens of another would else keep their number, too.
+        # A node that has kept the tokens of another would otherwise keep the old number of tokens.
         given = (each for each in view.nodes if each.tokens and each.state != "joining")
         return replace(plan, places=tuple(replace(_place(each), tokens=None) for each in given))
     if (renamed := _renamed_place(view, plan)) is not None:
@@ -296,7 +305,7 @@ def _with_places(view: NodeRing, plan: Plan) -> Plan:
         return replace(plan, places=(_place(moved),))
     if member is None or successor is None or successor.node is None:
         return plan
-    if successor.state != "joining":  # it was quicker than the operator, and has joined already
+    if successor.state != "joining":  # the successor has already joined, before the operator
         return replace(plan, change="leave", successor="")
     # With the same tokens, only the ranges of the replaced node move.
     tokens = member_tokens(member, view.layout.ring.settings.tokens_per_weight)
@@ -307,15 +316,15 @@ def _with_places(view: NodeRing, plan: Plan) -> Plan:
 
 
 def _renamed_place(view: NodeRing, plan: Plan) -> RingPlace | None:
-    """The place of the successor of ``plan``, if that has the disk of the node that it replaces,
-    and gets exactly its ranges. Such a plan needs no copy, so it takes a single step."""
+    """The place of the successor of ``plan``, if the successor has the disk of the replaced node
+    and gets exactly that node's ranges. Such a plan needs no copy, and so takes a single step."""
     old, new = view.members.get(plan.member), view.members.get(plan.successor)
     if old is None or new is None or old.node is None or new.node is None:
         return None
     if (status_of(old), status_of(new)) != ("down", "joining") or old.node.disk != new.node.disk:
         return None
-    # Without a label, the id proves nothing. And if the old node has run since, its disk may be a
-    # twin of this one.
+    # Without a label, the disk's id proves nothing. And if the old node has run since, the old
+    # node's disk may be a twin of this disk.
     if not view.carries_stamps(new) or old.node.since_slot > new.joined_slot:
         return None
     tokens = tuple(sorted(member_tokens(old, view.layout.ring.settings.tokens_per_weight)))
@@ -329,7 +338,7 @@ def _renamed_place(view: NodeRing, plan: Plan) -> RingPlace | None:
 
 
 def _is_void(view: NodeRing, plan: Plan) -> bool:
-    """Whether ``plan`` has lost its purpose."""
+    """True if ``plan`` no longer has a purpose."""
     if plan.settings is not None:
         proven = asked_settings.proven(view.config, view.specs, view.name)
         is_own = plan.member == asked_settings.settings_id(view.specs, view.name)
@@ -337,7 +346,7 @@ def _is_void(view: NodeRing, plan: Plan) -> bool:
     if not all(_is_node(view, name) for name in (plan.member, *plan.others)):
         return True
     if any(view.members[name].state == "joining" for name in plan.others):
-        return True  # it has left by another plan, and is back
+        return True  # that node has left by another plan, and is back
     if plan.change == "join" and view.members[plan.member].state != "joining":
         return True
     return plan.is_automatic and not _may_remove(view, view.members[plan.member])
@@ -352,8 +361,8 @@ def _is_node(view: NodeRing, name: str) -> bool:
 
 
 def why_not_removed(view: NodeRing, member: Member, now_ms: int) -> str:
-    """Why the ring does not begin to remove ``member``, although that has been down for
-    ``remove_after_s``. It is "" if nothing holds that back, or no removal is due."""
+    """Why the ring does not begin to remove ``member``, although the member has been down for
+    ``remove_after_s``. Returns "" if nothing holds the removal back, or no removal is due."""
     after_s = remove_after_s_of(view.config, view.name)
     if after_s is None or status_of(member) != "down" or _is_planned(view, member.id):
         return ""
@@ -372,8 +381,8 @@ def why_not_removed(view: NodeRing, member: Member, now_ms: int) -> str:
 
 
 def _why_kept(view: NodeRing, member: Member) -> str:
-    """Why the ring may not remove ``member``, however long that is down. If many are down, the
-    cause is rarely in the nodes, and moving their data would overload the others."""
+    """Why the ring may not remove ``member``, however long the member is down. If many nodes are
+    down, the cause is rarely in the nodes, and moving their data would overload the others."""
     if _is_held(view, member.id):
         return "An operator holds it out"
     ring = view.layout.ring
@@ -415,8 +424,8 @@ def _is_held(view: NodeRing, name: str) -> bool:
 
 
 def _ring_return_ms(view: NodeRing, member: Member) -> int:
-    """Since when three quarters of the nodes have been current, which they must be now. Nodes that
-    have joined after ``member`` went down are no sign of an outage."""
+    """The time since which three quarters of the nodes have been current. So many must be current
+    now. Nodes that have joined after ``member`` went down are no sign of an outage."""
     down_slot, count = state_of_node(member).since_slot, view.layout.ring.members
     times = sorted(
         0 if each.joined_slot > down_slot else state_of_node(each).since_ms
@@ -427,8 +436,8 @@ def _ring_return_ms(view: NodeRing, member: Member) -> int:
 
 
 def _hold_key(name: str) -> str:
-    """The runner's note that the node ``name`` is held out, or else when its last hold ended. The
-    hold itself leaves no trace."""
+    """The key of the runner's note that the node ``name`` is held out, or else of when the last
+    hold ended. The hold itself leaves no trace."""
     return f"{FETCHED_PREFIX}{name}@held"
 
 
@@ -438,7 +447,8 @@ def _let_in_ms(view: NodeRing, name: str, now_ms: int) -> int:
 
 
 def _time_in(view: NodeRing, key: str) -> int:
-    """The time that ``key`` holds; 0 if it holds none. Any writer can put any text there."""
+    """The time that ``key`` holds; 0 if the value is not a time. Any writer can put any text
+    there."""
     text = view.config[key].raw if key in view.config else b""
     return int(text) if text.isdigit() and len(text) < 20 else 0
 
@@ -447,7 +457,8 @@ def _time_in(view: NodeRing, key: str) -> int:
 
 
 def request(view: NodeRing, asked: Plan, now_ms: int) -> Txn:
-    """The step that queues ``asked``, or writes it again. Its reports no longer count then."""
+    """The step that queues the plan ``asked``, or writes that plan again. Earlier reports for the
+    plan then no longer count."""
     entry = view.config.get(asked.key)
     plan = replace(asked, of_nodes=True, ring=view.name, time_ms=asked.time_ms or now_ms)
     same = ConfigCompare(plan.key, slot=0 if entry is None else entry.slot)
@@ -457,7 +468,8 @@ def request(view: NodeRing, asked: Plan, now_ms: int) -> Txn:
 
 
 def request_settings(view: NodeRing, settings: RingSettings, now_ms: int) -> Txn:
-    """The step that queues a plan of ``settings``. It needs the right to write them."""
+    """The step that queues a plan of ``settings``. The sender needs the right to write the
+    settings."""
     member = asked_settings.settings_id(view.specs, view.name)
     txn = request(view, Plan("settings", "prepared", (), member=member, settings=settings), now_ms)
     asking = asked_settings.asking(view.specs, view.name, view.layout.ring.settings, settings)
@@ -466,7 +478,7 @@ def request_settings(view: NodeRing, settings: RingSettings, now_ms: int) -> Txn
 
 
 def cancellation(plan: Plan) -> Txn:
-    """The step that deletes ``plan``. The ring stays as it is."""
+    """The step that deletes ``plan``. The ring stays unchanged."""
     then: tuple[Operation, ...] = ConfigDelete(plan.key), _without_reports(plan)
     if plan.settings is not None:
         then += (_without_key(asked_settings.asked_key(plan.member)),)
@@ -483,14 +495,14 @@ def _without_reports(plan: Plan) -> ConfigDeleteRange:
 
 def _put_back(plan: Plan) -> tuple[Operation, ...]:
     """The writes that make a started plan wait again."""
-    if plan.change == "join":  # its nodes ask for the next one
+    if plan.change == "join":  # the joining nodes get a new plan anyway
         return cancellation(plan).then
     return _queued_again(plan)
 
 
 def _queued_again(plan: Plan) -> tuple[Operation, ...]:
-    """The writes that put a started plan last in the queue. A join keeps its nodes, so that those
-    that come later do not wait for them."""
+    """The writes that put a started plan last in the queue. A join keeps the same nodes, so that
+    nodes that come later do not wait for them."""
     places = plan.places if plan.change == "join" else ()
     text = plan_text(replace(plan, step="prepared", places=places))
     return ConfigPut(plan.key, text), _without_reports(plan)
@@ -505,12 +517,13 @@ def _same_ring(view: NodeRing) -> tuple[Compare, ...]:
 
 
 def _its_turn(view: NodeRing, plan: Plan) -> tuple[Compare, ...]:
-    """The comparisons that the waiting ``plan`` may go ahead, and no other has meanwhile."""
+    """The comparisons that the waiting ``plan`` may go ahead, and that no other plan has gone ahead
+    meanwhile."""
     compare = list(_same_ring(view))
     for start, end in spans_of(view.specs, view.name):
         last = PLAN_PREFIX + end if end else prefix_end(PLAN_PREFIX)
         compare.append(ConfigRangeCompare(PLAN_PREFIX + start, last, slot_max=view.slot))
-    if plan.change != "join":  # it may have been cancelled
+    if plan.change != "join":  # the plan may have been cancelled
         compare.append(ConfigCompare(plan.key, slot=plan.slot))
     if view.started is not None:
         compare.append(ConfigCompare(view.started.key, slot=view.started.slot))
@@ -518,8 +531,8 @@ def _its_turn(view: NodeRing, plan: Plan) -> tuple[Compare, ...]:
 
 
 def _rename(view: NodeRing, plan: Plan, first: tuple[Operation, ...]) -> Txn:
-    """The step that gives a node its new name. Nobody needs to see it coming: the old node is down,
-    and the new one returns as the old one would."""
+    """The step that renames a node. No node needs to see the plan beforehand: the old node is down,
+    and the new node returns as the old one would."""
     same = NodesCompare((plan.member, plan.successor), view.slot)
     then = NodeRename(plan.successor, plan.member), *_leaving(plan.member)
     return Txn((*_its_turn(view, plan), same), (*first, *then, *cancellation(plan).then))
@@ -544,7 +557,7 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
         NodesCompare(tuple(sorted(involved)), view.slot),
         *_same_ring(view),
     )
-    if plan.is_automatic:  # an operator may have held its node out meanwhile
+    if plan.is_automatic:  # an operator may have held the plan's node out meanwhile
         compare += (unchanged(view, plan.member),)
     then: list[Operation] = [each for name in plan.leavers for each in _leaving(name)]
     for place in plan.places:

@@ -52,7 +52,7 @@ def nodes_of(state: MetadataState, ring: str) -> Iterator[Member]:
 
 
 def has_nodes(state: MetadataState, ring: str) -> bool:
-    """Whether a ring is that of a store."""
+    """True if the ring has nodes of a store."""
     return next(nodes_of(state, ring), None) is not None
 
 
@@ -75,7 +75,7 @@ def joined(state: MetadataState, member: Member, hold: NodeHold) -> Member:
 
 
 def _check_capacity(state: MetadataState, member: Member, ring: str) -> None:
-    """Reject the new node ``member`` if the cluster has no capacity for it."""
+    """Reject the new node ``member`` if the cluster has no capacity left."""
     if len(state.nodes) >= NODES_MAX:
         raise Rejection(
             Reason.QUOTA,
@@ -84,7 +84,7 @@ def _check_capacity(state: MetadataState, member: Member, ring: str) -> None:
         )
     needed = member.weight * settings_in(state, ring).tokens_per_weight
     left = max(0, limits.TOKENS_MAX - tokens_of(state))
-    if needed > left and member.weight <= limits.WEIGHT_MAX:  # else its weight is the fault
+    if needed > left and member.weight <= limits.WEIGHT_MAX:  # else the weight is at fault
         raise Rejection(
             Reason.QUOTA,
             f"this node needs {needed} ring tokens, and {left} of the cluster's "
@@ -111,13 +111,14 @@ def returned(old: Member, hold: NodeHold, slot: int) -> Member:
 
 
 def _new_disk(hold: NodeHold) -> str:
-    """A disk that its program does not name is named after its first lease."""
+    """The id of the disk of ``hold``. A disk that the program does not name is named after the
+    first lease."""
     return hold.disk or f"lease-{hold.lease}"
 
 
 def renamed(state: MetadataState, old: Member, new: Member) -> Member:
-    """The joining node ``new`` in the place of ``old``. It is as if ``old`` had begun a return, so
-    its disk is a source exactly where it would have been (rule 5)."""
+    """The joining node ``new`` in the place of ``old``. The effect is as if ``old`` had begun a
+    return, so the disk is a source for exactly the same ranges (rule 5)."""
     was, node, ring = old.node, new.node, ring_name_of(state.rings, new.id)
     if was is None or node is None or (status_of(old), status_of(new)) != ("down", "joining"):
         raise Rejection(Reason.INVALID, "only a joining node can get the place of one that is down")
@@ -132,7 +133,7 @@ def renamed(state: MetadataState, old: Member, new: Member) -> Member:
 
 
 def after_event(old: Member, event: NodeEvent, slot: int) -> Member | None:
-    """The node ``old`` after ``event``; None if it leaves."""
+    """The node ``old`` after ``event``; None if the node leaves."""
     node = old.node
     if node is None:
         raise Rejection(Reason.INVALID, "this member is not a node of a store")
@@ -155,7 +156,8 @@ def after_event(old: Member, event: NodeEvent, slot: int) -> Member | None:
 def timed(
     state: MetadataState, changes: tuple[Change, ...], time_ms: int
 ) -> tuple[MetadataState, tuple[Change, ...]]:
-    """The result of a slot, with its time in each node whose status has changed."""
+    """The state and the changes of a slot, with ``time_ms`` recorded in each node whose status has
+    changed."""
     members, stamped = state.members, []
     for change in changes:
         row = change.new
@@ -185,7 +187,7 @@ def check_update(old: Member, update: MemberUpdate) -> None:
 
 def check_revocable(state: MetadataState, lease: int) -> None:
     """Reject the revocation of a lease on which a node relies. Nobody would wait for that node any
-    more, while its clock still lets it acknowledge writes (rule 2)."""
+    more, while the node could still acknowledge writes by its own clock (rule 2)."""
     for name in state.held.get(lease, ()):
         node = state.members[name].node
         if node and node.listens:
@@ -199,7 +201,7 @@ def check_changes(
     before: MetadataState, after: MetadataState, command: Command, changes: tuple[Change, ...]
 ) -> None:
     """Reject a command that gives the keys of a store to other members without a plan (rule 1).
-    The last step of a plan is known by its :class:`PlacesCompare`."""
+    The last step of a plan is recognised by having a :class:`PlacesCompare`."""
     compares = command.compare if isinstance(command, Txn) else ()
     is_planned = any(isinstance(each, PlacesCompare) for each in compares)
     operations = command.then if isinstance(command, Txn) else ()
@@ -239,7 +241,7 @@ def _check_settings(
     before: MetadataState, after: MetadataState, ring: str, *, is_planned: bool
 ) -> None:
     if ring and (ring not in before.rings or ring not in after.rings):
-        return  # it has no members
+        return  # the ring has no members
     owners = [each for each in nodes_of(before, ring) if place_of(each)]
     if not owners:
         return
@@ -261,7 +263,8 @@ def _check_settings(
 
 
 def has_changed(member: Member | None, slot_max: int) -> bool:
-    """Whether ``member`` is no node, or its status or epoch has changed after ``slot_max``."""
+    """True if ``member`` is not a node, or the node's status or epoch has changed after
+    ``slot_max``."""
     if member is None or member.node is None:
         return True
     return max(member.node.epoch, member.node.since_slot) > slot_max

@@ -24,28 +24,30 @@ from trex_paxos.core.metadata.rings.specs import RingSpecs, ids_in, ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 
 NAMES_SHOWN: Final = 5
-"""Maximum number of members that a message names. It counts the others."""
+"""Maximum number of members that a message names. Further members are only counted."""
 NOTE_SUFFIXES: Final = ("@shown", "@wait", "@zone", "@progress")
-"""The ends of the keys that wake no node. They are for operators, or are read by a timer."""
+"""The suffixes of the keys that wake no node. These keys are for operators, or are read by a
+timer."""
 _OF_A_PLAN: Final = re.compile(r"(^|@)[0-9]+/")
 
 
 class NodeRing(msgspec.Struct, frozen=True, dict=True):
-    """The ring ``name`` with its nodes and plans. It has every change up to ``slot``. It is
-    immutable, so any thread may use it."""
+    """A view of the ring ``name``, with the nodes and plans. The view has every change up to
+    ``slot``, and is immutable, so any thread may use it."""
 
     name: str
     specs: RingSpecs
     slot: int
     layout: RingLayout
     members: Mapping[str, Member]
-    """By id; it may have those of other rings, too."""
+    """The members by id. This may include members of other rings."""
     ids: Ordered[str]
     """The keys of ``members``."""
     config: Mapping[str, ConfigEntry]
-    """At least the ring's settings, and its keys below ``ring-plans/`` and ``ring-fetched/``."""
+    """At least the ring's settings, and the ring's keys below ``ring-plans/`` and
+    ``ring-fetched/``."""
     plans: tuple[Plan, ...]
-    """The plans of its nodes."""
+    """The plans of the ring's nodes."""
     stamp: int = 0
     """In a listener's view: a slot, at most ``slot``, after which no node and no plan has changed
     (rule 10)."""
@@ -54,7 +56,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def census(self) -> Census:
-        """The groups of its nodes. Only a view that is no listener's has to count them."""
+        """The groups of the ring's nodes. They are counted here only if ``kept_census`` is None."""
         if self.kept_census is not None:
             return self.kept_census
         names = ids_in(self.ids, self.specs, self.name)
@@ -70,8 +72,8 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def nodes(self) -> list[Member]:
-        """Those of :attr:`own_members` that are nodes. This visits all, so what a node does after
-        each change must not use it."""
+        """The members in :attr:`own_members` that are nodes. This visits all members, so do not use
+        it in work that a node does after each change."""
         return [member for member in self.own_members if member.node]
 
     @cached_property
@@ -106,17 +108,18 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def runner(self) -> str | None:
-        """The node that takes the plans through their steps: the one that has been live longest.
-        Any client may do so as well, but hundreds would only get in each other's way."""
+        """The node that takes the plans through their steps: the node that has been live longest,
+        and preferably has a listener. Any client may take the steps too, but hundreds would only
+        get in each other's way."""
         names = self.census.names
         return next(chain(names(self.name, "listening"), names(self.name, "deaf")), None)
 
     def is_current(self, member: str) -> bool:
-        """Whether ``member`` has every acknowledged write of its ranges."""
+        """True if ``member`` has every acknowledged write of its ranges."""
         return self.members[member].state == "up"
 
     def carries_stamps(self, member: Member) -> bool:
-        """Whether the process that is the live node ``member`` carries stamps."""
+        """True if the process of the live node ``member`` carries stamps."""
         return carries_stamps(self.config, member)
 
     def disk_of(self, name: str) -> str:
@@ -133,8 +136,8 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     # --- keys -------------------------------------------------------------------------------
 
     def writers(self, key: str | bytes) -> tuple[Member, ...]:
-        """The nodes that must get a write of ``key``: its live owners, then the live nodes to which
-        a plan moves it (rule 2)."""
+        """The nodes that must get a write of ``key``: the live owners, then the live nodes to which
+        a plan moves the key (rule 2)."""
         token = key_token(key)
         names = self.layout.ring.replicas_at(token)
         if self.future is not None:
@@ -149,14 +152,14 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     def missing(self, key: str | bytes, written: Iterable[Member]) -> tuple[Member, ...]:
         """The :meth:`writers` that still need a write which was sent to the rows ``written``. A
-        node in a new epoch needs it again, since it may have lost it (rule 2)."""
+        node in a new epoch may have lost the write, and so needs the write again (rule 2)."""
         have = {(each.id, state_of_node(each).epoch) for each in written}
         return tuple(
             each for each in self.writers(key) if (each.id, state_of_node(each).epoch) not in have
         )
 
     def why_too_few(self, key: str | bytes) -> str:
-        """Why ``key`` has too few current owners for a write (rule 2); "" if it has enough."""
+        """Why ``key`` has too few current owners for a write (rule 2); "" if there are enough."""
         count = len(self.readers(key))
         if count >= self.min_current:
             return ""
@@ -166,20 +169,21 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
         return f"{why}. Start more nodes"
 
     def is_losing(self, member: str, token: int) -> bool:
-        """Whether the started plan takes ``token`` from ``member``, which owns it. That plan may
-        have finished already, and then writes no longer come to it (rule 9)."""
+        """True if the started plan takes ``token`` from ``member``, the present owner. That plan
+        may have finished already, and then writes no longer reach ``member`` (rule 9)."""
         return self.future is not None and member not in self.future.replicas_at(token)
 
     def loses_ranges(self, member: str) -> bool:
-        """Whether the started plan takes any range from ``member``. This visits only its own."""
+        """True if the started plan takes any range from ``member``. This visits only the member's
+        ranges."""
         if self.future is None:
             return False
         undone = moves(self.future, self.layout.ring, self.layout.ranges_of(member))
         return any(member in move.gained for move in undone)
 
     def is_leaving(self, member: str) -> bool:
-        """Whether the started plan removes ``member``. That plan may have finished already, and
-        then nobody waits for it any more (rule 9)."""
+        """True if the started plan removes ``member``. That plan may have finished already, and
+        then nobody waits for ``member`` any more (rule 9)."""
         return self.started is not None and member in self.started.leavers
 
     def relied_on(self, names: Collection[str]) -> set[str]:
@@ -191,17 +195,17 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     # --- sources ----------------------------------------------------------------------------
 
     def sources(self, owners: Iterable[str]) -> list[Member]:
-        """Those of the ``owners`` of a range that have all its acknowledged writes, live or not.
-        The last write went to ``min_current`` owners, so those that were current last have it
-        (rule 5)."""
+        """The ``owners`` of a range that have all acknowledged writes of the range, live or not.
+        The last write went to ``min_current`` owners, so the owners that were current last have
+        that write (rule 5)."""
         rows = [self.members[name] for name in owners]
         ranks = sorted(map(_rank, rows), reverse=True)[: self.min_current]
         return [row for row in rows if _rank(row) in ranks and state_of_node(row).has_data]
 
 
 def _rank(member: Member) -> float:
-    """Until when a node was current. A node that has lost its data keeps its rank, or one that has
-    missed writes would take its place."""
+    """The slot until which a node was current. Losing data does not change the rank, or a node that
+    has missed writes would move up and count as a source."""
     return math.inf if status_of(member) == "current" else state_of_node(member).current_until
 
 
@@ -220,14 +224,14 @@ def named(members: Iterable[str]) -> str:
 
 
 def plans_of_nodes(plans: Iterable[Plan], specs: RingSpecs, ring: str) -> tuple[Plan, ...]:
-    """Those of ``plans`` that belong to the nodes of ``ring``."""
+    """The ``plans`` that belong to the nodes of ``ring``."""
     return tuple(
         plan for plan in plans if plan.of_nodes and ring_name_of(specs, plan.member) == ring
     )
 
 
 def concerns_nodes(change: Change) -> bool:
-    """Whether ``change`` may alter what the nodes of a store decide from their view."""
+    """True if ``change`` may alter what the nodes of a store decide from their view."""
     if change.kind == "config":
         if change.key.startswith(FETCHED_PREFIX):
             return not _is_note(change.key)
@@ -236,15 +240,16 @@ def concerns_nodes(change: Change) -> bool:
 
 
 def _is_note(key: str) -> bool:
-    """A report for a plan ends with the name of a node, which may itself end as a note does."""
+    """True if ``key`` is a note. The suffix alone does not decide: the key of a report for a plan
+    ends with the name of a node, and that name may end like a note."""
     return key.endswith(NOTE_SUFFIXES) and not _OF_A_PLAN.search(key.removeprefix(FETCHED_PREFIX))
 
 
 class KeptViews:
     """The views of the rings of a state that changes. They share what is slow to compute.
 
-    A listener calls :meth:`jump` first, and then :meth:`follow` for each slot. Only then do its
-    views have a stamp, and cost the same in any ring."""
+    A listener calls :meth:`jump` first, and then :meth:`follow` for each slot. Only then do the
+    views have a stamp, and a cost that does not depend on the size of the ring."""
 
     def __init__(self) -> None:
         self._newest: tuple[int, Census | None] = 0, None
@@ -252,7 +257,7 @@ class KeptViews:
         self._views: dict[str, tuple[MetadataState, NodeRing]] = {}
 
     def jump(self, state: MetadataState) -> None:
-        """Take note of ``state``, without the changes that have led to it."""
+        """Take note of ``state``, without knowing the changes that have led there."""
         self._count(Census(), state.nodes, state)
 
     def follow(self, state: MetadataState, changes: Sequence[Change]) -> None:
@@ -267,7 +272,7 @@ class KeptViews:
         self._newest = state.slot, census.counted(names, state.members, state.config, state.rings)
 
     def has_nodes_without_stamps(self, ring: str) -> bool:
-        """Whether the newest view of ``ring`` would have some :attr:`NodeRing.without_stamps`."""
+        """True if the newest view of ``ring`` would have some :attr:`NodeRing.without_stamps`."""
         _, census = self._newest
         return census is not None and any(census.names(ring, "without stamps"))
 

@@ -1,7 +1,7 @@
 """One writer's word: a complaint that is shown to operators, and takes no node out (rule 14).
 
 A complaint is only a word if too few owners have answered the writer, or if the writer is a
-gateway, whose own network may be at fault. A word has its own key, which nodes of 0.4.0 ignore.
+gateway, whose own network may be at fault. A word has a separate key, which nodes of 0.4.0 ignore.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def slot_of(view: NodeRing, name: str) -> int:
 
 
 def word_of(view: NodeRing, name: str) -> faults.Fault | None:
-    """The word against the node ``name`` on its present lease, if there is one."""
+    """The word against the node ``name`` on the node's present lease, if there is one."""
     entry, member = view.config.get(word_key(name)), view.members.get(name)
     if entry is None or member is None:
         return None

@@ -1,6 +1,7 @@
 """Which worker should have which partitions: even (rule 3), and with the fewest moves (rule 4).
 
-The result depends on the order of no argument, except that of each worker's own partitions.
+The result does not depend on the order of any argument, except the order of each worker's own
+partitions.
 """
 
 from __future__ import annotations
@@ -11,12 +12,12 @@ from types import MappingProxyType
 from typing import NamedTuple, TypeAlias
 
 Assignment: TypeAlias = dict[str, tuple[str, ...]]
-"""The partitions of each worker, in the order in which it got them."""
+"""The partitions of each worker, in the order in which the worker got them."""
 
 
 class Room(NamedTuple):
     """The workers that get no partitions beyond their ``limits`` (rules 8 and 11). If that leaves
-    partitions without a worker, the ``reserves`` share those."""
+    partitions without a worker, the ``reserves`` share those partitions."""
 
     limits: Mapping[str, int] = MappingProxyType({})
     reserves: Collection[str] = ()
@@ -31,7 +32,7 @@ def assign(
 ) -> Assignment:
     """The assignment of ``partitions`` to the workers in ``weights`` that follows ``before``.
 
-    Workers that are ``away`` keep their share, but get nothing new, since it would lie idle
+    Workers that are ``away`` keep their share, but get no new partition, which would lie idle
     (rule 5). ``before`` may name other workers and partitions, or a partition twice.
     """
     wanted = frozenset(partitions)
@@ -47,8 +48,9 @@ def assign(
 def held_by(
     partitions: frozenset[str], workers: Iterable[str], before: Mapping[str, Sequence[str]]
 ) -> Assignment:
-    """What each of ``workers`` has had of ``partitions``. A planner that died between two
-    transactions may have left a partition with two workers: it counts for the first."""
+    """Which of ``partitions`` each of ``workers`` had in ``before``. A planner that died between
+    two transactions may have left a partition with two workers. Such a partition counts for the
+    first worker by name."""
     left = set(partitions)
     held = {}
     for worker in sorted(workers):
@@ -62,7 +64,7 @@ def _evened(
     partitions: frozenset[str], weights: Mapping[str, int], held: Assignment, room: Room
 ) -> Assignment:
     shares = _limited_shares(len(partitions), weights, held, room)
-    # A worker gives up what it got last, which it may not even have begun.
+    # A worker gives up the partitions that came last, on which work may not even have begun.
     kept = {worker: held[worker][:share] for worker, share in shares.items()}
     free = iter(sorted(partitions.difference(*kept.values())))
     return {
@@ -73,7 +75,7 @@ def _evened(
 def _limited_shares(
     count: int, weights: Mapping[str, int], held: Assignment, room: Room
 ) -> dict[str, int]:
-    """As :func:`_shares`, but what a worker has no room for is shared by the others."""
+    """Like :func:`_shares`, but what a worker has no room for is shared by the others."""
     most = {worker: max(limit, len(held[worker])) for worker, limit in room.limits.items()}
     full: dict[str, int] = {}
     while True:

@@ -1,10 +1,10 @@
 """The deaths in a group, and the probation that they cost a newcomer (rule 11).
 
-A worker writes its key below ``health/lives/`` when it joins, and deletes that key when it stops
-cleanly. So a life without a presence is a death, whoever finds it and however late.
+A worker writes a key below ``health/lives/`` on joining, and deletes that key on a clean stop. So
+such a key without a presence shows a death, whoever finds the key and however late.
 
 Only *generations* are counted: the death of a worker that has joined since the count last rose. A
-crash loop raises the count again and again, while a rack that fails raises it once.
+crash loop raises the count again and again, while a rack that fails raises the count once.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from trex_paxos.core.metadata.partitions.steps import BATCH
 RECENT_MS: Final = 600_000
 """The deaths are forgotten this long after their count has last risen."""
 PROBATION_S_MIN: Final = 5.0
-"""The probation after one death. Each further generation doubles it."""
+"""The probation after one death. Each further generation doubles the probation."""
 PROBATION_S_MAX: Final = 300.0
 
 
@@ -46,7 +46,7 @@ class Notice(NamedTuple):
 
 
 def probation_s(deaths: Deaths | None) -> float:
-    """How long a worker that joins now must live before it takes partitions from others."""
+    """How long a worker that joins now must live before taking partitions from others."""
     if deaths is None:
         return 0.0
     return min(PROBATION_S_MIN * (1 << min(deaths.count - 1, 16)), PROBATION_S_MAX)

@@ -18,10 +18,11 @@ GIVE_UP_S: Final = 10.0
 PROOF_S_MIN: Final = 10.0
 """A call must last at least this long to count as work, unless it gives signs of progress."""
 SLOW_FAILURE_S: Final = 150.0
-"""A call that fails later than this has worked before. Linux gives up a connect after 127 s."""
+"""A call that fails later than this is taken to have worked until then. Linux gives up a connect
+after 127 s."""
 REST_S_MIN: Final = 30.0
-"""How long a worker takes no more partitions after it has given one up. Each further rest is twice
-as long."""
+"""How long a worker takes no more partitions after giving one up. Each further rest is twice as
+long."""
 REST_S_MAX: Final = 300.0
 FORGET_S: Final = 1800.0
 """After this long without giving a partition up, the next rest is the shortest again."""
@@ -88,7 +89,8 @@ class Pace:
         self.limit, self.lasted_s, self._gave_up_s = kept, lasted_s, now_s
 
     def step(self, kept: int, working: int, now_s: float) -> None:
-        """Double the limit if that is due. ``working`` of the kept partitions surely work."""
+        """Double the limit if that is due. ``working`` counts the kept partitions that surely
+        work."""
         if self.limit is None or now_s < self._step_at_s or 2 * working < kept:
             return
         has_its_share = kept < self.limit and not self._is_resting

@@ -1,8 +1,8 @@
 """The one check that the voters make for groups of workers: no damage by accident.
 
-If an owner key goes while its function runs, a second worker takes the partition (rule 1). Commands
-that clear "all keys" come from older versions and from etcd's clients, which know nothing of
-groups. So only the state machine can refuse them.
+If an owner key is deleted while the owner's function runs, a second worker takes the partition
+(rule 1). Commands that clear "all keys" come from older versions and from etcd's clients, which
+know nothing of groups. So only the state machine can refuse them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.state import MetadataState
 
 
 def is_group_key(key: str) -> bool:
-    """Whether ``key`` is where the record of a group would be stored."""
+    """True if ``key`` is where the record of a group would be stored."""
     return bool(name := group_of(key)) and key == Keys(name).group
 
 
@@ -95,7 +95,7 @@ def _has_keys(state: MetadataState, prefix: str) -> bool:
 
 
 def _aims_at_groups(command: Command) -> bool:
-    """Whether ``command`` names one key, or a range that begins among the keys of groups."""
+    """True if ``command`` names one key, or a range that begins among the keys of groups."""
     match command:
         case ConfigDelete() | ConfigCas():
             return True

@@ -4,18 +4,18 @@ All keys of the group G begin with ``partitions/G/``::
 
     group          Group       what the partitions are
     names/P        Mark        in a group of names: the partition P exists
-    workers/W      Presence    the worker W runs; on its lease
-    troubles/W     Troubles    its functions that do not work as they should; on its lease
-    drained/W      Drain       an operator keeps work away from it
-    assigned/W     Assigned    what it should own; on a lease of its own during a grace time
-    owners/P       Owner       who owns P; on the owner's lease. Its slot is the fencing token
-    planner        Planning    the worker that writes ``assigned/``; on its lease
+    workers/W      Presence    the worker W runs; on W's lease
+    troubles/W     Troubles    W's functions that do not work as they should; on W's lease
+    drained/W      Drain       an operator keeps work away from W
+    assigned/W     Assigned    what W should own; on a separate lease during a grace time
+    owners/P       Owner       who owns P; on the owner's lease. The slot is the fencing token
+    planner        Planning    the worker that writes ``assigned/``; on that worker's lease
     changed        Mark        written by each step after which the planner must look again
 
-    health/intakes/W   Intake    how much W can take; on its lease
+    health/intakes/W   Intake    how much W can take; on W's lease
     health/failures/P  Failure   the workers that have given P up, until P works somewhere
     health/lives/W     Mark      W has joined, and has not stopped cleanly
-    health/deaths      Deaths    the recent deaths; on a lease of its own
+    health/deaths      Deaths    the recent deaths; on a separate lease
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ _TimeMs = Annotated[int, msgspec.Meta(ge=0, le=1 << 47)]
 
 
 class Group(msgspec.Struct, frozen=True):
-    """A group. Its partitions are "0" to ``count - 1``. With a ``count`` of 0 they have names:
-    ``names`` of them, with ``names_bytes`` together."""
+    """A group, whose partitions are "0" to ``count - 1``. With a ``count`` of 0 the partitions have
+    names: ``names`` is the number of names, and ``names_bytes`` is their total size."""
 
     count: Annotated[int, msgspec.Meta(ge=0, le=PARTITIONS_MAX)]
     created_ms: _TimeMs
@@ -63,23 +63,23 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """The value of a key whose name says all but the time."""
+    """A value with only a time, for a key whose name says everything else."""
 
     time_ms: _TimeMs
 
 
 class Drain(msgspec.Struct, frozen=True):
-    """The mark of a drained worker. While that worker does not run, the mark ``is_timed``: it is on
-    the lease that was granted in the mark's slot, and which nobody renews."""
+    """The mark of a drained worker. While that worker does not run, ``is_timed`` is true: the mark
+    is then on the lease that was granted in the mark's slot, and which nobody renews."""
 
     time_ms: _TimeMs
     is_timed: bool = False
 
 
 class Presence(msgspec.Struct, frozen=True):
-    """A running worker. Its functions get ``stop_ms`` to end. One that ``is_leaving`` wants no
-    partitions, now or later. One that ``is_newcomer`` has joined on probation. ``rules`` is the
-    worker's RULES."""
+    """A running worker. The worker's functions get ``stop_ms`` to end. If ``is_leaving`` is true,
+    the worker wants no partitions, now or later. If ``is_newcomer`` is true, the worker has joined
+    on probation. ``rules`` is the worker's RULES."""
 
     lease: int
     address: str
@@ -93,8 +93,11 @@ class Presence(msgspec.Struct, frozen=True):
 
 
 class Troubles(msgspec.Struct, frozen=True):
-    """A worker's functions that have lately raised (with the error), that were told to stop and
-    have not, and that have returned by themselves. Each list may be only a part of its count.
+    """A worker's functions that have lately raised (``failing``, with the error), that were told to
+    stop and have not (``overdue``), and that have ``returned`` by themselves. A list may have fewer
+    items than the matching count. ``stalled`` functions have missed their sign of progress, and are
+    among the failing too. ``without_thread_count`` counts the functions that have no thread while a
+    pool is full.
 
     Those that are ``stalled`` have missed their sign of progress, and are among the failing too.
     ``without_thread_count`` counts the functions that have no thread while a pool is full."""
@@ -111,9 +114,9 @@ class Troubles(msgspec.Struct, frozen=True):
 
 
 class Intake(msgspec.Struct, frozen=True):
-    """How much the worker on ``lease`` can take: no partitions beyond ``limit`` (None: its share).
-    A limit never takes partitions away. The worker ``is_broken`` while all its partitions fail, and
-    ``recoveries`` counts how often it has worked again after that."""
+    """How much the worker on ``lease`` can take: no partitions beyond ``limit`` (None: a full
+    share). A limit never takes partitions away. ``is_broken`` is true while all of the worker's
+    partitions fail, and ``recoveries`` counts how often the worker has recovered from that."""
 
     lease: int
     limit: _Count | None = None
@@ -124,7 +127,7 @@ class Intake(msgspec.Struct, frozen=True):
     @property
     def attempt(self) -> tuple[int, int]:
         """The worker's mark in a :class:`Failure`. A restart or a recovery changes the mark, so the
-        worker then tries again what it had given up."""
+        worker then tries the given-up partitions again."""
         return self.lease, self.recoveries
 
 
@@ -146,12 +149,12 @@ class Deaths(msgspec.Struct, frozen=True):
 
 
 class Assigned(msgspec.Struct, frozen=True):
-    """What a worker should own, in the order in which it got it. ``weight`` and ``grace_ms`` are
-    copied from its presence, which ends with it.
+    """The partitions that a worker should own, in the order in which they were assigned. ``weight``
+    and ``grace_ms`` are copied from the worker's presence, which ends with the worker.
 
-    A worker that ``is_away`` is in its grace time, which began at ``time_ms``. The record is then
-    on the lease ``timer``, which nobody renews (0: the lease that was granted in the record's
-    slot). So the voters measure the time, whichever worker is the planner.
+    If ``is_away`` is true, the worker is in the grace time, which began at ``time_ms``. The record
+    is then on the lease ``timer``, which nobody renews (0: the lease that was granted in the
+    record's slot). So the voters measure the time, whichever worker is the planner.
 
     The first ``suspects`` of the partitions have a :class:`Failure`."""
 
@@ -184,14 +187,15 @@ R = TypeVar("R")
 
 
 class Stored(NamedTuple, Generic[R]):
-    """A record, and the slot that wrote it."""
+    """A record, and the slot that wrote the record."""
 
     record: R
     slot: int
 
 
 class Keys:
-    """The keys of ``group``. Those that end with a slash are followed by a name."""
+    """The keys of ``group``. Each attribute that ends with a slash is a prefix, to be followed by a
+    name."""
 
     def __init__(self, group: str) -> None:
         self.name: Final = group
@@ -230,7 +234,7 @@ def group_of(key: str) -> str:
 
 
 def text_of(record: msgspec.Struct) -> str:
-    """``record`` as the value of its key."""
+    """``record`` as JSON, to be stored in a key."""
     return msgspec.json.encode(record).decode()
 
 
@@ -266,8 +270,8 @@ def health_in(keys: Keys, entries: Sequence[ConfigEntry]) -> Health:
 
 
 def intake_of(presence: Presence, stored: Stored[Intake] | None) -> Intake:
-    """The intake of the worker with ``presence``. ``stored`` may be that of a former worker with
-    the same name. A newcomer is proven only by its own report (rule 11)."""
+    """The intake of the worker with ``presence``. ``stored`` may belong to a former worker with the
+    same name. A newcomer is proven only by its own report (rule 11)."""
     if stored is not None and stored.record.lease == presence.lease:
         return stored.record
     if presence.is_newcomer:
@@ -286,7 +290,7 @@ def listed_bytes(name: str) -> int:
 
 
 def why_no_group_name(name: str) -> str:
-    """Why ``name`` cannot name a group; "" if it can."""
+    """Why ``name`` cannot name a group; "" if the name is valid."""
     if _GROUP_NAME.fullmatch(name):
         return ""
     return (
@@ -296,7 +300,7 @@ def why_no_group_name(name: str) -> str:
 
 
 def why_no_name(name: str, what: str) -> str:
-    """Why ``name`` cannot be ``what``, such as "the name of a worker"; "" if it can."""
+    """Why ``name`` cannot be ``what``, such as "the name of a worker"; "" if the name is valid."""
     if name and name.isprintable() and len(name.encode()) <= NAME_BYTES_MAX:
         return ""
     return f"{name!r:.100} cannot be {what}. Use 1 to {NAME_BYTES_MAX} bytes of printable text"

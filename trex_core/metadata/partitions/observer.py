@@ -1,4 +1,4 @@
-"""Groups of workers, as one who watches the state sees them: for metrics and the dashboard."""
+"""Following groups of workers from one state to the next, for metrics and the dashboard."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ class _Known(NamedTuple):
 
 
 class GroupObserver:
-    """Reads the groups of one state after another. So it knows when a partition lost its owner,
-    even if no worker was left to record that. Only one thread may use it at a time."""
+    """Reads the groups of one state after another. So the observer knows when a partition lost its
+    owner, even if no worker was left to record that. Only one thread may use an observer at a
+    time."""
 
     def __init__(self) -> None:
         self._known: dict[str, _Known] = {}
 
     def look(self, state: MetadataState, now_ms: int) -> tuple[GroupInfo, ...]:
-        """Overviews of the groups of ``state``, by name. One that has not changed is not decoded
-        again."""
+        """Overviews of the groups of ``state``, by name. A group that has not changed is not
+        decoded again."""
         before, self._known = self._known, {}
         for name, keys in groupby(_keys_in(state), group_of):
             entries = [state.config[key] for key in keys] if name else []
@@ -42,7 +43,7 @@ class GroupObserver:
 
 
 def may_have_groups(state: MetadataState) -> bool:
-    """Whether a look at ``state`` can find anything. This takes microseconds."""
+    """True if ``state`` has any key below ``partitions/``. This takes microseconds."""
     return any(_keys_in(state))
 
 

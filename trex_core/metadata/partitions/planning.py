@@ -1,5 +1,5 @@
-"""The planner's work: the transactions that bring the ``assigned/`` keys up to date, and those
-that clear away what is left of workers and partitions that are gone."""
+"""The planner's work: the transactions that bring the ``assigned/`` keys up to date, and the
+transactions that clear away what is left of workers and partitions that are gone."""
 
 from __future__ import annotations
 
@@ -39,13 +39,14 @@ from trex_paxos.core.metadata.partitions.layout import (
 
 BATCH_WRITES: Final = 128
 BATCH_BYTES: Final = 256 << 10
-"""A transaction takes no further record beyond these. One record alone always fits."""
+"""A transaction takes no further record beyond BATCH_WRITES records or BATCH_BYTES bytes. One
+record alone always fits."""
 DRAINED_MS: Final = LEASE_TTL_MS_MAX
 """A drained name under which no worker runs is forgotten after this time."""
 
 
 class Seen(NamedTuple):
-    """What the planner has read of its group. The parts may be of different moments."""
+    """What the planner has read of the group. The parts may have been read at different moments."""
 
     partitions: Sequence[str]
     workers: Mapping[str, Stored[Presence]]
@@ -55,7 +56,7 @@ class Seen(NamedTuple):
 
 
 class _Write(NamedTuple):
-    """The new record of ``worker``; None deletes it."""
+    """The new record of ``worker``; None deletes the record."""
 
     worker: str
     record: Assigned | None
@@ -63,8 +64,8 @@ class _Write(NamedTuple):
 
 def planned(keys: Keys, seen: Seen, planner_slot: int, time_ms: int) -> list[Txn]:
     """The transactions that carry out the next assignment; none if the group is at rest. Each holds
-    only while the planner's key has ``planner_slot``, and its workers are as ``seen``. After one
-    that does not hold, the planner must read again."""
+    only while the planner's key has ``planner_slot``, and the affected workers are as ``seen``.
+    After a transaction that does not hold, the planner must read again."""
     is_planner = ConfigCompare(keys.planner, slot=planner_slot)
     transactions = []
     for batch in _batches(_writes(seen, time_ms)):
@@ -78,8 +79,8 @@ def planned(keys: Keys, seen: Seen, planner_slot: int, time_ms: int) -> list[Txn
 
 
 def _writes(seen: Seen, time_ms: int) -> list[_Write]:
-    """The records that must change. Those that lose partitions come first, so that a planner that
-    dies halfway leaves partitions unassigned, which the next one gives out without a move."""
+    """The records that must change. Records that lose partitions come first, so that a planner that
+    dies halfway leaves partitions unassigned, which the next planner gives out without a move."""
     old = {worker: stored.record for worker, stored in seen.assigned.items()}
     takers = _takers(seen)
     before = {worker: record.partitions for worker, record in old.items()}
@@ -108,7 +109,7 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
 def _assignments(
     seen: Seen, takers: Mapping[str, Assigned], before: Mapping[str, Sequence[str]]
 ) -> tuple[Assignment, Assignment]:
-    """The suspects of each worker, and its share of the other partitions."""
+    """The suspects of each worker, and each worker's share of the other partitions."""
     weights = {worker: record.weight for worker, record in takers.items()}
     away = [worker for worker, record in takers.items() if record.is_away]
     intakes = {worker: _intake(seen, worker) for worker in takers if worker in seen.workers}
@@ -149,8 +150,8 @@ def _failures(seen: Seen) -> dict[str, Failure]:
 
 
 def _takers(seen: Seen) -> dict[str, Assigned]:
-    """The workers that get a share, each with its record as it should be, but for its partitions
-    and its time."""
+    """The workers that get a share, each with the record that the worker should have. The
+    partitions and the time are still to be updated."""
     takers = {}
     for worker, (record, _) in seen.assigned.items():
         if worker not in seen.workers and record.grace_ms:  # rule 5
@@ -187,8 +188,9 @@ def _batches(writes: Sequence[_Write]) -> Iterator[list[_Write]]:
 
 
 def _as_seen(keys: Keys, seen: Seen, worker: str) -> list[Compare]:
-    """Holds unless ``worker`` has come, gone or left since. Otherwise a record could begin the
-    grace time of a worker that runs, or keep partitions for one that has left for good."""
+    """The comparisons that ``worker`` has not come, gone or left since ``seen``. Otherwise a record
+    could begin the grace time of a worker that runs, or keep partitions for a worker that has left
+    for good."""
     presence, assigned = seen.workers.get(worker), seen.assigned.get(worker)
     compares: list[Compare] = [
         ConfigCompare(keys.workers + worker, slot=presence.slot if presence else 0)

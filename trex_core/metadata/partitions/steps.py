@@ -1,4 +1,5 @@
-"""The transactions of a worker and of an operator. Those of the planner are in ``planning``."""
+"""The transactions of a worker and of an operator. The planner's transactions are in
+``planning``."""
 
 from __future__ import annotations
 
@@ -42,7 +43,7 @@ from trex_paxos.core.metadata.partitions.layout import (
 )
 
 BATCH: Final = 256
-"""The most partitions in one step. With the longest names, it still fits into a command."""
+"""The most partitions in one step. Even with the longest names, the step fits into a command."""
 
 
 class Obstacle(NamedTuple):
@@ -68,8 +69,8 @@ def _slot_of(entry: ConfigEntry | None) -> int:
 
 
 def checked_group(keys: Keys, entry: ConfigEntry | None, count: int, time_ms: int) -> Group:
-    """The group in ``entry``, or a new one. Raises :class:`Rejection` unless it has ``count``
-    partitions (0: names)."""
+    """The group in ``entry``, or a new group. Raises :class:`Rejection` unless the group has
+    ``count`` partitions (0: names)."""
     if entry is None:
         return Group(count, time_ms)
     group = record_of(entry, Group)
@@ -97,8 +98,8 @@ def naming(
     removed: Collection[str],
     time_ms: int,
 ) -> Txn:
-    """The step that adds and removes up to BATCH names, if the group is still ``entry``. The former
-    must be absent, and the latter present. Raises :class:`Rejection`."""
+    """The step that adds and removes up to BATCH names, if the group is still ``entry``. The
+    ``added`` names must be absent, and the ``removed`` names present. Raises :class:`Rejection`."""
     group = resized(checked_group(keys, entry, 0, time_ms), added, removed)
     operations: list[Operation] = [ConfigPut(keys.group, text_of(group)), _changed(keys, time_ms)]
     operations += [ConfigPut(keys.names + name, text_of(Mark(time_ms))) for name in added]
@@ -115,7 +116,8 @@ def group_after(results: Sequence[OperationResult]) -> ConfigEntry:
 
 
 def resized(group: Group, added: Collection[str], removed: Collection[str]) -> Group:
-    """``group`` with its new totals. Raises :class:`Rejection` beyond the limits."""
+    """``group`` with the new totals of names and bytes. Raises :class:`Rejection` beyond the
+    limits."""
     names = group.names + len(added) - len(removed)
     size = group.names_bytes + sum(map(listed_bytes, added)) - sum(map(listed_bytes, removed))
     if added and (names > layout.PARTITIONS_MAX or size > layout.NAMES_BYTES_MAX):
@@ -141,16 +143,16 @@ def joining(
     assigned: Assigned | None = None,
 ) -> Txn:
     """The step by which ``worker`` joins, and creates the group if there is none. ``group`` and
-    ``workers`` are the entries that it has read. If its own is among them, that must be from its
-    own earlier lease. A newcomer also passes what is ``assigned`` to its name. Raises
-    :class:`Rejection`."""
+    ``workers`` are the entries that the worker has read. An entry of ``worker`` among them must be
+    from the same worker's earlier lease. A newcomer also passes what is ``assigned`` to that name.
+    Raises :class:`Rejection`."""
     key, time_ms = keys.workers + worker, presence.since_ms
     record = checked_group(keys, group, count, time_ms)
     own = next((entry for entry in workers if entry.key == key), None)
     if own is None and len(workers) >= layout.WORKERS_MAX:
         why = f"the group {keys.name!r} has {layout.WORKERS_MAX} workers, which is the limit"
         raise Rejection(Reason.QUOTA, why)
-    # Names change the group's key all the time, and never its count.
+    # Names change the group's key all the time, but never the group's count.
     is_same_group = ConfigCompare(keys.group, exists=True)
     if group is None or count:
         is_same_group = ConfigCompare(keys.group, slot=_slot_of(group))
@@ -177,9 +179,9 @@ def leaving(
     *,
     has_crashed: bool = False,
 ) -> Txn:
-    """The step by which ``worker`` says that it stops. If that is for good, the planner gives its
-    partitions to others while its functions still clean up (rule 5). A stop because the program
-    ``has_crashed`` counts as a death (rule 11)."""
+    """The step by which ``worker`` announces a stop. If the stop is for good, the planner gives the
+    partitions to others while the worker's functions still clean up (rule 5). A stop because the
+    program ``has_crashed`` counts as a death (rule 11)."""
     key = keys.workers + worker
     operations: list[Operation] = [_changed(keys, time_ms)]
     if not has_crashed:
@@ -200,7 +202,7 @@ def becoming_planner(keys: Keys, planning: Planning, replaced_slot: int = 0) -> 
 
 
 def reporting_intake(keys: Keys, worker: str, intake: Intake, time_ms: int) -> Txn:
-    """The step by which ``worker`` tells the planner how much it can take."""
+    """The step by which ``worker`` reports an :class:`Intake` to the planner."""
     put = KeyPut(keys.intakes + worker, text_of(intake), intake.lease)
     return Txn((), (put, _changed(keys, time_ms)))
 
@@ -224,8 +226,8 @@ def reporting_failures(
 
 
 def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_names: bool) -> Txn:
-    """The step that takes up to BATCH ``partitions``, all or none. Its slot is their token (rule
-    2). If it does not hold, pass its results to :func:`obstacles`."""
+    """The step that takes up to BATCH ``partitions``, all or none. The step's slot is their token
+    (rule 2). If the transaction does not hold, pass the results to :func:`obstacles`."""
     owner_keys = [keys.owners + partition for partition in partitions]
     # A record may be older than the removal of a name.
     name_keys = [keys.names + partition for partition in partitions if has_names]
@@ -239,7 +241,7 @@ def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_
 def obstacles(
     keys: Keys, partitions: Sequence[str], results: Sequence[OperationResult]
 ) -> dict[str, Obstacle]:
-    """Those of ``partitions`` that kept :func:`taking` from holding."""
+    """The ``partitions`` that kept :func:`taking` from holding, each with the obstacle."""
     found = {}
     owners, names = results[: len(partitions)], results[len(partitions) :]
     for partition, entry in zip(partitions, owners, strict=True):
@@ -252,20 +254,20 @@ def obstacles(
 
 
 def fence(keys: Keys, partition: str, token: int) -> ConfigCompare:
-    """Holds while the grant with ``token`` is the present one (rule 2)."""
+    """A comparison that holds while the grant with ``token`` is the present grant (rule 2)."""
     return ConfigCompare(keys.owners + partition, slot=token)
 
 
 def releasing(keys: Keys, tokens: Mapping[str, int]) -> Txn:
-    """The step that releases up to BATCH partitions, all or none. It never ends a later grant (rule
-    1). If it does not hold, pass its results to :func:`lost`."""
+    """The step that releases up to BATCH partitions, all or none. The step never ends a later grant
+    (rule 1). If the transaction does not hold, pass the results to :func:`lost`."""
     owner_keys = [keys.owners + partition for partition in tokens]
     compares = tuple(fence(keys, partition, token) for partition, token in tokens.items())
     return Txn(compares, tuple(map(ConfigDelete, owner_keys)), tuple(map(ConfigGet, owner_keys)))
 
 
 def lost(tokens: Mapping[str, int], results: Sequence[OperationResult]) -> list[str]:
-    """Those partitions in ``tokens`` that kept :func:`releasing` from holding."""
+    """The partitions in ``tokens`` that kept :func:`releasing` from holding."""
     return [
         partition
         for (partition, token), entry in zip(tokens.items(), results, strict=True)
@@ -284,7 +286,7 @@ def deleting(keys: Keys) -> Txn:
 
 
 def draining(keys: Keys, worker: str, is_drained: bool, time_ms: int) -> Txn:
-    """The step that keeps all work away from ``worker``, or ends that."""
+    """The step that keeps all work away from ``worker``, or ends the drain."""
     key = keys.drained + worker
     mark = ConfigPut(key, text_of(Mark(time_ms))) if is_drained else ConfigDelete(key)
     return Txn((ConfigCompare(key, exists=not is_drained),), (mark, _changed(keys, time_ms)))

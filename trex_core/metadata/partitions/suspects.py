@@ -24,7 +24,7 @@ def with_attempt(before: Failure | None, intake: Intake, lasted_s: float) -> Fai
 
 
 def has_given_up(intake: Intake | None, failure: Failure | None) -> bool:
-    """Whether the worker with ``intake`` has given up the partition with ``failure``."""
+    """True if the worker with ``intake`` has given up the partition with ``failure``."""
     return intake is not None and failure is not None and intake.attempt in failure.attempts
 
 
@@ -36,7 +36,8 @@ class Tries:
         self._able = {name: each for name, each in intakes.items() if not each.is_broken}
 
     def left_for(self, failure: Failure) -> Iterator[str]:
-        """The workers that have yet to try the partition; none if it fails everywhere."""
+        """The workers that have yet to try the partition; none if the partition fails
+        everywhere."""
         if len(self._attempts.intersection(failure.attempts)) < ATTEMPTS_MAX:
             for name, intake in self._able.items():
                 if not has_given_up(intake, failure):
@@ -50,7 +51,8 @@ def placed(
     intakes: Mapping[str, Intake],
 ) -> Assignment:
     """The suspects that each worker should have. ``held`` has all partitions of each worker so far.
-    A suspect moves only if its worker has given it up, and a worker with room has yet to try it."""
+    A suspect moves only if the present worker has given up, and a worker with room has yet to try
+    the partition."""
     suspects: dict[str, list[str]] = {worker: [] for worker in held}
     given_up: list[tuple[str, str]] = []
     kept = {worker: len(names) for worker, names in held.items()}

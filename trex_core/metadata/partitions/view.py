@@ -48,12 +48,13 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class PartitionInfo(msgspec.Struct, frozen=True):
-    """One partition. Its ``state`` is "owned"; "moving" if its owner has been told to stop; "kept"
-    if it waits for a worker in its grace time; or "unowned". ``assigned`` should own it.
+    """One partition. ``state`` is "owned"; "moving" if the owner has been told to stop; "kept" if
+    the partition waits for a worker in the grace time; or "unowned". ``assigned`` is the worker
+    that should own the partition.
 
-    ``since_ms`` is the time since which it has had this owner, or none, in milliseconds since 1970.
-    If all workers have died, nobody has recorded that time: then ``is_since_exact`` is false, and
-    it is the earliest possible one."""
+    ``since_ms`` is the time since which the partition has had this owner, or none, in milliseconds
+    since 1970. If all workers have died, nobody has recorded that time: then ``is_since_exact`` is
+    false, and ``since_ms`` is the earliest possible time."""
 
     name: str
     state: PartitionState
@@ -66,9 +67,10 @@ class PartitionInfo(msgspec.Struct, frozen=True):
 
 
 class WorkerInfo(msgspec.Struct, frozen=True):
-    """One worker. Its ``state`` is "working"; on "probation" after a death in the group; "leaving";
-    "drained"; "away" in its grace time; or "gone" until another worker has noticed that. ``owns``
-    and ``assigned`` count partitions. After failures, the worker takes none beyond ``limit``."""
+    """One worker. ``state`` is "working"; on "probation" after a death in the group; "leaving";
+    "drained"; "away" during the grace time; or "gone" until another worker has noticed the absence.
+    ``owns`` and ``assigned`` count partitions. After failures, the worker takes no partitions
+    beyond ``limit``."""
 
     name: str
     state: WorkerState
@@ -82,11 +84,11 @@ class WorkerInfo(msgspec.Struct, frozen=True):
 
 
 class GroupInfo(msgspec.Struct, frozen=True):
-    """A group. ``count`` is 0 if its partitions have names. A name that was removed is listed until
-    its owner has released it.
+    """A group of workers. ``count`` is 0 if the partitions have names. A partition whose name was
+    removed is listed until the owner has released it.
 
     ``unlisted`` counts further partitions, all "unowned", that TRex's own overviews leave out of
-    ``partitions``. It is 0 in the results of ``client.partitions``.
+    ``partitions``. ``unlisted`` is 0 in the results of ``client.partitions``.
 
     The partitions in ``failing_everywhere`` have no worker left to try. ``deaths`` counts the
     workers that have died one after another in the last minutes; the last was ``last_dead``."""
@@ -107,8 +109,9 @@ class GroupInfo(msgspec.Struct, frozen=True):
 
 
 def partition_of(key: str | bytes, count: int) -> int:
-    """The partition of ``key`` among ``count``. It never changes: the first 4 bytes of the
-    SHA-256 hash of the key (text in UTF-8), as a big-endian number, modulo ``count``."""
+    """The partition of ``key`` among ``count`` partitions. The formula never changes: the first 4
+    bytes of the SHA-256 hash of the key (text in UTF-8), as a big-endian number, modulo
+    ``count``."""
     if count < 1:
         raise ValueError(f"count must be 1 or more, not {count}. In a group of names, use the name")
     # Not the ring's hash: DuckDB and several languages have no BLAKE2b.
@@ -150,8 +153,8 @@ def why_no_route(config: Mapping[str, ConfigEntry], group: str, key: str | bytes
 
 
 def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
-    """The groups whose key ``group`` is among ``entries``. Other keys below ``partitions/`` may be
-    those of some other program."""
+    """The groups whose key ``group`` is among ``entries``. Other keys below ``partitions/`` may
+    belong to some other program."""
     return {
         name
         for entry in entries
@@ -164,9 +167,9 @@ def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
 def info_of(
     group: str, entries: Sequence[ConfigEntry], *, is_overview: bool = False
 ) -> GroupInfo | None:
-    """The group whose keys are ``entries``; None if they are no group. One small key can make a
-    group of thousands of partitions. An overview costs only as much as the keys do, because it
-    lists few of the partitions that no key names."""
+    """The group whose keys are ``entries``; None if they are not a group. One small key can make a
+    group of thousands of partitions. An overview lists only a few of the partitions that no key
+    names, and so costs only as much as the keys do."""
     keys = Keys(group)
     by_key = {entry.key: entry for entry in entries}
     record = record_of(by_key.get(keys.group), Group)
@@ -234,7 +237,7 @@ class _Reading:
         return sorted(names, key=int)
 
     def _is_numbered(self, name: str) -> bool:
-        """Whether ``name``, which any writer may have stored, is one of the numbered partitions."""
+        """True if ``name``, which any writer may have stored, is one of the numbered partitions."""
         is_number = name.isdecimal() and len(name) <= len(str(self._count))
         return is_number and name == str(int(name)) and int(name) < self._count
 

@@ -1,7 +1,7 @@
 """Rings: which members hold which keys. Start with ``ring``, the consistent hashing of one ring.
 
-``balanced`` is its walk for the spread "balanced". ``places`` lets a transaction check that no
-member's place has changed.
+``balanced`` is the ring's walk for the spread "balanced". ``places`` lets a transaction check that
+no member's place has changed.
 
 Feature level 5 adds named rings. ``specs`` derives them from the state, and ``rules`` guards them.
 The members whose ids begin with a named ring's prefix form that ring. All others form the default

@@ -1,18 +1,20 @@
-"""The walk of the spread "balanced": no zone holds more copies of a key than it must.
+"""The walk of the spread "balanced": no zone holds more copies of a key than necessary.
 
 A member without a zone counts as its own zone. For a ring that needs ``want`` copies::
 
     cap      the smallest c with  sum(min(c, members of the zone)) >= want
     extra    want - sum(min(cap - 1, members of the zone))
 
-So every zone gets ``cap - 1`` copies if it has that many members, and ``extra`` zones get one more.
-The walk takes each new member whose zone has fewer than ``cap - 1`` copies, or exactly ``cap - 1``
-while an extra place is left. The replicas are in the order in which it meets them. For example, 5
-copies over three zones are 2 + 2 + 1. (Test vectors: tests/core/metadata/test_balanced.py.)
+So every zone that has enough members gets ``cap - 1`` copies, and ``extra`` zones get one more. The
+walk takes each new member whose zone has fewer than ``cap - 1`` copies, or exactly ``cap - 1``
+while an extra place is left. The replicas are in the order in which the walk meets them. For
+example, 5 copies over three zones are 2 + 2 + 1. (Test vectors:
+tests/core/metadata/test_balanced.py.)
 
-The sets of members that these rules allow form a matroid, and the walk is its greedy algorithm. So
-removing an entry that a walk passes over does not change its result. And if a walk passes over an
-entry, so does every walk that starts earlier. ``Ring.add_around`` relies on both.
+The sets of members that these rules allow form a matroid, and the walk is the greedy algorithm of
+that matroid. So removing an entry that a walk passes over does not change the walk's result. And if
+a walk passes over an entry, so does every walk that starts earlier. ``Ring.add_around`` relies on
+both facts.
 """
 
 from __future__ import annotations
@@ -25,12 +27,12 @@ from typing import Final, Protocol, TypeAlias
 from trex_paxos.core.metadata.ordered import Ordered
 
 PLAIN_TOKENS: Final = 32
-"""A walk examines at least this many entries before it considers a jump."""
+"""A walk examines at least this many entries before considering a jump."""
 MEMBER_COST: Final = 8
 """Searching the tokens of one member takes about as long as walking past this many entries."""
 SORTED_PER_COST: Final = 64
-"""A member costs one more for this many tokens, which must be sorted once. So a look-up sorts few
-tokens unless it has walked far."""
+"""A member's cost rises by one for each this many tokens, which must be sorted once. So only a
+look-up that has walked far sorts many tokens."""
 
 Entry: TypeAlias = tuple[int, str, str | None]
 """(token, member, zone)"""
@@ -46,7 +48,8 @@ class _Member(Protocol):
 
 
 def _cap_and_extra(want: int, members: int, zones: Mapping[str, int]) -> tuple[int, int]:
-    """``zones`` has the number of members in each zone. The other ``members`` have none."""
+    """The (cap, extra) of the module's docstring. ``zones`` has the number of members in each zone.
+    The other ``members`` have no zone."""
     if len(zones) >= want:  # there may be thousands of zones, so do not add them up
         return 1, want
     zoneless = members - sum(zones.values())
@@ -111,8 +114,9 @@ class BalancedWalk:
     def _jump(
         self, here: Entry, looked: int, chosen: list[str], full: set[str | None]
     ) -> list[Entry] | None:
-        """The rest of a walk that has reached ``here``: the next entry of each member that it can
-        still take, in order. None while that would cost more than the walk has cost so far."""
+        """The rest of a walk that has reached ``here``: the next entry of each member that the walk
+        can still take, in order. None while the jump would cost more than the walk has cost so
+        far."""
         if self._index is None:
             self._index = _ZoneIndex(self._members)
         if looked < self._index.cost(chosen, full):
@@ -121,7 +125,7 @@ class BalancedWalk:
 
 
 class _ZoneIndex:
-    """The members of each zone, and their sorted entries. Only a long walk needs it."""
+    """The members of each zone, and their sorted entries. Only a long walk needs this index."""
 
     def __init__(self, members: Mapping[str, _Member]) -> None:
         self._members: Final = members

@@ -27,15 +27,15 @@ class RingPlace(msgspec.Struct, frozen=True, array_like=True):
 
 
 def place_of(row: Row | None) -> RingPlace | None:
-    """The place of a member; None for one that owns no ranges, and for any other row."""
+    """The place of a member; None for a member that owns no ranges, and for any other row."""
     if not isinstance(row, Member) or row.state not in OWNING_STATES:
         return None
     return RingPlace(row.id, row.zone, row.weight, row.tokens)
 
 
 def digest_of(members: Iterable[Member]) -> bytes:
-    """The digest of a ``PlacesCompare``, for ``members`` in the order of their ids. It is a part of
-    level 7."""
+    """The digest of a ``PlacesCompare``, for ``members`` in the order of their ids. This digest is
+    a part of level 7."""
     digest = hashlib.blake2b(digest_size=16)
     for place in filter(None, map(place_of, members)):
         digest.update(msgspec.msgpack.encode(place))
@@ -45,7 +45,8 @@ def digest_of(members: Iterable[Member]) -> bytes:
 def places_unchanged(
     members: Sequence[Member], specs: RingSpecs, ring: str
 ) -> Iterator[PlacesCompare]:
-    """The comparisons that a ring places data as its ``members`` do, which are sorted by id."""
+    """The comparisons that the members of ``ring`` still have the same places as ``members``, which
+    must be sorted by id."""
     for start, end in spans_of(specs, ring):
         first = bisect_left(members, start, key=attrgetter("id"))
         last = bisect_left(members, end, key=attrgetter("id")) if end else len(members)

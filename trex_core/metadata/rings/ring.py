@@ -13,13 +13,13 @@ Tokens are unsigned 64-bit numbers, stable across versions and languages::
 
 So a higher weight only adds tokens. (Test vectors: tests/core/metadata/test_ring.py.)
 
-Placement: a key belongs to the first token at or above its own, wrapping at the end. That token's
-member is the *owner*. A *walk* continues upward from there and picks each member whose zone is not
-used yet, until it has ``replication_factor`` members. A member without a zone counts as its own
-zone. If there are too few zones, or no missing zone appears in the first SPREAD_TOKENS_MAX tokens
-of the walk, the nearest members of zones already used fill the remaining places. With spread
-"none", zones are ignored. Spread "balanced" has its own walk, in the module ``balanced``. If two
-members have the same token, the lower id comes first.
+Placement: a key belongs to the first token at or above the key's own token, wrapping at the end.
+That token's member is the *owner*. A *walk* continues upward from there and picks each member whose
+zone is not used yet, until ``replication_factor`` members are picked. A member without a zone
+counts as its own zone. If there are too few zones, or no missing zone appears in the first
+SPREAD_TOKENS_MAX tokens of the walk, the nearest members of zones already used fill the remaining
+places. With spread "none", zones are ignored. Spread "balanced" has a separate walk, in the module
+``balanced``. If two members have the same token, the lower id comes first.
 
 Ranges are not stored. A join or leave edits the sorted tokens, and only the ranges whose walk meets
 an edited token are recomputed. So the cost depends on the change, not on the size of the ring.
@@ -154,7 +154,8 @@ def key_token(key: str | bytes) -> int:
 
 
 def member_tokens(member: Member, tokens_per_weight: int = 8) -> tuple[int, ...]:
-    """A member's distinct tokens, explicit or derived, even if its state lets it own no ranges."""
+    """A member's distinct tokens, explicit or derived, even for a member in a state that owns no
+    ranges."""
     if member.tokens is not None:
         return member.tokens
     tokens = derived_tokens(member.id, member.weight * tokens_per_weight)
@@ -168,8 +169,8 @@ class Range(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Tokens ``start``..``end``, both inclusive, and their owners ``replicas``, beginning with the
     first owner.
 
-    The ranges of a ring partition the whole token space without wrapping. A range is identified
-    by its ``end``."""
+    The ranges of a ring partition the whole token space without wrapping. ``end`` identifies a
+    range."""
 
     start: int
     end: int
@@ -178,7 +179,7 @@ class Range(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class RingDelta(msgspec.Struct, frozen=True):
     """The difference between the ranges of two rings: write the ranges ``put`` (ascending by
-    ``end``), and remove those that end at ``removed`` (ascending)."""
+    ``end``), and remove the ranges that end at ``removed`` (ascending)."""
 
     put: tuple[Range, ...] = ()
     removed: tuple[int, ...] = ()
@@ -198,30 +199,31 @@ class Move(msgspec.Struct, frozen=True):
 
     @property
     def lost(self) -> tuple[str, ...]:
-        """The members that no longer hold it."""
+        """The members that no longer hold the range."""
         return tuple(member for member in self.before if member not in self.after)
 
     @property
     def gained(self) -> tuple[str, ...]:
-        """The members that hold it now and must fetch it from one of ``before``."""
+        """The members that newly hold the range, and must fetch the data from one of ``before``."""
         return tuple(member for member in self.after if member not in self.before)
 
 
 class Effect(msgspec.Struct, frozen=True):
-    """The effect that member changes would have on a ring, and the tokens that it depends on."""
+    """The effect that member changes would have on a ring, and the tokens on which that effect
+    depends."""
 
     moves: tuple[Move, ...]
     edited: tuple[int, ...]
     """The tokens that are added, removed or get another zone; ascending."""
     looked_at: tuple[tuple[int, int], ...]
     """The tokens that the walks of the affected ranges examine, as ascending, disjoint (first,
-    last) intervals. With the spread "balanced", it is the whole ring."""
+    last) intervals. With the spread "balanced", this is the whole ring."""
     holders: frozenset[str]
     """The members that hold the affected ranges, before or after. If every range is affected, only
     the members of the ranges that move."""
 
     def meets(self, other: Effect) -> bool:
-        """Whether either effect edits a token that the other depends on. If not, both move the same
+        """True if either effect edits a token that the other depends on. If not, both move the same
         ranges in either order."""
         return _lie_in(self.edited, other.looked_at) or _lie_in(other.edited, self.looked_at)
 
@@ -261,7 +263,7 @@ class _Placed(msgspec.Struct, frozen=True, gc=False):
 
 
 class Ring:
-    """The ring at one slot. It is immutable: :meth:`updated` returns the next one."""
+    """The ring at one slot. A ring is immutable: :meth:`updated` returns the next ring."""
 
     __slots__ = (
         "_balanced",
@@ -287,7 +289,7 @@ class Ring:
         self._placed: Final = placed
         self._given: Final = given
         self._zones: Final = zones
-        """For each zone, the number of its members that own ranges."""
+        """For each zone, the number of members that own ranges."""
         self._want: Final = min(settings.replication_factor, len(placed))
         zoneless = len(placed) - sum(zones.values()) if len(zones) < self._want else self._want
         self._want_zones: Final = (
@@ -305,8 +307,9 @@ class Ring:
         spread: str = DEFAULT_SETTINGS.spread,
         tokens_per_weight: int = DEFAULT_SETTINGS.tokens_per_weight,
     ) -> Ring:
-        """The ring of these members; only those up or down own ranges. Costs about 1 µs for each
-        token: for changes use :meth:`updated`. Raises ``ValueError`` for settings out of range."""
+        """The ring of these members; only members that are up or down own ranges. Costs about 1 µs
+        for each token: for changes use :meth:`updated`. Raises ``ValueError`` for settings out of
+        range."""
         settings = RingSettings(replication_factor, spread, tokens_per_weight)
         if not 1 <= replication_factor <= REPLICATION_FACTOR_MAX:
             raise ValueError(f"replication_factor must be 1 to {REPLICATION_FACTOR_MAX}")
@@ -319,17 +322,18 @@ class Ring:
     # --- reading
 
     def owner(self, key: str | bytes) -> str | None:
-        """The first owner of ``key``; None if the ring has no member. That is not exclusive: for
-        work with exactly one owner, use ``client.partitions``."""
+        """The first owner of ``key``; None if the ring has no member. This ownership is not
+        exclusive: for work with exactly one owner, use ``client.partitions``."""
         replicas = self.replicas_at(key_token(key))
         return replicas[0] if replicas else None
 
     def replicas(self, key: str | bytes) -> tuple[str, ...]:
-        """The owners of ``key``: the members that hold it, beginning with the first owner."""
+        """The owners of ``key``: the members that hold the key, beginning with the first owner."""
         return self.replicas_at(key_token(key))
 
     def replicas_at(self, token: int) -> tuple[str, ...]:
-        """The owners of ``token``: the members that hold it, beginning with the first owner."""
+        """The owners of ``token``: the members that hold the token, beginning with the first
+        owner."""
         return self._walk(*self._entries.find((token, "", None)))[0]
 
     def ranges(self) -> Iterator[Range]:
@@ -346,8 +350,9 @@ class Ring:
             yield Range(start, TOKEN_MAX, self._walk(0, 0)[0])
 
     def ranges_of(self, member: str) -> list[Range]:
-        """The ranges of which ``member`` is a replica, ascending; none if it has no tokens in the
-        ring. The cost depends on its tokens and its ranges, not on the size of the ring."""
+        """The ranges of which ``member`` is a replica, ascending; none if the member has no tokens
+        in the ring. The cost depends on the member's tokens and ranges, not on the size of the
+        ring."""
         placed = self._placed.get(member)
         if placed is None:
             return []
@@ -358,9 +363,9 @@ class Ring:
         return [row for row in near if row is not None and member in row.replicas]
 
     def places_as(self, other: Ring) -> bool:
-        """Whether one ring was derived from the other only by changes that place no data, such as
-        those of attributes, addresses, leases, or between up and down. It takes constant time, so
-        it may be false for equal rings that were built separately."""
+        """True if one ring was derived from the other only by changes that place no data, such as
+        changes of attributes, addresses, leases, or between up and down. The check takes constant
+        time, and so may be false for equal rings that were built separately."""
         return self._entries is other._entries and self.settings == other.settings
 
     @property
@@ -379,24 +384,26 @@ class Ring:
         return len(placed.entries) if placed is not None else 0
 
     def keeps_place(self, name: str, row: Row | None) -> bool:
-        """Whether the member ``name`` has the same place with its new ``row``. This derives no
+        """True if the member ``name`` has the same place with the new ``row``. This derives no
         tokens, so a change of an attribute costs little."""
         return _place(self._given.get(name)) == _place(row)
 
     def parts(self) -> list[Sized]:
         """The parts that hold most of the ring's memory, each with at most one member's tokens or
-        one chunk. Keeping them longer than the ring spreads the work of freeing it."""
+        one chunk. A caller that keeps the parts longer than the ring can free the memory in
+        steps."""
         return [*self._entries.chunks, *self._placed.values()]
 
     # --- changing
 
     def with_changes(self, changes: Iterable[Change]) -> Ring:
-        """The ring after ``changes``. Cheaper than :meth:`updated`, as it computes no delta."""
+        """The ring after ``changes``. Cheaper than :meth:`updated`, because no delta is
+        computed."""
         return self._edited(changes)[0]
 
     def updated(self, changes: Iterable[Change]) -> tuple[Ring, RingDelta]:
         """The ring after ``changes``, and exactly the ranges that differ from before. The changes
-        are of one or more slots, in order. Only those of members and ring settings are used.
+        are of one or more slots, in order. Only changes of members and ring settings are used.
 
         Costs about 100 µs for a join or leave of 8 tokens, however large the ring is. All ranges
         are recomputed only if a setting changes, or if the number of members or zones crosses the
@@ -494,7 +501,7 @@ class Ring:
 
     def _with_given(self, given: Map[str, Member]) -> Ring:
         ring = Ring(self.settings, self._entries, self._placed, given, self._zones)
-        ring._balanced = self._balanced  # keeps the index that its long walks have built
+        ring._balanced = self._balanced  # keeps the index that long walks have built
         return ring
 
     def _whole_delta(self, after: Ring) -> RingDelta:
@@ -504,7 +511,7 @@ class Ring:
 
     @property
     def rules(self) -> tuple[int, ...]:
-        """The parameters that every range depends on, in addition to the entries near it."""
+        """The parameters that every range depends on, in addition to the nearby entries."""
         rules = self._want, self._want_zones, self.settings.tokens_per_weight
         if self._balanced is None:
             return rules
@@ -552,9 +559,10 @@ class Ring:
 
     def _rare(self, at: int, looked: int, seen: list[str]) -> tuple[tuple[Entry, ...], int] | None:
         """A shortcut for a long walk that has ``looked`` at so many entries and reached chunk
-        ``at``: the entries at which it will meet the members that it still needs, and its length
-        less these. None if walking on is cheaper. Without it, finding a member with one token among
-        heavy ones would pass all of theirs."""
+        ``at``. Returns the entries at which the walk will meet the members that are still needed,
+        and the walk's length without these entries. Returns None if walking on is cheaper. Without
+        this shortcut, finding a member with one token among heavy members would pass all their
+        tokens."""
         if looked <= self.tokens - sum(map(self.tokens_held, seen)):
             return None
         here = self._entries.chunks[at][0]
@@ -569,8 +577,8 @@ class Ring:
         return tuple(entry for _, entry in nearest), looked - len(nearest)
 
     def _looked_at(self, found: Range) -> tuple[tuple[int, int], ...]:
-        """The tokens from the start of a range to the last that its walk looks at, as one run, or
-        as two if it wraps."""
+        """The tokens from the start of a range to the last token that the range's walk looks at, as
+        one run, or as two runs if the walk wraps."""
         at, index = self._entries.find((found.end, "", None))
         index += self._walk(at, index)[1] - 1
         chunks = self._entries.chunks
@@ -586,8 +594,9 @@ class Ring:
     def _walks_that_may_take(self, entry: Entry) -> int | None:
         """A limit for the number of walks that make a replica of ``entry``; None if none is known.
 
-        With the spread "zone", a walk that looks for a small zone examines many entries. But it
-        takes none that comes after enough other members, if one of these has the same zone.
+        With the spread "zone", a walk that looks for a small zone examines many entries. But the
+        walk takes no entry that comes after enough other members, if one of these members has the
+        same zone.
         """
         own_zone = entry[2]
         if not self._want_zones or own_zone is None:
@@ -608,10 +617,10 @@ class Ring:
         self, entry: Entry, rows: dict[int, Range | None], walks: int | None = None
     ) -> None:
         """Add to ``rows``, keyed by their ends, all ranges that depend on this ring's ``entry``:
-        those whose walk examines it (if balanced: takes it), and the one that starts after it. None
-        means not computed. Walks that first meet another entry of the same member are left to that
-        entry, so call this for all entries of a member. ``walks`` keeps only that many of the
-        nearest walks."""
+        the ranges whose walk examines ``entry`` (if balanced: takes ``entry``), and the range that
+        starts after ``entry``. A value of None means not computed. Walks that first meet another
+        entry of the same member are left to that entry, so call this for all entries of a member.
+        ``walks`` keeps only that many of the nearest walks."""
         chunks = self._entries.chunks
         member = entry[1]
         is_balanced = self._balanced is not None
@@ -693,14 +702,14 @@ def moves(before: Ring, after: Ring, changed: Iterable[Range] | None = None) -> 
 
 
 def _place(row: Row | None) -> tuple[object, ...] | None:
-    """All that :func:`_placed` reads of a member, beside its id."""
+    """All that :func:`_placed` reads of a member, beside the id."""
     if not isinstance(row, Member) or row.state not in _OWNING_STATES:
         return None
     return row.zone, row.weight, row.tokens
 
 
 def _placed(member: Member | None, tokens_per_weight: int) -> _Placed | None:
-    """A member's entries; None if it owns no ranges."""
+    """A member's entries; None if the member owns no ranges."""
     if member is None or member.state not in _OWNING_STATES:
         return None
     tokens = member_tokens(member, tokens_per_weight)
@@ -709,7 +718,7 @@ def _placed(member: Member | None, tokens_per_weight: int) -> _Placed | None:
 
 
 def _placing(member: Member, count: int) -> Generator[None, None, _Placed]:
-    """As :func:`_placed`, in short steps, for a member with ``count`` derived tokens."""
+    """Like :func:`_placed`, in short steps, for a member with ``count`` derived tokens."""
     entries: dict[int, Entry] = {}
     for skip in range(0, count, STEP_TOKENS):
         for token in derived_tokens(member.id, min(count, skip + STEP_TOKENS), skip):
@@ -726,7 +735,7 @@ def _counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
 
 
 def built(settings: RingSettings, members: Iterable[Member]) -> Ring:
-    """As :func:`building`, at once."""
+    """Like :func:`building`, but all at once."""
     steps = building(settings, Map({member.id: member for member in members}))
     while True:
         try:

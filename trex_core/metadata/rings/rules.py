@@ -1,6 +1,6 @@
 """The rules of named rings. They hold whichever command writes or deletes their keys.
 
-Together they ensure that a member is in one ring from its join to its leave, so creating or
+Together the rules ensure that a member stays in one ring from joining to leaving, so creating or
 deleting a ring never moves data. The texts of the rejections are a part of level 5.
 """
 
@@ -25,8 +25,8 @@ from trex_paxos.core.metadata.state import MetadataState
 
 
 def with_rings(state: MetadataState, keys: Iterable[str]) -> MetadataState:
-    """``state``, in which ``keys`` were just written or deleted, with the rings that it now
-    describes. Raises :class:`Rejection`."""
+    """``state``, in which ``keys`` were just written or deleted, with ``rings`` updated to match
+    the keys. Raises :class:`Rejection`."""
     names = _names(keys)
     if not names:
         return state
@@ -51,8 +51,9 @@ def with_rings(state: MetadataState, keys: Iterable[str]) -> MetadataState:
 
 
 def check_settings(state: MetadataState, keys: Iterable[str]) -> None:
-    """Reject a command that changed ``keys`` and leaves a setting without its ring. Only the state
-    at its end counts, so a transaction may write or delete a ring's keys in any order."""
+    """Reject a command that changed ``keys`` and leaves a setting of a ring that does not exist.
+    Only the state at the command's end counts, so a transaction may write or delete a ring's keys
+    in any order."""
     for name in _names(keys):
         if name in state.rings:
             continue

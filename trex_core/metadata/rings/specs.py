@@ -1,8 +1,8 @@
 """Which named rings there are, and which members and changes belong to each ring.
 
-A named ring is a few configuration keys: ``ring/NAME/prefix`` makes it exist, and
-``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are its settings. Every
-ring also has the keys NODE_SETTINGS, each from its feature level on.
+A named ring is a few configuration keys: ``ring/NAME/prefix`` makes the ring exist, and
+``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are the settings. Every ring
+also has the keys NODE_SETTINGS, each from the feature level given there.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ NODE_SETTINGS: Final = {
     "remove_after_s": NODES_LEVEL,
     "report_after_ms": STAMPS_LEVEL,
 }
-"""The settings for nodes, each with the feature level that adds it. They place no data, so they are
-not in ``RingSettings``."""
+"""The settings for nodes, each with the feature level that adds the setting. They place no data, so
+they are not in ``RingSettings``."""
 ALL_SETTINGS: Final = (*SETTINGS, *NODE_SETTINGS)
 REMOVE_AFTER_S_MAX: Final = 365 * 24 * 3600
 """The largest ``remove_after_s``; a part of level 7."""
@@ -74,7 +74,7 @@ class RingSpec(msgspec.Struct, frozen=True):
 
 
 class RingSpecs(Mapping[str, RingSpec]):
-    """The named rings by name, ascending. It is immutable. No prefix begins with another."""
+    """An immutable mapping of the named rings by name, ascending. No prefix begins with another."""
 
     def __init__(self, specs: Iterable[RingSpec] = ()) -> None:
         self.by_prefix: Final = sorted(specs, key=lambda spec: spec.prefix)
@@ -152,7 +152,7 @@ def _settings_at(level: int) -> tuple[str, ...]:
 
 
 def _default_fault(key: str, value: str, level: int) -> str:
-    """As :func:`key_fault`, for a key of the default ring."""
+    """Like :func:`key_fault`, for a key of the default ring."""
     if level < NODES_LEVEL:
         return setting_fault(key, value)
     known = [key_of("", part) for part in _settings_at(level)]
@@ -172,7 +172,7 @@ def _default_fault(key: str, value: str, level: int) -> str:
 
 
 def spec_in(config: Mapping[str, ConfigEntry], name: str) -> RingSpec | None:
-    """The ring ``name`` as a configuration describes it; None if it has no such ring."""
+    """The ring ``name`` as ``config`` describes it; None if there is no such ring."""
     prefix = config.get(key_of(name, PREFIX))
     if prefix is None:
         return None
@@ -184,7 +184,7 @@ def spec_in(config: Mapping[str, ConfigEntry], name: str) -> RingSpec | None:
 
 
 def specs_in(config: Mapping[str, ConfigEntry], keys: Iterable[str]) -> RingSpecs:
-    """The rings of a configuration. ``keys`` must include those below ``ring/``."""
+    """The rings of a configuration. ``keys`` must include the keys below ``ring/``."""
     names = {parts[0] for key in keys if (parts := parts_of(key))}
     return RingSpecs(spec for name in names if (spec := spec_in(config, name)))
 
@@ -211,7 +211,7 @@ def ring_specs(state: _Rings) -> RingSpecs:
 
 
 def ring_name_of(specs: RingSpecs, member_id: str) -> str:
-    """The name of the ring that a member belongs to, or would if it joined."""
+    """The name of the ring that a member belongs to, or would belong to after joining."""
     at = bisect_right(specs.prefixes, member_id) - 1
     return specs.by_prefix[at].name if at >= 0 and member_id.startswith(specs.prefixes[at]) else ""
 
@@ -228,7 +228,7 @@ def members_of(state: _Rings, name: str = "", first: str = "") -> Iterator[Membe
 
 
 def ids_in(ids: Ordered[str], specs: RingSpecs, name: str, first: str = "") -> Iterator[str]:
-    """Those of ``ids`` that belong to a ring, ascending from ``first`` on."""
+    """The ``ids`` that belong to a ring, ascending from ``first`` on."""
     spans = spans_of(specs, name)
     return chain.from_iterable(_between(ids, max(start, first), end) for start, end in spans)
 
@@ -238,7 +238,8 @@ def _between(ids: Ordered[str], start: str, end: str) -> Iterator[str]:
 
 
 def spans_of(specs: RingSpecs, name: str) -> list[tuple[str, str]]:
-    """The ids that belong to a ring, as ascending (start, end). An end is excluded; "" is none."""
+    """The ids that belong to a ring, as ascending (start, end). An end is excluded; "" means no
+    upper bound."""
     if name:
         return [(specs[name].prefix, prefix_end(specs[name].prefix))]
     spans, start = [], ""
@@ -294,8 +295,9 @@ def changes_of(specs: RingSpecs, name: str, changes: Iterable[Change]) -> list[C
 def changes_by_ring(specs: RingSpecs, changes: Iterable[Change]) -> dict[str, list[Change]]:
     """``changes`` by the name of the ring that they concern, ready for ``Ring.updated``.
 
-    They are of one or more slots, in order, and ``specs`` are the rings after the last of them. A
-    ring that they create may be updated from ``EMPTY_RING``. One that they delete is left out.
+    The changes are of one or more slots, in order, and ``specs`` are the rings after the last
+    change. A ring that the changes create may be updated from ``EMPTY_RING``. A ring that they
+    delete is left out.
     """
     found: dict[str, list[Change]] = {}
     members: list[Change] = []
@@ -319,7 +321,8 @@ def changes_by_ring(specs: RingSpecs, changes: Iterable[Change]) -> dict[str, li
     for change in members:
         was, name = ring_name_of(before, change.key), ring_name_of(specs, change.key)
         found.setdefault(name, []).append(change)
-        if was != name and (not was or was in specs):  # it left before the prefix changed hands
+        # The member left before the prefix changed hands.
+        if was != name and (not was or was in specs):
             found.setdefault(was, []).append(Change("member", change.key, change.old, None))
     return found
 
