@@ -1,5 +1,10 @@
 """Operating-system support shared by voters, listeners and tools: files, logs, networking and
-process control. All of it needs POSIX, so on Windows this import fails, with the reason."""
+process control.
+
+Start with ``process``, which starts and ends a TRex process. ``aio`` has event loops, threads and
+forks, ``net`` has sockets, and ``http`` serves HTTP. The whole package needs POSIX, so on Windows
+this import fails, with the reason.
+"""
 
 import os
 

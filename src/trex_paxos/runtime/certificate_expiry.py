@@ -26,8 +26,9 @@ class Expiry:
         self._again_s = 0.0
 
     def look(self, credentials: Credentials) -> str:
-        """Log a warning if the certificate expires within CERTIFICATE_WARN_S, or an error if it is
-        not valid now. Each is logged at once, then daily. Returns why it is invalid, or ""."""
+        """Log a warning if the certificate expires within CERTIFICATE_WARN_S, or an error if the
+        certificate is not valid now. Each is logged at once, then daily. Returns why the
+        certificate is invalid, or ""."""
         why = credentials.why_invalid()
         if not why and credentials.until_s - time.time() > CERTIFICATE_WARN_S:
             self._logged = None

@@ -1,4 +1,4 @@
-"""Finding and reading a cluster file, and the credentials beside it.
+"""Finding and reading a cluster file, and finding the credentials beside that file.
 
 A byte-order mark and Windows line ends are accepted: editors put them there.
 """
@@ -65,15 +65,16 @@ def read_cluster(
 
 
 def credentials_folder(base: Path, given: Path | str | None, name: str) -> Path:
-    """The folder of credentials: ``given``, or else the one that TREX_CREDENTIALS names, or else
+    """The folder of credentials: ``given``, or else the folder that TREX_CREDENTIALS names, or else
     ``credentials/name`` beside the cluster file, whose folder is ``base``."""
     return Path(given or os.environ.get("TREX_CREDENTIALS") or base / FOLDER / name)
 
 
 def reading_credentials(base: Path, given: Path | str | None) -> Path:
-    """The folder of credentials for a command that only reads the status. It is the default of
-    :func:`credentials_folder` if that exists. On a node's machine it does not: then it is the first
-    folder beside it whose key this user can read, a voter's before any other."""
+    """The folder of credentials for a command that only reads the status. This is the default of
+    :func:`credentials_folder` if that folder exists. A node's machine lacks that folder: the result
+    is then the first sibling folder whose key this user can read, a voter's folder before any
+    other."""
     folder = credentials_folder(base, given, ADMIN)
     if given or os.environ.get("TREX_CREDENTIALS") or os.path.exists(folder):  # noqa: PTH110 - never raises
         return folder

@@ -1,11 +1,11 @@
-"""A fingerprint of a user's code, so that a replay can tell whether it has been edited.
+"""A fingerprint of a user's code, so that a replay can tell whether the code has been edited.
 
-It covers the modules of the class and of its bases, and the user's own modules that these import.
-Comments, docstrings, layout, and the order of functions, classes and imports do not count. Nor do
-installed libraries.
+The fingerprint covers the modules of the class and of the base classes, and the user's own modules
+that these import. Comments, docstrings, layout, and the order of functions, classes and imports do
+not count. Nor do installed libraries.
 
-A snapshot has a second form of the fingerprint, :func:`portable_code_of`. The first form must stay
-as it is, because voters have stored it.
+A snapshot has a second form of the fingerprint, :func:`portable_code_of`. The first form must never
+change, because voters have stored fingerprints in that form.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from zlib import crc32
 import msgspec
 
 MODULES_MAX: Final = 100
-"""Only this many modules are read, the nearest first, because a start waits for it."""
+"""Only this many modules are read, the nearest first, because a start waits for the reading."""
 PARTS_NAMED: Final = 5
 """Maximum number of changed parts that a message names."""
 
@@ -38,7 +38,8 @@ _LIBRARY_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 
 
 def code_of(cls: type) -> Code:
-    """The fingerprint of ``cls``, from its files as they are now. A module without one has none."""
+    """The fingerprint of ``cls``, from the source files as they are now. A module without a file
+    adds nothing."""
     code: Code = {}
     for _, module in _modules_of(cls):
         code |= module.code
@@ -46,11 +47,11 @@ def code_of(cls: type) -> Code:
 
 
 def portable_code_of(cls: type) -> tuple[Code, list[str]]:
-    """As :func:`code_of`, but the same in each Python and for each name of the module of ``cls``.
+    """Like :func:`code_of`, but the same in each Python and for each name of the module of ``cls``.
     Also returns the modules whose source could not be read.
 
-    A part has a name such as ``fees:Fee.amount``, without the module if that is the one of ``cls``.
-    Each variable is a part, and the order of a module's definitions counts."""
+    A part has a name such as ``fees:Fee.amount``. The module is left out of the name if it is the
+    module of ``cls``. Each variable is a part, and the order of a module's definitions counts."""
     code: Code = {}
     unread = []
     for name, module in _modules_of(cls, with_packages=True):
@@ -62,7 +63,8 @@ def portable_code_of(cls: type) -> tuple[Code, list[str]]:
 
 
 def syntax_of(part: object) -> object:
-    """As ``ast.dump``, without what is empty: each Python adds such fields."""
+    """Like ``ast.dump``, but without empty fields, because each version of Python adds such
+    fields."""
     if isinstance(part, list):
         return list(map(syntax_of, part))
     if isinstance(part, ast.JoinedStr):
@@ -85,13 +87,13 @@ def parts_in_words(parts: set[str]) -> str:
 
 
 class CodeHistory:
-    """The code under which a voter first ran each slot. ``data`` is from :meth:`continued` of its
-    last start, and ``cls`` is the class of this one. Damaged data counts as none."""
+    """The code under which a voter first ran each slot. ``data`` is the result of :meth:`continued`
+    at the voter's last start, and ``cls`` is the class of this start. Damaged data is ignored."""
 
     def __init__(self, cls: type, data: bytes) -> None:
         self._mine = code_of(cls)
         self._runs: list[_Run] = [(0, self._mine)]
-        """Each code with its first slot, ascending."""
+        """Each version of the code with the first slot that it ran, ascending."""
         with suppress(ValueError):
             self._runs = msgspec.msgpack.decode(data, type=list[_Run]) or self._runs
         self._replayed: set[int] = set()
@@ -103,7 +105,7 @@ class CodeHistory:
 
     @property
     def changes(self) -> set[str]:
-        """The parts of the code that differ from those under which the replayed calls first ran."""
+        """The parts of the code that have changed since the replayed calls first ran."""
         olds = (self._runs[index][1] for index in self._replayed)
         return {part for old in olds for part in changed_parts(old, self._mine)}
 
@@ -131,19 +133,19 @@ class _Module(NamedTuple):
     portable: Code
     """Empty if the module has no source that could be read."""
     imports: list[str]
-    """The names that it imports. Not all of them are modules."""
+    """The names that the module imports. Not all of them are modules."""
 
 
 _UNREAD: Final = _Module({}, {}, [])
 
 
 def _modules_of(cls: type, *, with_packages: bool = False) -> Iterator[tuple[str, _Module]]:
-    """The modules of ``cls`` and of its bases, and the user's own that these import, by name.
-    ``with_packages``: also the ``__init__.py`` of the packages that they are in."""
+    """The modules of ``cls`` and of the base classes, and the user's own modules that these import,
+    by name. ``with_packages``: also the ``__init__.py`` of the packages that they are in."""
     bases = list(dict.fromkeys(base.__module__ for base in cls.__mro__))
     own_package = cls.__module__.partition(".")[0]
     names, read = bases.copy(), 0
-    for name in names:  # it grows meanwhile
+    for name in names:  # the list grows during the loop
         package = name.partition(".")[0]
         if package in _FOREIGN:
             continue
@@ -168,7 +170,8 @@ def _modules_of(cls: type, *, with_packages: bool = False) -> Iterator[tuple[str
 
 
 def _file_of(name: str) -> Path | None:
-    """The file of the module ``name``. It imports nothing: a command may import a module later."""
+    """The file of the module ``name``. This function imports nothing: a command may import a module
+    later."""
     file = getattr(sys.modules.get(name), "__file__", None)
     if file is None and (spec := _spec_of(name)) is not None and spec.has_location:
         file = spec.origin
@@ -214,7 +217,7 @@ class _WithoutTexts(ast.NodeTransformer):
 
 
 def _parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
-    """The source of each statement, with the name of the part that it belongs to."""
+    """The source of each statement, with the name of the statement's part."""
     imports = []
     for node in body:
         match node:
@@ -232,7 +235,8 @@ def _parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
 
 
 def _portable_parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
-    """As :func:`_parts`, whose texts differ between Pythons. The ``owner`` "" is the module."""
+    """Like :func:`_parts`, but with texts that are the same in each Python. The ``owner`` "" is the
+    module."""
     imports = []
     for node in body:
         match node:

@@ -1,6 +1,6 @@
-"""Credentials of a process: loading its folder, and its TLS contexts.
+"""Credentials of a process: loading the folder, and building the TLS contexts.
 
-``trex init`` or ``trex cert issue`` writes the folder; ``trex_core.credentials`` describes its
+``trex init`` or ``trex cert issue`` writes the folder; ``trex_core.credentials`` describes the
 files. A running process notices when the files change, and uses the renewed certificate and rotated
 keys.
 """
@@ -50,7 +50,7 @@ class Credentials:
 
     Raises :class:`ConfigError` if they are missing, exposed to other users, damaged or from another
     cluster; :class:`NotYetValidError` if the certificate is not valid yet; and
-    :class:`ExpiredError` if it has expired.
+    :class:`ExpiredError` if the certificate has expired.
     """
 
     def __init__(self, folder: Path, cluster_id: bytes) -> None:
@@ -66,7 +66,7 @@ class Credentials:
         self.client: Final = self._context(ssl.PROTOCOL_TLS_CLIENT)
         self._authority_until_s = self._read_authority_end()
         self.are_files_refused = False
-        """Whether the folder has changed into something unusable, so older files are in use."""
+        """True if the folder has changed into something unusable, so older files are in use."""
 
     @property
     def grant(self) -> Grant:
@@ -75,8 +75,9 @@ class Credentials:
 
     @property
     def until_s(self) -> int:
-        """When the holder's certificate ends, or the authority's in the folder if that is earlier.
-        That happens if a renewal was copied without ``ca.pem``. In seconds since 1970."""
+        """When the holder's certificate expires, in seconds since 1970, or the authority's
+        certificate in the folder if that is earlier. The latter happens if a renewal was copied
+        without ``ca.pem``."""
         return min(self.holder.not_after_s, self._authority_until_s or self.holder.not_after_s)
 
     @property
@@ -105,20 +106,20 @@ class Credentials:
         )
 
     def refresh(self, *, same_name: bool = False) -> bool:
-        """Reload the folder if its files changed, and return whether they did. The TLS contexts
+        """Reload the folder if the files changed, and return True if they did. The TLS contexts
         stay the same objects. Raises :class:`ConfigError`, and then keeps the old credentials."""
         stamp = self._file_stamps()
         if stamp == self._stamp:
             return False
         self._stamp = stamp  # so that a fault is reported only once
-        self.are_files_refused = True  # unless this method gets to its end
+        self.are_files_refused = True  # unless this method succeeds
         holder, keys = self._read()
         if why := why_another(self.grant, holder.grant):
             raise ConfigError(f"{self.folder}: {why}")
         if same_name and holder.grant.name != self.grant.name:
             raise ConfigError(f"{self.folder} now belongs to {holder.grant.name!r}")
-        # Loading a certificate that does not match its key leaves a context without a key. So
-        # try the files in a throwaway context before loading them into the live ones.
+        # Loading a certificate that does not match the key leaves a context without a key. So try
+        # the files in a throwaway context before loading them into the live contexts.
         self._context(ssl.PROTOCOL_TLS_CLIENT)
         for context in (self.server, self.client):
             self._load(context)
@@ -129,7 +130,7 @@ class Credentials:
 
     def reload(self, logger: logging.Logger, process: str, **fields: object) -> bool:
         """Call :meth:`refresh`, and log ``PROCESS.credentials.read`` or
-        ``PROCESS.credentials.refused``. Returns whether new credentials are in use."""
+        ``PROCESS.credentials.refused``. Returns True if new credentials are in use."""
         try:
             if not self.refresh():
                 return False
@@ -197,8 +198,8 @@ class Credentials:
 def etcd_hosts(
     folder: Path, file: str = CERTIFICATE_FILE, *, any_key: bool = False
 ) -> tuple[str, ...] | None:
-    """The hosts that the certificate in ``folder`` names; None unless it has one that was issued
-    for etcd's clients, or ``any_key`` will do."""
+    """The hosts that the certificate in ``folder`` names. None if there is no readable certificate,
+    or if the certificate was not issued for etcd's clients and ``any_key`` is false."""
     try:
         read = x509.load_pem_x509_certificate(read_regular(folder / file)[0])
         names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -220,7 +221,7 @@ def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) 
 
 
 class TlsFault(Enum):
-    """Why a TLS connection failed. The value explains it, and says what to do."""
+    """Why a TLS connection failed. The value explains the fault, and says what to do."""
 
     EXPIRED = "{} has expired. Renew it with `trex cert renew` where the authority is"
     NOT_YET_VALID = "{} is not valid yet. Check the clocks of both machines"
@@ -232,7 +233,7 @@ class TlsFault(Enum):
 
 
 _VERIFY_FAULTS: Final = {9: TlsFault.NOT_YET_VALID, 10: TlsFault.EXPIRED}
-"""By OpenSSL's code for a certificate that this process has rejected."""
+"""The fault for each of OpenSSL's codes for a certificate that this process has rejected."""
 _PROTOCOL_FAULTS: Final = {
     "certificate expired": TlsFault.EXPIRED,
     "alert bad certificate": TlsFault.NOT_YET_VALID,
@@ -240,7 +241,8 @@ _PROTOCOL_FAULTS: Final = {
     "wrong version number": TlsFault.NO_TLS,
     "record layer failure": TlsFault.NO_TLS,
 }
-"""By a part of OpenSSL's name for any other error. Python does not pass its number on."""
+"""The fault for any other error, by a part of OpenSSL's name for the error. Python does not expose
+the error's number."""
 
 
 def _name_of(error: ssl.SSLError) -> str:
@@ -248,7 +250,7 @@ def _name_of(error: ssl.SSLError) -> str:
 
 
 def tls_fault(error: ssl.SSLError) -> TlsFault | None:
-    """The kind of a TLS error; None if it is of no known kind."""
+    """The kind of a TLS error; None if the kind is not known."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _VERIFY_FAULTS.get(error.verify_code, TlsFault.UNTRUSTED)
     return next((each for name, each in _PROTOCOL_FAULTS.items() if name in _name_of(error)), None)

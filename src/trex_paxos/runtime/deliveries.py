@@ -14,9 +14,9 @@ KINDS: Final[tuple[str, ...]] = get_args(get_type_hints(Change)["kind"])
 
 
 class SlotChanges(msgspec.Struct, frozen=True):
-    """The changes of one slot that match the subscription, in the order they were made.
-    ``writer`` is the name in the certificate that wrote them, and ``caller`` the name for which a
-    listener's port did so. Each is None if there is none, or if it is not known."""
+    """``writer`` is the name in the certificate that wrote the changes, and ``caller`` is the name
+    on whose behalf a listener's port wrote them. Each is None if there is no such name, or the name
+    is not known."""
 
     slot: int
     changes: tuple[Change, ...]
@@ -43,7 +43,8 @@ class Lagged(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """A bookmark: everything up to ``slot``, the newest slot known to be fixed, was delivered."""
+    """A bookmark: everything up to ``slot``, the newest slot known to be committed, was
+    delivered."""
 
     slot: int
 

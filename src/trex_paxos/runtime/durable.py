@@ -1,4 +1,5 @@
-"""Replacing a file so that a crash or a power cut leaves either the old one or all of the new one.
+"""Replacing a file so that a crash or a power cut leaves either the old file or all of the new
+file.
 
 The new content goes into a draft beside the file. The draft is synced and renamed, and then the
 folder is synced: without that, a power cut can bring the old file back. Everything here blocks on
@@ -17,7 +18,7 @@ from trex_paxos.runtime.portable import sync_file
 
 DRAFT_SUFFIX: Final = ".writing"
 _NAME_CHARACTERS: Final = 50
-"""How much of a file's name is in that of its draft, which must fit into 255 bytes too."""
+"""How much of a file's name is used in the draft's name, which must fit into 255 bytes too."""
 
 
 def write_whole(
@@ -29,7 +30,7 @@ def write_whole(
     only_writer: bool = False,
     synced: bool = True,
 ) -> int:
-    """Create or replace a file in one step. Returns its size in bytes once it is on the disk.
+    """Create or replace a file in one step. Returns the size in bytes once the file is on the disk.
 
     The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. The
     ``only_writer`` of a file always uses the same draft, so crashes do not pile drafts up.
@@ -72,8 +73,8 @@ def move_whole(old: Path, new: Path) -> None:
 
 
 def make_folder(path: Path, mode: int = 0o777) -> None:
-    """Create a folder and its parents, if missing. A power cut could otherwise take away a new
-    folder with all the synced files in it."""
+    """Create a folder and any missing parents, and sync them. A power cut could otherwise take away
+    a new folder together with all the synced files inside."""
     missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(mode, parents=True, exist_ok=True)
     for each in missing:

@@ -43,26 +43,27 @@ _STRINGS_AND_COMMENTS: Final = (
     r"|'[^'\n]*'?"
     r"|#.*"
 )
-"""Of TOML, and so of JSON. The closing quotes are optional, so that nothing is scanned twice."""
+"""A pattern for the strings and comments of TOML, and so of JSON. The closing quotes are optional,
+so that nothing is scanned twice."""
 
 _SYSTEM_FOLDER: Final = r"/|/(etc|home|mnt|opt|root|run|srv|tmp|usr|var)|/(usr|var)/(lib|local|log)"
-"""Folders that no advice gives to a user."""
+"""A pattern for system folders. Advice never suggests giving one of these to a user."""
 
 _used_input: object = None
 """The standard input that was read already."""
 
 
 def is_standard(path: Path) -> bool:
-    """Whether ``path`` stands for standard input or standard output."""
+    """True if ``path`` stands for standard input or standard output."""
     return str(path) == STANDARD
 
 
 def is_stream(path: Path) -> bool:
-    """Whether ``path`` is ``-``, a pipe or a device, and so can be read only once."""
+    """True if ``path`` is ``-``, a pipe or a device, and so can be read only once."""
     try:
         return is_standard(path) or stat.S_IFMT(path.stat().st_mode) not in _STORED
     except (OSError, ValueError):
-        return False  # opening it will tell why
+        return False  # opening the path will report the error
 
 
 def input_name(path: Path) -> str:
@@ -94,7 +95,7 @@ def read_file(path: Path, bytes_max: int, check: Callable[[bytes], object] | Non
 
 
 def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
-    """The content and status of a small file that is read again when it changes, such as a key.
+    """The content and status of a small file that is read again after each change, such as a key.
     Raises ``OSError``, also for a pipe or a device."""
     why = "it is read more than once, so it must be a regular file and not `-`, a pipe or a device"
     if is_stream(path):
@@ -155,7 +156,7 @@ def _standard_input() -> BinaryIO:
     if sys.stdin is _used_input:
         raise OSError(errno.EBADF, "it was read already. Give `-` for one file only")
     _used_input = sys.stdin
-    with suppress(OSError):  # it may have no descriptor
+    with suppress(OSError):  # standard input may have no descriptor
         os.set_blocking(sys.stdin.fileno(), True)  # else a pause would look like the end
     return sys.stdin.buffer
 
@@ -182,7 +183,7 @@ def check_depth(text: str) -> None:
 
 
 def check_toml(text: str, parts_max: int) -> None:
-    """As :func:`check_depth`, and limit the tables: the parser needs up to 1 kB for each."""
+    """Like :func:`check_depth`, but also limit the tables: the parser needs up to 1 kB for each."""
     if sum(map(syntax_of(text).count, "[{.")) > parts_max:
         raise ValueError(
             f"it has more than {parts_max:,} tables, lists and dots. Split it, or write it as JSON"
@@ -194,7 +195,7 @@ def check_toml(text: str, parts_max: int) -> None:
 
 
 def is_standard_output(path: Path) -> bool:
-    """Whether data that is written to ``path`` would mix with what the program prints."""
+    """True if data that is written to ``path`` would mix with what the program prints."""
     try:
         return is_standard(path) or os.path.samestat(path.stat(), os.fstat(1))
     except OSError:
@@ -229,8 +230,8 @@ def open_stream(path: Path) -> int | None:
 def write_file(
     path: Path, pieces: Iterable[bytes], replace: Callable[[Path, Iterable[bytes]], object]
 ) -> None:
-    """Write binary data to ``path``. An ordinary file is written by ``replace``; a link to it
-    stays. Raises ``OSError``, also if the reader of a pipe has left."""
+    """Write binary data to ``path``. An ordinary file is written by ``replace``; a link to that
+    file stays. Raises ``OSError``, also if the reader of a pipe has left."""
     stream = open_stream(path)
     if stream is None:
         with suppress(FileNotFoundError):
@@ -262,8 +263,8 @@ def _is_read_only(descriptor: int) -> bool:
 
 
 def drop_output() -> None:
-    """Discard what is left to print, after printing has failed. Python would try again when it
-    exits, and then change the exit code."""
+    """Discard what is left to print, after printing has failed. Python would otherwise try again at
+    exit, and then change the exit code."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -295,7 +296,7 @@ def advising(*folders: Path) -> Iterator[None]:
 
 def how_to_own(folder: Path, *, private: bool = True) -> str:
     """Sentences with the command that gives ``folder`` to this process's user. A ``private`` folder
-    is given with its content, and is closed to other users."""
+    is given with all content, and is closed to other users."""
     folder = Path(os.path.realpath(folder))
     user, quoted = _name_of(os.geteuid()), shlex.quote(str(folder))
     if re.fullmatch(_SYSTEM_FOLDER, str(folder)):
@@ -316,8 +317,8 @@ def how_to_own(folder: Path, *, private: bool = True) -> str:
 
 
 def how_to_act_as_owner(folder: Path) -> str:
-    """A sentence with the way to run a command as the owner of ``folder``. It is empty if the owner
-    is root, this process's user, or unknown."""
+    """A sentence with the way to run a command as the owner of ``folder``. Empty if the owner is
+    root, this process's user, or unknown."""
     with suppress(OSError, KeyError):
         owner = pwd.getpwuid(folder.stat().st_uid)
         if owner.pw_uid not in (0, os.geteuid()):

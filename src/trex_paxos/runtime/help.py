@@ -1,7 +1,7 @@
 """The layout of ``--help`` in all four programs.
 
-It is plain text. In 80 columns, typer's own boxes cut the names of flags and variables, and show
-the Python type of each parameter, such as ``<bool>`` for a flag that takes no value.
+The help is plain text. In 80 columns, typer's own boxes cut the names of flags and variables, and
+show the Python type of each parameter, such as ``<bool>`` for a flag that takes no value.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typer.core import TyperCommand, TyperGroup
 
 _VALUES: Final = {"str": "TEXT", "int": "INTEGER", "float": "NUMBER"}
 _TYPE: Final = r"<(?:list\[)?(\w+)(?: range)?\]?>"
-"""How typer shows the type of a value, unless it is a choice: ``<int range>``, ``<list[Path]>``."""
+"""How typer shows the type of a value, except for a choice: ``<int range>``, ``<list[Path]>``."""
 
 
 class _PlainHelp:
-    """Overrides the methods with which a command or a group of typer writes its help."""
+    """Overrides the methods with which a command or a group of typer writes help."""
 
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's command
         super().__init__(**settings | {"rich_markup_mode": None})
@@ -53,7 +53,7 @@ class PlainGroup(_PlainHelp, TyperGroup):
     ``rich_help_panel``, or else under "Commands"."""
 
     def command_rows(self) -> dict[str, list[tuple[str, str]]]:
-        """For each heading, its commands with the first sentence of their help."""
+        """For each heading, the commands with the first sentence of their help."""
         sections = self.sections or self._panels()
         width = max(len(name) for names in sections.values() for name in names)
         return {
@@ -75,7 +75,8 @@ def _parameters(ctx: Any, kind: str) -> list[Any]:  # noqa: ANN401
 
 
 def _argument(argument: Any) -> str:  # noqa: ANN401
-    """``NAME``, in brackets if it may be left out, and with dots if it may be repeated."""
+    """``NAME``, in brackets if the argument is optional, and with dots if the argument may be
+    repeated."""
     name: str = argument.metavar or argument.name.upper()
     if "[" in name or name.endswith("..."):
         return name
@@ -83,10 +84,10 @@ def _argument(argument: Any) -> str:  # noqa: ANN401
 
 
 def _option(flags: str, text: str) -> tuple[str, str]:
-    """The row of an option, from the one that any version of typer has written."""
+    """The row of an option, from the row that any version of typer has written."""
     flags = re.sub(_TYPE, _value, flags)
     flags = re.sub(r" FLOAT\b", " NUMBER", flags.removesuffix(" RANGE"))  # click's names of types
-    return flags, text.replace("\\[", "[")  # typer 0.20.0 and older escape it for Rich
+    return flags, text.replace("\\[", "[")  # typer 0.20.0 and older escape "[" for Rich
 
 
 def _value(kind: re.Match[str]) -> str:

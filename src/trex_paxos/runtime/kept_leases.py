@@ -1,7 +1,7 @@
 """The leases that this process keeps alive.
 
-Clients record them here. A listener looks here to learn whether its own process holds the lease of
-its member. Any thread may call these functions.
+Clients record their leases here. A listener looks here to learn whether this process holds the
+lease of the listener's member. Any thread may call these functions.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ class _Leases:
 
 
 _by_process: Final[dict[int, _Leases]] = {}
-"""By process id, so that a forked child has neither its parent's leases nor its lock."""
+"""The leases by process id, so that a forked child has neither the parent's leases nor the parent's
+lock."""
 
 
 @contextmanager
@@ -45,6 +46,6 @@ def keeping(cluster_id: bytes, lease: int) -> Iterator[None]:
 
 
 def is_kept(cluster_id: bytes, lease: int) -> bool:
-    """Whether this process keeps ``lease`` of that cluster alive."""
+    """True if this process keeps ``lease`` of that cluster alive."""
     leases = _by_process.get(os.getpid())
     return leases is not None and (cluster_id, lease) in leases.keepers

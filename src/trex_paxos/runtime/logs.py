@@ -1,7 +1,7 @@
 """Log lines of voters and listeners.
 
 An event has a name, ``part.noun.verb``, and fields. Standard error gets JSON lines, or text for
-people when it is a terminal. The handlers of another program get a voter's events as such text.
+people on a terminal. The handlers of another program get a voter's events as such text.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ _who: Final[dict[str, object]] = {}
 
 
 def log_event(logger: logging.Logger, level: int, event: str, fields: dict[str, object]) -> None:
-    """Log ``event`` with its fields at a level of :mod:`logging`."""
+    """Log ``event`` with ``fields`` at a level of :mod:`logging`."""
     if logger.isEnabledFor(level):
         logger.log(level, event, extra={"trex_fields": fields})
 
 
 def command_id(session: int, sequence: int) -> str:
-    """The id of a command in the logs of all processes that handle it."""
+    """The id of a command, which is the same in the logs of all processes that handle the
+    command."""
     return f"{session}.{sequence}"
 
 
@@ -44,14 +45,14 @@ def fields_of(record: logging.LogRecord) -> dict[str, object]:
 
 
 def event_of(record: logging.LogRecord) -> str:
-    """The name of the event, without its fields."""
+    """The name of the event, without the fields."""
     return getattr(record, "trex_event", "") or record.getMessage()
 
 
 def spell_out(record: logging.LogRecord) -> bool:
-    """A filter for a logger: it appends the fields of an event to the message, as ``key=value``,
-    because the handlers of another program show nothing else. It makes the traceback safe to show,
-    and lets every record pass."""
+    """A logging filter that appends the fields of an event to the message, as ``key=value``,
+    because the handlers of another program show nothing else. The filter also makes the traceback
+    safe to show, and lets every record pass."""
     event, fields = event_of(record), fields_of(record)
     record.trex_event = event
     if fields:
@@ -70,7 +71,7 @@ def _traceback_of(record: logging.LogRecord) -> str:
 
 
 def _without_messages(error: BaseException | None) -> str:
-    """The traceback of ``error`` and its causes, with only the class of each."""
+    """The traceback of ``error`` and of each cause, with the exception's class but no message."""
     parts: dict[int, str] = {}
     while error is not None and id(error) not in parts:
         frames = "".join(traceback.format_tb(error.__traceback__))
@@ -124,7 +125,7 @@ class TextLines(logging.Formatter):
 
 
 class _StandardError(logging.Handler):
-    """The one handler of a TRex process. It gives the records of libraries the form of events."""
+    """The one handler of a TRex process, which also turns the records of libraries into events."""
 
     def __init__(self, who: Mapping[str, object]) -> None:
         super().__init__()
@@ -150,8 +151,8 @@ class _StandardError(logging.Handler):
 
 
 def _is_about_closed_connection(record: logging.LogRecord) -> bool:
-    """Whether the event loop reports that a peer has closed its connection. That is no fault, and
-    the loop can learn it some writes before TRex does."""
+    """True if the event loop reports that a peer has closed a connection. That is no fault, and the
+    loop can notice the close a few writes before TRex does."""
     error = record.exc_info[1] if record.exc_info else None
     return record.name == "asyncio" and (
         record.msg in _LATE_WRITES or isinstance(error, ConnectionResetError | BrokenPipeError)
@@ -162,9 +163,9 @@ def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: objec
     """Send all that this process logs to standard error: as text to a terminal, otherwise as JSON
     lines. That includes the warnings of libraries and of Python, and uncaught exceptions.
 
-    ``level`` is that of ``logger``; all loggers of TRex default to TREX_LOG_LEVEL. ``who`` are
+    ``level`` is the level of ``logger``; all loggers of TRex default to TREX_LOG_LEVEL. ``who`` are
     default fields of every JSON line; they identify the process when many log to one place. A later
-    call replaces the handler, and keeps these fields unless it has its own.
+    call replaces the handler, and keeps these fields unless new ones are given.
     """
     root = logging.getLogger()
     if who:
@@ -188,24 +189,26 @@ def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: objec
 
 
 def logs_to_stderr() -> bool:
-    """Whether :func:`log_to_stderr` was called. If not, TRex is embedded in another program."""
+    """True if :func:`log_to_stderr` was called. If not, TRex is embedded in another program."""
     return any(isinstance(each, _StandardError) for each in logging.getLogger().handlers)
 
 
 def log_uncaught(error: BaseException | None) -> None:
-    """Log an exception that no code has handled, with its traceback."""
+    """Log an exception that no code has handled, with the traceback."""
     if not isinstance(error, SystemExit):  # which ends a thread quietly
         extra = {"trex_fields": {"why": repr(error)}}
         logging.getLogger(_OURS).error("process.error.uncaught", exc_info=error, extra=extra)
 
 
 def log_line(logger: logging.Logger, line: bytes, fields: Mapping[str, object]) -> None:
-    """Log a line from the standard error of a child process, as the event that it stands for."""
+    """Log a line from the standard error of a child process, as the event that the line
+    describes."""
     try:
         entry = dict(json.loads(line))
         level, event = logging.getLevelNamesMapping()[entry.pop("level")], entry.pop("event")
         del entry["time"]
-    except (ValueError, TypeError, KeyError):  # written before its logging began, or by C code
+    # Written before the child's logging began, or by C code.
+    except (ValueError, TypeError, KeyError):
         level, event = logging.WARNING, "process.output.written"
         entry = {"why": line.decode(errors="replace")}
     log_event(logger, level, event, {**fields, **entry})

@@ -1,7 +1,8 @@
 """Linux's own system calls, and what replaces them on another POSIX system, such as macOS.
 
-No replacement promises less about data on the disk, or lets in another user: it raises instead.
-Code that only does without something asks :data:`IS_LINUX`. docs/laptops.md lists what differs.
+A replacement never promises less about data on the disk, and never lets in another user: it raises
+instead. Code that merely does without a feature checks :data:`IS_LINUX`. docs/laptops.md lists what
+differs.
 """
 
 from __future__ import annotations
@@ -21,23 +22,24 @@ SOCKET_PATH_BYTES_MAX: Final = 107 if IS_LINUX else 103
 """The longest path of a Unix socket."""
 
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
-"""On macOS, ``fsync`` leaves the data in the drive's cache, and only this call writes it."""
+"""On macOS, ``fsync`` leaves the data in the drive's cache, and only this call flushes that
+cache."""
 _PIECE_BYTES: Final = 1 << 16
 _OPEN_MAX: Final = 10_240
 """The limit of open files that macOS grants if the hard limit is "unlimited"."""
 _UCRED: Final = struct.Struct("3i")
-"""Linux: process, user and group."""
+"""The layout of a peer's credentials on Linux: process, user and group."""
 _XUCRED: Final = struct.Struct("2Ih16I")
-"""BSD: version, user and groups."""
+"""The layout of a peer's credentials on BSD: version, user and groups."""
 _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
 
 
 def sync_file(fd: int) -> None:
-    """Wait until a file or folder is on the disk, with all its metadata."""
+    """Wait until a file or folder is on the disk, with all metadata."""
     if _FULL_SYNC is None:
         os.fsync(fd)
     else:
-        fcntl.fcntl(fd, _FULL_SYNC)  # if it fails, the success of an fsync would prove nothing
+        fcntl.fcntl(fd, _FULL_SYNC)  # if this fails, a successful fsync would prove nothing
 
 
 def sync_data(fd: int) -> None:
@@ -49,7 +51,8 @@ def sync_data(fd: int) -> None:
 
 
 def reserve(fd: int, size_bytes: int) -> None:
-    """Give an empty file this size, in zeros that have blocks; ENOSPC if there are not enough."""
+    """Fill an empty file with ``size_bytes`` of zeros, and allocate the disk blocks. Raises ENOSPC
+    if there are not enough blocks."""
     if IS_LINUX:
         os.posix_fallocate(fd, 0, size_bytes)
         return
@@ -106,8 +109,8 @@ def peer_uid(sock: socket.socket) -> int:
 
 
 def ask_buffer(sock: socket.socket, option: int, size_bytes: int) -> None:
-    """Set ``SO_RCVBUF`` or ``SO_SNDBUF``, or get less: above its limit, Linux grants the limit,
-    and BSD refuses."""
+    """Set ``SO_RCVBUF`` or ``SO_SNDBUF`` to ``size_bytes``, or to less if the system has a lower
+    limit. Above that limit, Linux grants the limit, and BSD refuses."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, option, size_bytes)
     except OSError as error:
@@ -117,7 +120,7 @@ def ask_buffer(sock: socket.socket, option: int, size_bytes: int) -> None:
 
 
 def raise_limit(kind: int) -> None:
-    """Raise a limit of this process, such as ``RLIMIT_NOFILE``, as far as it may."""
+    """Raise a limit of this process, such as ``RLIMIT_NOFILE``, as far as allowed."""
     soft, hard = resource.getrlimit(kind)
     if IS_LINUX:
         resource.setrlimit(kind, (hard, hard))

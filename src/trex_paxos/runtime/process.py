@@ -48,12 +48,13 @@ CRASHED: Final = os.EX_SOFTWARE
 NOT_YET: Final = os.EX_TEMPFAIL
 
 START_WAIT_S: Final = 20.0
-"""Seconds that a start waits for each missing resource before the process exits. It is long enough
-for most delays, and short enough for a user or script that made a mistake and waits for the exit
-code. A port or file that stays missing gives exit code 1 or 3."""
+"""Seconds that a start waits for each missing resource before the process exits. This is long
+enough for most delays, and short enough for a user or script that made a mistake and waits for the
+exit code. A port or file that stays missing gives exit code 1 or 3."""
 SERVICE_WAIT_S: Final = 300.0
-"""The same for a systemd service. It is longer because a disk may need minutes to be checked and
-mounted, no user is waiting, and systemd does not restart the service after exit code 1 or 3."""
+"""Replaces START_WAIT_S for a systemd service. This wait is longer because a disk may need minutes
+to be checked and mounted, no user is waiting, and systemd does not restart the service after exit
+code 1 or 3."""
 AGAIN_S_MIN: Final = 0.25
 AGAIN_S_MAX: Final = 2.0
 """The first and the longest pause between two attempts, in seconds."""
@@ -68,9 +69,10 @@ GC_OBJECTS: Final = 50_000
 class Missing(NamedTuple):
     """A resource that a start can wait for.
 
-    ``comes`` is true if it usually appears without an operator; if it is still missing after the
-    wait, the exit code is then NOT_YET. ``unless`` is text for the log: the condition under which
-    the operator need not act. ``otherwise`` says what to do if the error itself does not.
+    ``comes`` is true if the resource usually appears without an operator. If such a resource is
+    still missing after the wait, the exit code is NOT_YET. ``unless`` is text for the log: the
+    condition under which the operator need not act. ``otherwise`` says what to do if the error
+    itself does not.
     """
 
     comes: bool
@@ -123,7 +125,7 @@ def missing(error: BaseException | None) -> Missing | None:
             case AddressError():
                 return _NETWORK
             case ssl.SSLError():
-                return None  # its errno is an OpenSSL code
+                return None  # the errno of this error is an OpenSSL code
             case OSError(errno=int(number), filename=file) if number in _BY_NUMBER:
                 found = _BY_NUMBER[number]
                 if found is not _FILE or file is not None:  # EACCES may also be about a port
@@ -239,9 +241,9 @@ def serve(
 ) -> int:
     """Run a service until SIGTERM or Ctrl-C, and return the exit code.
 
-    ``opened`` returns a context in which the service runs; it is retried while a resource is
+    ``opened`` returns a context in which the service runs. Opening is retried while a resource is
     :func:`missing`. ``fields`` are added to each log line. ``code_of`` maps an error that needs an
-    operator to its exit code: REFUSED, BROKEN, or CRASHED for an unexpected one.
+    operator to an exit code: REFUSED, BROKEN, or CRASHED for an unexpected error.
 
     SIGHUP is ignored: a closed terminal must not end a voter, and changed credentials are reloaded
     without a signal.
@@ -294,8 +296,8 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
 
 def _fill_streams() -> None:
     """Open /dev/null on each standard stream that the caller closed (``2>&-``). Otherwise the
-    journal could get that file descriptor, and a child's error messages would be written into
-    it."""
+    journal could get that file descriptor, and a child's error messages would be written into the
+    journal."""
     while (number := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
     os.close(number)

@@ -1,11 +1,11 @@
-"""Supervision of a child process: it is restarted when it exits, and ends with its owner.
+"""Supervision of a child process, which is restarted after each exit, and ends with the owner.
 
-The child gets its configuration as arguments, and prints ``ready`` once it works. However the owner
+The child gets the configuration as arguments, and prints ``ready`` once it works. However the owner
 ends, the child's standard input is closed, and the child then exits (:func:`watch_owner`). The
 owner keeps working while the child is down.
 
-The child of a TRex program shares its standard error. In any other program, what the child logs is
-passed to that program's ``logging``.
+The child of a TRex program shares that program's standard error. In any other program, what the
+child logs is passed to that program's ``logging``.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ RESTART_S_MIN: Final = 0.5
 RESTART_S_MAX: Final = 10.0
 """The first and the longest delay before a child is restarted, in seconds."""
 END_S_MAX: Final = 2.0
-"""Seconds that a child may take to exit after its standard input is closed."""
+"""Seconds that a child may take to exit after standard input is closed."""
 
 
 class Supervisor:
-    """A supervised ``python -m`` process with ``arguments``; :meth:`run` keeps it running. Its
-    events in ``logger`` have the prefix ``name`` and include ``fields``. The child inherits the
+    """A supervised ``python -m`` process with ``arguments``; :meth:`run` keeps the process running.
+    The events in ``logger`` have the prefix ``name`` and include ``fields``. The child inherits the
     file descriptors ``fds``. ``hear`` is called with each report of the child (:func:`reporter`),
-    and with b"" when it ends."""
+    and with b"" when the child ends."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class Supervisor:
         self._process: asyncio.subprocess.Process | None = None
         self._line = b""
         self.is_down = False
-        """Whether the child has ended or could not be started, and is not ready again yet."""
+        """True if the child has ended or could not be started, and is not ready again yet."""
 
     def tell(self, line: bytes) -> None:
         """Write ``line`` to the child's standard input, now and first after each restart."""
@@ -62,7 +62,8 @@ class Supervisor:
         self._write_line()
 
     def report(self, line: bytes) -> None:
-        """Write ``line`` once. Drop it if earlier lines are still buffered: another will follow."""
+        """Write ``line`` once. Drop the line if earlier lines are still buffered: another will
+        follow."""
         pipe = self._open_pipe()
         if pipe is not None and not pipe.transport.get_write_buffer_size():
             pipe.write(line)
@@ -72,13 +73,14 @@ class Supervisor:
             pipe.write(self._line)
 
     def _open_pipe(self) -> asyncio.StreamWriter | None:
-        """The child's standard input. It may close before the child's exit is known."""
+        """The child's standard input, if open. The pipe may close before the child's exit is
+        known."""
         pipe = self._process.stdin if self._process is not None else None
         return None if pipe is None or pipe.is_closing() else pipe
 
     async def run(self, newest: Callable[[], Sequence[str]] = tuple) -> None:
-        """Run the child until cancelled, and restart it whenever it exits or cannot be started.
-        ``newest`` gives further arguments at each start."""
+        """Run the child until cancelled, and try again whenever the child exits or cannot be
+        started. ``newest`` gives further arguments at each start."""
         restart_s = RESTART_S_MIN
         loop = asyncio.get_running_loop()
         pass_to_children(self._fds)
@@ -111,7 +113,7 @@ class Supervisor:
         )
 
     async def _wait_for_exit(self, child: asyncio.subprocess.Process) -> int:
-        """Exchange lines with ``child`` until it exits, and return its exit code."""
+        """Exchange lines with ``child`` until the child exits, and return the exit code."""
         self._process = child
         _keep_input(child)
         relay = asyncio.create_task(self._relay(child.stderr))
@@ -136,7 +138,7 @@ class Supervisor:
         return next((each for each in LEVELS if self._logger.isEnabledFor(numbers[each])), "ERROR")
 
     async def _relay(self, output: asyncio.StreamReader | None) -> None:
-        """Log each line of ``output``, until it ends."""
+        """Log each line of ``output``, until the end of the stream."""
         rest = b""
         while output is not None and (data := await output.read(1 << 16)):
             *lines, rest = (rest + data).split(b"\n")
@@ -150,7 +152,8 @@ class Supervisor:
 
 
 def _keep_input(child: asyncio.subprocess.Process) -> None:
-    """Keep the child's standard input from the owner's forks: it must close when the owner ends."""
+    """Keep the child's standard input from the owner's forks: the pipe must close when the owner
+    ends."""
     assert child.stdin is not None
     if not child.stdin.is_closing():
         end = child.stdin.get_extra_info("pipe") or child.stdin.get_extra_info("socket")  # uvloop
@@ -158,8 +161,8 @@ def _keep_input(child: asyncio.subprocess.Process) -> None:
 
 
 async def _end(child: asyncio.subprocess.Process, relay: asyncio.Task[None]) -> None:
-    """Close the standard input of the child, and kill it if it does not end then. ``relay`` logs
-    its last lines."""
+    """Close the child's standard input, and kill a child that does not end then. ``relay`` logs the
+    child's last lines."""
     assert child.stdin is not None
     child.stdin.close()
     try:
@@ -194,8 +197,8 @@ def watch_owner(stop: Callable[[], None], take: Callable[[bytes], None] | None =
 
 
 def reporter() -> Callable[[bytes], None]:
-    """A function that writes a line of less than 64 KiB to the owner, after :func:`say_ready`. It
-    never waits: it drops the line if the owner does not read."""
+    """A function that writes a line of less than 64 KiB to the owner, after :func:`say_ready`. The
+    function never waits, and drops the line if the owner does not read."""
     lines: queue.Queue[bytes] = queue.Queue(1)
 
     def write() -> None:

@@ -6,7 +6,8 @@ import sys
 
 
 def allow_anyio_in_callback() -> None:
-    """Let the running callback, and the callbacks that it schedules, make scopes and start tasks.
+    """Let the running callback, and the callbacks scheduled from there, make scopes and start
+    tasks.
 
     If the package sniffio is installed, anyio asks sniffio which loop runs. Outside a task, sniffio
     knows that only under ``anyio.run``, and not in a program that ``asyncio.run`` has started.

@@ -22,9 +22,8 @@ T = TypeVar("T")
 
 
 async def call_aside(call: Callable[[], T], *, awaits_start: bool = True) -> T:
-    """Run ``call`` in a new daemon thread, and return its result or raise its exception. If the
-    caller is cancelled, the thread is abandoned. Raises ``RuntimeError`` if the program is
-    exiting.
+    """Run ``call`` in a new daemon thread, and return the result or raise the exception. If the
+    caller is cancelled, the thread is abandoned. Raises ``RuntimeError`` if the program is exiting.
 
     ``Thread.start`` blocks the event loop until the new thread runs, which takes long while many
     threads are busy. Without ``awaits_start``, a short-lived second thread does that waiting."""
@@ -64,8 +63,9 @@ async def call_aside(call: Callable[[], T], *, awaits_start: bool = True) -> T:
 
 
 class DaemonExecutor(ThreadPoolExecutor):
-    """An executor that runs each call in a new daemon thread, also while the program exits. It is a
-    ``ThreadPoolExecutor`` because an event loop accepts no other as its default."""
+    """An executor that runs each call in a new daemon thread, also while the program exits. The
+    base class is ``ThreadPoolExecutor`` because an event loop accepts no other type as the default
+    executor."""
 
     def __init__(self, name: str) -> None:
         super().__init__()

@@ -1,8 +1,9 @@
-"""Fork safety: keeping a child process away from its parent's connections.
+"""Fork safety: keeping a child process away from the parent's connections.
 
-A forked child shares its parent's sockets, and the event loop's list of watched sockets. If the
-child reads, writes or closes one of them, the parent loses messages or the whole connection. If it
-merely outlives the parent, ports stay bound, locks stay held, and peers do not see the parent end.
+A forked child shares the parent's sockets, and the event loop's list of watched sockets. If the
+child reads, writes or closes one of them, the parent loses messages or the whole connection. If the
+child merely outlives the parent, ports stay bound, locks stay held, and peers do not see the parent
+end.
 """
 
 from __future__ import annotations
@@ -22,24 +23,25 @@ class Numbered(Protocol):
     """A socket, or an event loop's stand-in for one."""
 
     def fileno(self) -> int:
-        """Its descriptor; -1 once it is closed."""
+        """The socket's descriptor; -1 once the socket is closed."""
         ...
 
 
 _here = os.getpid()
 """The cached id of this process. With a system call filter, each ``getpid`` costs a microsecond."""
 _sockets: Final[dict[int, tuple[int, int]]] = {}
-"""The descriptors passed to :func:`keep_from_children`, each with the identity of its file at that
-time, because descriptor numbers are reused."""
+"""The descriptors passed to :func:`keep_from_children`, each with the identity of the file that was
+open then, because descriptor numbers are reused."""
 _owners: Final[dict[int, Callable[[], Numbered | None]]] = {}
-"""The objects behind the network sockets among them. macOS gives every TCP or UDP socket the inode
-0, so there only the object knows whether the number is still its own."""
+"""The objects behind the network sockets in ``_sockets``. macOS gives every TCP or UDP socket the
+inode 0, so there only the object knows whether the descriptor still belongs to that socket."""
 _passed: Final[ContextVar[Collection[int]]] = ContextVar("passed", default=())
 _NOTICE_BYTES_MAX: Final = 4096
 
 
 def why_not_here(what: str, process: int) -> str:
-    """Why ``what``, opened in ``process``, cannot be used in this process; "" if it can."""
+    """Why ``what``, opened in ``process``, cannot be used in this process; "" if nothing prevents
+    that."""
     if process == _here:
         return ""
     return (
@@ -49,19 +51,20 @@ def why_not_here(what: str, process: int) -> str:
 
 
 capture_until_s: Final[ContextVar[float]] = ContextVar("capture_until_s", default=math.inf)
-"""When a voter that stops gives up its last snapshot, by ``time.monotonic``. A state that cannot be
-captured in a fork blocks the event loop, so no timer of the voter could end that wait."""
+"""The time, by ``time.monotonic``, at which a stopping voter gives up the last snapshot. A state
+that cannot be captured in a fork blocks the event loop, so no timer of the voter could end that
+wait."""
 
 
 def keep_from_children(descriptor: int) -> None:
     """In every process forked from now on, replace ``descriptor``, a pipe, Unix socket or locked
-    file, with a closed connection. This process keeps using it."""
-    with suppress(OSError):  # it was closed a moment ago
+    file, with a closed connection. This process keeps using the descriptor."""
+    with suppress(OSError):  # the descriptor was closed a moment ago
         _sockets[descriptor] = _file(descriptor)
 
 
 def keep_socket_from_children(sock: Numbered) -> None:
-    """As :func:`keep_from_children`, for a network socket, until it is closed."""
+    """Like :func:`keep_from_children`, for a network socket, until the socket is closed."""
     descriptor = sock.fileno()
     if isinstance(sock, socket.socket):
         _owners[descriptor] = weakref.ref(sock)  # so that a socket that is dropped gets closed
@@ -77,8 +80,9 @@ def pass_to_children(descriptors: Collection[int]) -> None:
 
 
 class EndNotice:
-    """Tells this process and its forks that something here has ended, and why. It also ends when
-    this process does, however that happens. Reading the notice does not use it up."""
+    """Tells this process and forked children that something in this process has ended, and why. The
+    end of this process, however that happens, also counts as such an end. The notice can be read
+    any number of times."""
 
     def __init__(self) -> None:
         self._process: Final = os.getpid()
@@ -87,12 +91,14 @@ class EndNotice:
         weakref.finalize(self, self._receiver.close).atexit = False
 
     def send(self, why: str) -> None:
-        """Report the end; ``why`` is "" if it is no failure. Only the first call counts."""
+        """Report the end; ``why`` is "" for an end without a failure. Only the first call
+        counts."""
         with self._sender, suppress(OSError):
             self._sender.send(why.encode(errors="replace")[:_NOTICE_BYTES_MAX] or b"\0")
 
     def read(self, timeout_s: float | None = 0) -> str | None:
-        """Why it has ended; None if it has not within ``timeout_s`` seconds (None: no limit)."""
+        """The reason for the end; None if no end is reported within ``timeout_s`` seconds (None: no
+        limit)."""
         poll = select.poll()
         poll.register(self._receiver, select.POLLIN)
         if not poll.poll(None if timeout_s is None else min(max(0, timeout_s) * 1000, 2**31 - 1)):
@@ -125,7 +131,7 @@ def _begin_child() -> None:
     other_end.close()
     with closed:
         for descriptor, file in _sockets.items():
-            with suppress(OSError):  # it was closed
+            with suppress(OSError):  # the descriptor was closed
                 if _is_still_ours(descriptor, file) and descriptor not in _passed.get():
                     os.dup2(closed.fileno(), descriptor, inheritable=False)
     _sockets.clear()

@@ -1,8 +1,9 @@
 """Detection of gevent and eventlet, which can replace Python's threads with green threads.
 
-An event loop in a green thread really runs in its caller's thread, so the caller would wait
-forever. If they leave the threads alone, they still replace ``queue.SimpleQueue`` with a queue that
-only works within one thread. So TRex's threads use the original, from this module.
+An event loop in a green thread really runs in the caller's thread, so the caller would wait
+forever. Even if these libraries leave the threads alone, they still replace ``queue.SimpleQueue``
+with a queue that only works within one thread. So TRex's threads use the original, from this
+module.
 """
 
 from __future__ import annotations

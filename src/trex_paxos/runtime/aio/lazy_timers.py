@@ -1,7 +1,8 @@
 """Timers for periodic chores, which run when the event loop is awake anyway.
 
 Waking a sleeping process costs more than most chores do. A listener at rest is woken about once a
-second by the leader's tip, and calls :func:`run_due_timers`. So its chores share that one wake-up.
+second by the leader's tip, and calls :func:`run_due_timers`. So the listener's chores share that
+one wake-up.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from weakref import WeakKeyDictionary
 SLACK_S: Final = 1.25
 """How late a lazy timer may fire, in seconds. This is longer than the pause between two tips."""
 EARLY: Final = 0.75
-"""The share of its interval after which :func:`sleep_about` may end."""
+"""The share of the interval after which :func:`sleep_about` may end."""
 
 
 class LazyTimer:
     """Calls ``callback`` at the loop's first wake-up after ``after_s`` seconds, and at the latest
-    after ``latest_s`` seconds. Create it on the running loop."""
+    after ``latest_s`` seconds. Create the timer on the running loop."""
 
     def __init__(self, after_s: float, latest_s: float, callback: Callable[[], object]) -> None:
         loop = asyncio.get_running_loop()
@@ -37,17 +38,17 @@ class LazyTimer:
 
     @property
     def is_over(self) -> bool:
-        """Whether the timer has fired or was cancelled."""
+        """True if the timer has fired or was cancelled."""
         return self._callback is None
 
     def cancel(self) -> None:
-        """Do not call the callback. The timer no longer refers to its loop."""
+        """Do not call the callback. The timer no longer refers to the loop."""
         if self._handle is not None:
             self._handle.cancel()
         self._handle = self._callback = None
 
     def fire(self) -> None:
-        """Call the callback now, unless it was called or cancelled before."""
+        """Call the callback now, unless the timer has fired or was cancelled before."""
         callback = self._callback
         self.cancel()
         if callback is not None:
@@ -59,7 +60,7 @@ class LazyTimer:
 
 
 _timers: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, list[LazyTimer]]] = WeakKeyDictionary()
-"""For each loop, a heap of its timers. A cancelled timer stays until its time has come."""
+"""For each loop, a heap of timers. A cancelled timer may stay in the heap until it is due."""
 
 
 def run_due_timers() -> None:
@@ -83,7 +84,8 @@ async def sleep_about(interval_s: float, over: asyncio.Event | None = None) -> N
 
 async def sleep_at_least(pause_s: float, over: asyncio.Event | None = None) -> None:
     """Sleep for ``pause_s`` seconds, and then until the loop wakes for another reason. The sleep
-    ends SLACK_S after its start, if ``pause_s`` is shorter than that, or when ``over`` is set."""
+    lasts at most SLACK_S or ``pause_s``, whichever is longer, and ends early when ``over`` is
+    set."""
     await _sleep(pause_s, max(pause_s, SLACK_S), over)
 
 

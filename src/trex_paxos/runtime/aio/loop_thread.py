@@ -1,8 +1,8 @@
 """An event loop in a background thread, for programs that use threads instead of asyncio.
 
-The thread never keeps a program alive: its resources are closed when the interpreter exits. A
-forked child does not have the thread. A call from the child fails at once, and leaves the parent's
-connections and files untouched.
+The thread never keeps a program alive: the thread's resources are closed when the interpreter
+exits. A forked child does not have the thread. A call from the child fails at once, and leaves the
+parent's connections and files untouched.
 """
 
 from __future__ import annotations
@@ -63,15 +63,16 @@ class Closable(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Close it. A second call does nothing."""
+        """Close this object. A second call does nothing."""
 
 
 class LoopThread(Generic[T_co]):
     """A background event loop that holds the context manager ``opener()`` open.
 
-    ``value`` is the result of entering it; the constructor raises if that fails. Any thread may use
-    this object. ``what`` names the resource in messages. ``loop`` is a new event loop to use.
-    ``ended`` makes the :class:`LoopEndedError` that callers get, from the same arguments.
+    ``value`` is the result of entering the context manager; the constructor raises if entering
+    fails. Any thread may use this object. ``what`` names the resource in messages. ``loop`` is a
+    new event loop to use. ``ended`` makes the :class:`LoopEndedError` that callers get, from the
+    same arguments.
     """
 
     def __init__(
@@ -111,12 +112,12 @@ class LoopThread(Generic[T_co]):
 
     @property
     def inherited(self) -> bool:
-        """Whether this process is a fork of the one that created the loop."""
+        """True if this process is a fork of the process that created the loop."""
         return os.getpid() != self._process
 
     @property
     def running(self) -> bool:
-        """Whether the loop's thread is alive."""
+        """True if the loop's thread is alive."""
         return self._thread.is_alive()
 
     def check(self) -> None:
@@ -125,8 +126,9 @@ class LoopThread(Generic[T_co]):
             raise self._error(why)
 
     def run(self, work: Callable[[], Awaitable[R]]) -> R:
-        """Run ``work`` on the loop and wait for its result. Raises its exception, the exception
-        that ended the loop, or :class:`LoopEndedError`. Interrupting the wait cancels the work."""
+        """Run ``work`` on the loop and wait for the result. Raises the exception of ``work``, the
+        exception that ended the loop, or :class:`LoopEndedError`. Interrupting the wait cancels the
+        work."""
         self.check()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
@@ -171,12 +173,12 @@ class LoopThread(Generic[T_co]):
         cut_short: Callable[[], Exception] | None = None,
     ) -> AbstractContextManager[R]:
         """A blocking context manager that enters and exits ``manager`` on the loop. If the loop
-        ends during the block, it exits ``manager`` with :class:`LoopEndedError`, and the end of
+        ends during the block, ``manager`` is exited with :class:`LoopEndedError`, and the end of
         the block raises ``cut_short()``, if that is given."""
         return _Within(self, manager, cut_short)
 
     async def enter(self, manager: AbstractAsyncContextManager[R]) -> R:
-        """Enter ``manager``. It is exited at the latest when the loop ends."""
+        """Enter ``manager``, which is exited at the latest when the loop ends."""
         entered = await manager.__aenter__()
         self._entered.append(manager)
         return entered
@@ -191,8 +193,9 @@ class LoopThread(Generic[T_co]):
             await manager.__aexit__(kind, error, traceback)
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until the loop has ended, and return whether it did within ``timeout_s`` seconds.
-        Raises the exception that ended it, and :class:`LoopEndedError` in a forked child."""
+        """Wait until the loop has ended, and return True if that happened within ``timeout_s``
+        seconds. Raises the exception that ended the loop, and :class:`LoopEndedError` in a forked
+        child."""
         self.check()
         until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while not self._over.wait(min(SIGNAL_S, until_s - time.monotonic())):
@@ -203,15 +206,15 @@ class LoopThread(Generic[T_co]):
         return True
 
     def stop(self) -> None:
-        """Begin to close, without waiting for it."""
+        """Begin to close, without waiting for the end."""
         if not self.inherited:
             self._ended = True
             with suppress(RuntimeError):  # the loop has ended
                 self._loop.call_soon_threadsafe(self._stop.set)
 
     def close(self) -> None:
-        """Close the resources and end the thread. If an exception ended the loop, raise it, once.
-        Does nothing if already closed, or in a forked child."""
+        """Close the resources and end the thread. If an exception ended the loop, raise that
+        exception, once. Does nothing if already closed, or in a forked child."""
         if self.inherited or self._closed:
             return
         self.stop()
@@ -251,7 +254,7 @@ class LoopThread(Generic[T_co]):
                 opened.set_result(value)
                 await self._stop.wait()
                 for manager in reversed(self._entered.copy()):
-                    with suppress(Exception):  # no caller is left to receive it
+                    with suppress(Exception):  # no caller is left to receive the exception
                         await self.leave(manager, self._broken_off())
         finally:
             if self._tasks:
@@ -327,5 +330,5 @@ class _Within(AbstractContextManager[R], Generic[R]):
 
 
 def loop_options() -> dict[str, bool]:
-    """The options of anyio's asyncio backend: uvloop, where it is installed."""
+    """The options of anyio's asyncio backend: use uvloop if installed."""
     return {"use_uvloop": importlib.util.find_spec("uvloop") is not None}

@@ -20,12 +20,13 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _tasks: Final[dict[asyncio.Task[None], BaseException | None]] = {}
-"""The running tasks, each with the error that its block has raised. The event loop holds only weak
-references to tasks."""
+"""The running tasks, each with the error that the task's ``async with`` block has raised. The event
+loop holds only weak references to tasks."""
 
 
 def error_of_block() -> BaseException | None:
-    """For a function of :func:`in_own_task`, after its ``yield``: what its block has raised."""
+    """The exception that the ``async with`` block has raised, if any. Call this from a function of
+    :func:`in_own_task`, after the ``yield``."""
     task = asyncio.current_task()
     return _tasks.get(task) if task else None
 
@@ -35,10 +36,10 @@ def in_own_task(
 ) -> Callable[P, AbstractAsyncContextManager[T]]:
     """Like ``contextlib.asynccontextmanager``, but ``function`` runs in a separate asyncio task.
 
-    The context manager is reusable after its block. The block may begin in one task and end in
+    The context manager is reusable after the block. The block may begin in one task and end in
     another. An exception from the block propagates unchanged, never in an exception group. When the
-    block ends, normally or with an exception, ``function`` continues after its ``yield``. Only if
-    the block is cancelled is ``function`` cancelled at its ``yield``.
+    block ends, normally or with an exception, ``function`` continues after the ``yield``. Only if
+    the block is cancelled is ``function`` cancelled at the ``yield``.
 
     If ``function`` fails during the block, the task that entered the block is cancelled, and the
     failure is raised at the end of the block.
@@ -140,7 +141,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         traceback: TracebackType | None,
     ) -> None:
         if os.getpid() != self._process:
-            return  # forked inside the block: only the parent may exit it
+            return  # forked inside the block: only the parent may exit the block
         if self._task.get_loop() is not asyncio.get_running_loop() and not self._task.done():
             raise RuntimeError("This block began in another event loop. End it there.")
         try:
@@ -154,7 +155,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._leave.set()
         cancelled = isinstance(error, asyncio.CancelledError)
         if self._cancelled_owner and asyncio.current_task() is self._owner:
-            if not cancelled:  # the block ended before the cancellation reached it
+            if not cancelled:  # the block ended before the cancellation arrived
                 with suppress(asyncio.CancelledError):
                     await asyncio.sleep(0)
             if self._owner.uncancel() <= self._cancelling and cancelled:
@@ -172,7 +173,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             raise failure
 
     async def _cancel(self) -> None:
-        """Cancel the task and wait for its end, even if this task is cancelled again."""
+        """Cancel the separate task and wait for it to end, even if the calling task is cancelled
+        again."""
         self._leave.set()
         self._scope.cancel()
         again: asyncio.CancelledError | None = None

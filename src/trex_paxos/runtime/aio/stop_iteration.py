@@ -1,7 +1,9 @@
 """Calls whose exception goes into an asyncio future, which cannot carry a ``StopIteration``.
 
-``next`` raises one by accident, for an empty iterator. In Python 3.11 a future refuses it, so the
-task that waits never wakes. A future accepts a subclass, and ``await`` then takes it for a result.
+``next`` raises ``StopIteration`` by accident, for an empty iterator. In Python 3.11 a future
+refuses that exception, so the task that waits never wakes. A future accepts a subclass, but
+``await`` then mistakes the exception for a result. ``anyio.to_thread`` and ``Workers.run`` are safe
+without this module.
 
 ``anyio.to_thread`` and ``Workers.run`` are safe without this module.
 """
@@ -25,5 +27,5 @@ def call_for_future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
 
 
 async def call_in_pool(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """As ``asyncio.to_thread``, through :func:`call_for_future`."""
+    """Like ``asyncio.to_thread``, through :func:`call_for_future`."""
     return await asyncio.to_thread(call_for_future, function, *args, **kwargs)

@@ -1,8 +1,8 @@
-"""A thread pool that starts all its threads in advance.
+"""A thread pool that starts all threads in advance.
 
-A listener starts all its worker threads when it is opened. A thread started later would be started
-by the event loop. If memory is short, for example because of a query, a new thread can die before
-it signals that it has started. ``threading.Thread.start`` would then block the loop forever.
+A listener starts all worker threads while being opened. A thread started later would be started by
+the event loop. If memory is short, for example because of a query, a new thread can die before
+signalling that it has started. ``threading.Thread.start`` would then block the loop forever.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ class Workers:
         *args: *_Args,
         abandon_on_cancel: bool = False,
     ) -> _R:
-        """Run ``function(*args)`` in the pool, and return its result or raise its exception.
+        """Run ``function(*args)`` in the pool, and return the result or raise the exception.
 
-        Needs asyncio. If cancelled, it still waits for the call to end, unless
+        Needs asyncio. If cancelled, this method still waits for the call to end, unless
         ``abandon_on_cancel``.
         """
         job = _Job(function, args)
@@ -76,9 +76,10 @@ class Workers:
         return cast("_R", job.result)
 
     def retire(self, thread: threading.Thread) -> None:
-        """Replace ``thread``, whose job takes too long, and give it the lowest priority. It ends
-        after that job, because only root may raise a priority. Call this before the job returns,
-        and not on the event loop. Raises ``RuntimeError`` if no thread can be started."""
+        """Replace ``thread``, whose job takes too long, and give that thread the lowest priority.
+        The thread ends after that job, because only root may raise a priority. Call this before the
+        job returns, and not on the event loop. Raises ``RuntimeError`` if no thread can be
+        started."""
         threading.Thread(target=self._work, name=thread.name, daemon=True).start()
         self._retired.add(thread)
         assert thread.native_id is not None
@@ -99,12 +100,12 @@ class Workers:
         while thread not in self._retired and (job := self._jobs.get()) is not None:
             with suppress(MemoryError):  # not even enough memory to report the error
                 job()
-            del job  # free its memory now: the next job may be a long time away
+            del job  # free the job's memory now: the next job may be a long time away
         self._retired.discard(thread)
 
 
 class _Job(Generic[_R, *_Args]):
-    """A call and its outcome. ``done`` is set in the event loop that created the job."""
+    """A call and the outcome. ``done`` is set in the event loop that created the job."""
 
     def __init__(self, function: Callable[[*_Args], _R], args: tuple[*_Args]) -> None:
         self.done: Final = asyncio.Event()

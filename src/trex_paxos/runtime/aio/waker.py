@@ -6,13 +6,13 @@ import asyncio
 
 
 class Waker:
-    """A signal that one task waits for and others set. If it is set while no task waits, the next
-    wait ends at once."""
+    """A signal that one task waits for and others set. If the signal is set while no task waits,
+    the next wait ends at once."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self.woken = False
-        """Whether the next wait ends at once."""
+        """True if the next wait ends at once."""
         self._waiter: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -23,7 +23,7 @@ class Waker:
             self._waiter.set_result(None)
 
     def postpone(self, until_s: float) -> None:
-        """Replace the deadline of the current :meth:`wait`, if it has one."""
+        """Replace the deadline of the current :meth:`wait`, if that wait has a deadline."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = self._loop.call_at(until_s, self.wake)

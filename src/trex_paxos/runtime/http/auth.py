@@ -28,11 +28,12 @@ SQL_PATH: Final = "/v1/sql"
 REQUESTS_MAX: Final = 256
 """Maximum number of concurrent requests of each kind: see :func:`_kind_of` and :class:`Shares`."""
 CLIENT_REQUESTS_MAX: Final = 64
-"""The same limit for one client, which is a user, certificate or token at one address."""
+"""Maximum number of concurrent requests of each kind for one client, which is a user, certificate
+or token at one address."""
 GRANT: Final = "trex.grant"
 """The key of the caller's :class:`Grant` in the state of an ASGI scope."""
 CEILING: Final = "trex.ceiling"
-"""The same for a further grant that limits what it reads."""
+"""The key, in the state of an ASGI scope, of a further grant that limits what the caller reads."""
 
 
 def grant_in(scope: Scope) -> Grant | None:
@@ -52,9 +53,10 @@ class Guarded:
         self._guard = guard
         self._caught_up = caught_up
         self._shares: defaultdict[str, Shares] = defaultdict(Shares)
-        """By the kind of request."""
+        """The places in use, by the kind of request."""
         self._asking: Counter[tuple[str, str, str]] = Counter()
-        """By the kind of request, the caller's name, and its address."""
+        """The number of open requests by the kind of request, the caller's name, and the caller's
+        address."""
         self._admit: dict[tuple[str, ...], ASGIApp] = {
             methods: CORSMiddleware(
                 self._authenticated,
@@ -68,7 +70,7 @@ class Guarded:
         }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request, or refuse it."""
+        """Answer or refuse a request."""
         with cast("Connection", scope["state"][CONNECTION]).answering():
             try:
                 self._guard.check_page(_presented(scope))
@@ -79,7 +81,7 @@ class Guarded:
                 await admit(scope, receive, send)
 
     async def _authenticated(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request if its client has access and no limit is reached."""
+        """Answer a request if the client has access and no limit is reached."""
         if scope["path"] in OPEN_PATHS:
             await self._app(scope, receive, send)
             return
@@ -103,7 +105,7 @@ class Guarded:
             self._count(kind, caller.name, shown.address, -1)
 
     async def _caller(self, shown: Presented) -> Admitted:
-        """As :meth:`Guard.admit`, but it waits for a listener that has just started."""
+        """Like :meth:`Guard.admit`, but waits for a listener that has just started."""
         try:
             return self._guard.admit(shown)
         except RefusedError as refusal:
@@ -115,8 +117,9 @@ class Guarded:
     async def _while_allowed(
         self, scope: Scope, receive: Receive, send: Send, shown: Presented, caller: Admitted
     ) -> None:
-        """Answer a request, unless its client loses its access. Then a read that has no answer yet
-        is refused. Any other request is broken off: a refusal would say that nothing was done."""
+        """Answer a request, unless the client loses access meanwhile. Then a read that has no
+        answer yet is refused. Any other request is broken off: a refusal would say that nothing was
+        done."""
         request = anyio.CancelScope()
         refusals: list[RefusedError] = []
         has_begun = False
@@ -137,7 +140,8 @@ class Guarded:
 
         async def sent(message: Message) -> None:
             nonlocal has_begun
-            # After the piece was made, so it has nothing newer than the list of revocations.
+            # Check after the piece was made, so that the piece has nothing newer than the list of
+            # revocations.
             if caller.proof is not None:
                 check()
             if not refusals:
@@ -172,8 +176,8 @@ class Guarded:
 
 
 def _kind_of(scope: Scope) -> str:
-    """Each kind of request has its own places. Those that wait for news hold theirs for minutes,
-    and a renewal that finds no place can cost a lease."""
+    """The kind of a request. Each kind has separate places, because requests that wait for news
+    hold their places for minutes, and a renewal that finds no place can cost a lease."""
     path, is_post = scope["path"], scope["method"] == "POST"
     if is_post and path.startswith("/v1/leases/"):
         return "renewals"

@@ -29,7 +29,7 @@ CHAINS_KEPT: Final = 20_480
 """Number of clients whose chains are kept for resumed sessions. OpenSSL keeps as many sessions."""
 LOG: Final = logging.getLogger("trex.http")
 UNREADABLE: Final = (ValueError, x509.InvalidVersion, x509.DuplicateExtension)
-"""What ``cryptography`` raises for a certificate. It is stricter than OpenSSL."""
+"""What ``cryptography``, which is stricter than OpenSSL, raises for a certificate."""
 _BLOCK: Final = re.compile(
     rb"^-----BEGIN (?:X509 )?CERTIFICATE-----([^-]*)-----END (?:X509 )?CERTIFICATE-----",
     re.MULTILINE,
@@ -39,16 +39,16 @@ _REMAINS: Final = re.compile(rb"(BEGIN|END) ([A-Z0-9]+ )?(CERTIFICATE|PKCS7)(?! 
 
 
 class ChainLink(NamedTuple):
-    """One of the certificates that lead from a client to its authority."""
+    """One certificate of the chain from a client to an authority."""
 
     der: bytes
     not_after_s: float
 
 
 class Authorities:
-    """The authorities in ``file``, which is read again when it has changed. While it cannot be
-    used, there are none. ``own`` is the certificate of the cluster's authority, as PEM. Raises
-    :class:`ConfigError`."""
+    """The authorities in ``file``, which is read again after each change. While the file cannot be
+    used, there are no authorities. ``own`` is the certificate of the cluster's authority, as PEM.
+    Raises :class:`ConfigError`."""
 
     def __init__(self, file: Path, own: bytes) -> None:
         self.own: Final = own
@@ -61,7 +61,7 @@ class Authorities:
         self._by_client: dict[bytes, tuple[ChainLink, ...]] = {}
 
     def trusted(self) -> frozenset[bytes]:
-        """Their certificates now, as DER."""
+        """The current certificates of the authorities, as DER."""
         stamp = stamp_of(self._file)
         if self._trouble or stamp != self._stamp:
             self._stamp = stamp
@@ -69,12 +69,14 @@ class Authorities:
         return self._trusted
 
     def until_s(self, session: ssl.SSLObject) -> float:
-        """Until when they vouch for the client of ``session``; 0 if none of them does."""
+        """Until when the authorities vouch for the client of ``session``; 0 if none of them
+        does."""
         return _vouched_until_s(self.chain_of(session), self.trusted())
 
     def chain_of(self, session: ssl.SSLObject) -> tuple[ChainLink, ...]:
         """The certificates that TLS has verified, the client's first. A resumed session has only
-        the client's, so call this after every handshake: it remembers the others."""
+        the client's certificate, so call this method after every handshake, to remember the
+        others."""
         chain = self._by_connection.get(session)
         if chain is None:
             client = hashlib.sha256(session.getpeercert(binary_form=True) or b"").digest()
@@ -103,12 +105,14 @@ def certificates_in(pem: bytes) -> list[bytes]:
 
 
 def _without_comments(pem: bytes) -> bytes:
-    """Also without byte order marks, which files that were joined may have anywhere."""
+    """``pem`` without comments, and without byte order marks, which joined files may have
+    anywhere."""
     return re.sub(rb"(?m)^#.*|[\x80-\xff]", b"", pem)
 
 
 def _read_bundle(file: Path) -> frozenset[bytes]:
-    """Raises :class:`ConfigError` unless all can be read. OpenSSL would skip some in silence."""
+    """The certificates in ``file``, as DER. Raises :class:`ConfigError` unless all can be read.
+    OpenSSL would skip some silently."""
     try:
         pem, _ = read_current(file)
         found = certificates_in(pem)
@@ -129,7 +133,8 @@ def _read_bundle(file: Path) -> frozenset[bytes]:
 
 
 def _verified_chain(session: ssl.SSLObject) -> tuple[ChainLink, ...]:
-    """Empty for a resumed session. Python has a public method for it only from 3.13 on."""
+    """The chain that TLS has verified; empty for a resumed session. Python has a public method for
+    this only from 3.13 on."""
     chain = cast("Any", session)._sslobj.get_verified_chain() or ()  # noqa: SLF001
     return tuple(
         ChainLink(
@@ -155,8 +160,8 @@ def _vouched_until_s(chain: tuple[ChainLink, ...], trusted: frozenset[bytes]) ->
 
 
 def _stands_in_until_s(authority: bytes, issuer: bytes, issued: bytes) -> float:
-    """The end of ``authority`` if it can take the place of ``issuer``, and else 0. So no connection
-    ends because an authority was renewed with the same key."""
+    """When ``authority`` expires, if that certificate can take the place of ``issuer``; else 0. So
+    no connection ends because an authority was renewed with the same key."""
     with suppress(*UNREADABLE, TypeError, InvalidSignature, UnsupportedAlgorithm):
         new, old, below = map(x509.load_der_x509_certificate, (authority, issuer, issued))
         below.verify_directly_issued_by(new)

@@ -38,7 +38,7 @@ class Callers(msgspec.Struct, frozen=True):
     needs_certificate: bool = False
 
     def is_plain(self, sock: socket.socket) -> bool:
-        """Whether other machines can reach ``sock`` without TLS."""
+        """True if other machines can reach ``sock`` without TLS."""
         return self.is_insecure and not is_local(sock)
 
 
@@ -56,9 +56,9 @@ class HttpOptions(msgspec.Struct, frozen=True):
 
 
 class Site(msgspec.Struct, frozen=True):
-    """The HTTP settings passed to the child process: its sockets as file descriptors (-1: none),
-    the ``host`` that it serves on ("": a unix socket), and the further ``hosts`` and ``origins``
-    that requests may name."""
+    """The HTTP settings passed to the child process: the sockets as file descriptors (-1: none),
+    the ``host`` to serve on ("": a unix socket), and the further ``hosts`` and ``origins`` that
+    requests may name."""
 
     fd: int = -1
     host: str = ""
@@ -121,12 +121,12 @@ def proofs(
 
 
 def is_local(sock: socket.socket) -> bool:
-    """Whether only this machine can connect to ``sock``."""
+    """True if only this machine can connect to ``sock``."""
     return sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0])
 
 
 def is_exposed(option: str, address: str) -> bool:
-    """Whether other machines can connect to ``address``, on which ``option`` listens."""
+    """True if other machines can connect to ``address``, on which ``option`` listens."""
     where = _parsed(option, address)
     try:
         return not isinstance(where, Path) and not is_loopback(address_of(where[0]))
@@ -143,7 +143,8 @@ def allowed_host(option: str, text: str) -> str:
 
 
 def _allowed_origin(text: str) -> str:
-    """A value of ``--http-allow-origin``, as browsers send it. Raises :class:`ConfigError`."""
+    """A value of ``--http-allow-origin``, in the form that browsers send. Raises
+    :class:`ConfigError`."""
     found = re.fullmatch(rf"(?P<scheme>https?)://{_HOST_AND_PORT}/?", text.lower())
     if found is None:
         raise ConfigError(
@@ -168,7 +169,7 @@ def _parsed(option: str, address: str) -> Path | tuple[str, int]:
 
 @contextmanager
 def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
-    """Listen on ``address``, the value of the command-line ``option``. Yields the socket and its
+    """Listen on ``address``, the value of the command-line ``option``. Yields the socket and the
     host ("": a unix socket). Raises :class:`ConfigError`."""
     where, inode = _parsed(option, address), 0
     try:

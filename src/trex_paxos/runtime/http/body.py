@@ -9,8 +9,8 @@ from trex_paxos.runtime.http.errors import RefusedError
 
 
 async def body_of(request: Request, bytes_max: int, wait_s: float) -> bytes:
-    """The whole body, if it has at most ``bytes_max`` bytes and comes within ``wait_s`` seconds.
-    Raises :class:`RefusedError`."""
+    """The whole body, which must have at most ``bytes_max`` bytes and arrive within ``wait_s``
+    seconds. Raises :class:`RefusedError`."""
     body = bytearray()
     try:
         with anyio.move_on_after(wait_s):

@@ -18,8 +18,8 @@ from trex_paxos.runtime.http.current import stamp_of
 
 
 class Foreigner(NamedTuple):
-    """The holder of a certificate of another authority. ``name`` is its common name; "" unless it
-    has exactly one that a user can have."""
+    """The holder of a certificate of another authority. ``name`` is the certificate's common name;
+    "" unless there is exactly one common name, and a user can have that name."""
 
     name: str
     not_after_s: float
@@ -27,8 +27,9 @@ class Foreigner(NamedTuple):
 
 @lru_cache(4096)
 def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> Foreigner | None:
-    """None if the cluster's ``authority`` (PEM) has signed ``certificate`` (DER). Only that
-    signature counts: another authority can write any issuer. Raises :class:`ConfigError`."""
+    """The foreign holder of ``certificate`` (DER); None if the cluster's ``authority`` (PEM) has
+    signed the certificate. Only that signature counts: another authority can write any issuer.
+    Raises :class:`ConfigError`."""
     try:
         read = x509.load_der_x509_certificate(certificate)
         names = read.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
@@ -57,9 +58,9 @@ class Ceiling:
         self._grant: Grant | None = None
 
     def __call__(self) -> Grant | None:
-        """The newest that could be read; None if there never were any."""
+        """The newest rights that could be read; None if the certificate has never been readable."""
         if (stamp := stamp_of(self._file)) != self._stamp:
-            with suppress(OSError, ConfigError):  # the writer logs it
+            with suppress(OSError, ConfigError):  # the writer logs the error
                 self._grant = holder_of(read_regular(self._file)[0], self._cluster_id).grant
                 self._stamp = stamp
         return self._grant

@@ -1,7 +1,7 @@
 """HTTP connections with limits and timeouts.
 
-uvicorn implements HTTP. This module adds the limits that it lacks: the number of connections, the
-time that a client may take to send a request, and the time that it may take to read a response.
+uvicorn implements HTTP. This module adds the limits that uvicorn lacks: the number of connections,
+and the time that a client may take to send a request or to read a response.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ CONNECTIONS_MAX: Final = 512
 IDLE_S: Final = 65.0
 """A connection that has sent no whole request for this many seconds is closed."""
 WRITE_S: Final = 30.0
-"""A client that reads none of its response for this many seconds is disconnected."""
+"""A client that reads none of a response for this many seconds is disconnected."""
 CONNECTION: Final = "trex_connection"
 """The key of the :class:`Connection` in the state of an ASGI scope."""
 _TLS_HELLO: Final = b"\x16\x03"
 _REFUSALS: Final = RefusalLog()
 _IDLE_NUMBERS: Final = itertools.count()
-"""Orders the idle connections. A clock would not: that of uvloop counts whole milliseconds."""
+"""Orders the idle connections. A clock would not: uvloop's clock counts whole milliseconds."""
 
 
 class Connection(H11Protocol):
@@ -92,7 +92,7 @@ class Connection(H11Protocol):
 
     def send_400_response(self, msg: str) -> None:
         """Reply to malformed HTTP with a JSON error."""
-        if self._requests:  # it is in the middle of another answer
+        if self._requests:  # the connection is in the middle of another answer
             self.abort()
             return
         if self.conn.trailing_data[0].startswith(_TLS_HELLO):
@@ -111,7 +111,8 @@ class Connection(H11Protocol):
     def abort(self) -> None:
         """Close the connection at once."""
         self.connections.discard(self)  # or several new ones would all evict this one
-        with suppress(AttributeError):  # uvicorn may have closed it twice: see close_once
+        # Uvicorn may have closed the transport twice: see close_once.
+        with suppress(AttributeError):
             self.transport.abort()
 
     @contextmanager

@@ -20,12 +20,12 @@ from trex_paxos.runtime.logs import log_event
 
 TOKEN_CHARS_MIN: Final = 16
 TLS12_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""Those with forward secrecy that HTTP/2 allows."""
+"""The ciphers with forward secrecy that HTTP/2 allows."""
 
 
 class Tokens:
-    """The tokens in ``file``, one per line. It is read for each request, so edits apply at once.
-    While it cannot be used, there are none."""
+    """The tokens in ``file``, one per line. The file is read for each request, so edits apply at
+    once. While the file cannot be used, there are no tokens."""
 
     def __init__(self, file: Path) -> None:
         """Raises :class:`ConfigError` if the file is not private or has no valid tokens."""
@@ -62,7 +62,7 @@ class Tokens:
         return tokens
 
     def have(self, authorization: str) -> bool:
-        """Whether the ``authorization`` header has a valid token. Compares in constant time."""
+        """True if the ``authorization`` header has a valid token. Compares in constant time."""
         scheme, _, token = authorization.partition(" ")
         given = token.strip().encode("latin-1")  # the bytes that were sent
         known = [hmac.compare_digest(given, each) for each in self.current()]
@@ -70,10 +70,10 @@ class Tokens:
 
 
 class Tls:
-    """The TLS settings of a port. It presents ``certificate``, a file that includes the key, or the
-    certificate of ``credentials`` if that is None. Clients may present a certificate of the cluster
-    or of an authority in the file ``client_ca``. A client without one can still connect, so that it
-    gets an error that explains what is missing."""
+    """The TLS settings of a port. The port presents ``certificate``, a file that includes the key,
+    or the certificate of ``credentials`` if ``certificate`` is None. Clients may present a
+    certificate of the cluster or of an authority in the file ``client_ca``. A client without a
+    certificate can still connect, and so gets an error that explains what is missing."""
 
     def __init__(
         self,
@@ -84,8 +84,9 @@ class Tls:
         *,
         is_named: bool = False,
     ) -> None:
-        """``option`` has opened the port. ``is_named``: the operator has named ``credentials`` as
-        its certificate. Raises :class:`ConfigError`."""
+        """``option`` is the command-line option that opened the port. ``is_named`` is true if the
+        operator has named ``credentials`` as the port's certificate. Raises
+        :class:`ConfigError`."""
         self.option: Final = option
         self.has_tls12: Final = is_named or certificate is not None
         self._credentials = credentials
@@ -96,10 +97,12 @@ class Tls:
             self.authorities = Authorities(Path(client_ca), own)
         self._loaded = self._sources()
         self.context, self.validity = self._load()
-        """The context for new connections, and its dates. :meth:`refresh` may replace them."""
+        """The context for new connections, and the certificate's dates. :meth:`refresh` may replace
+        them."""
 
     def _load(self) -> tuple[ssl.SSLContext, Validity]:
-        """Never the context of ``credentials``, so nothing here changes what nodes accept."""
+        """Build a new context. The context of ``credentials`` is never used, so nothing here
+        changes what nodes accept."""
         context, folder = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self._credentials.folder
         versions = ssl.TLSVersion
         context.minimum_version = versions.TLSv1_2 if self.has_tls12 else versions.TLSv1_3

@@ -19,13 +19,13 @@ def stamp_of(file: Path) -> tuple[int, ...]:
 
 
 def read_current(file: Path) -> tuple[bytes, os.stat_result]:
-    """As :func:`read_regular`, but it also raises ``OSError`` for content that is out of date.
+    """Like :func:`read_regular`, but also raises ``OSError`` for content that is out of date.
 
-    A mount of a single file goes on showing the old one after another was renamed into its place.
-    The old one then has no name in any folder.
+    A mount of a single file goes on showing the old file after another was renamed into the same
+    place. The old file then has no name in any folder.
     """
     data, status = read_regular(file)
-    # The second look tells that from a rename while the file was being read.
+    # The second look distinguishes such a mount from a rename while the file was being read.
     if status.st_nlink == 0 and os.path.samestat(status, file.stat()):
         raise OSError(
             errno.ESTALE,

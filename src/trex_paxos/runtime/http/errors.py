@@ -10,7 +10,8 @@ from starlette.responses import Response
 
 JSON: Final = "application/json"
 PLAIN: Final = {"x-content-type-options": "nosniff", "cache-control": "no-cache"}
-"""Headers of every response. They stop a browser from treating it as a page or caching it."""
+"""Headers of every response. They stop a browser from caching the response or treating it as a
+page."""
 RETRY_AFTER_S: Final = 1
 """The ``Retry-After`` value for a request that cannot be served now, in seconds."""
 
@@ -35,7 +36,7 @@ class RefusedError(Exception):
         self.headers: Final = dict(headers or {})
 
     def response(self) -> Response:
-        """As an ASGI response."""
+        """This error as an ASGI response."""
         headers = {**PLAIN, **self.headers}
         if self.status in (429, 503):
             headers["retry-after"] = str(RETRY_AFTER_S)

@@ -9,13 +9,14 @@ plain text         as on loopback, but from any machine (``--http-insecure``, ``
 TLS                holders of a token, or of a cluster certificate that is valid and not revoked
 =================  ============================================================================
 
-If there is a file of tokens or users, every caller needs a token, a password or a certificate.
-A certificate of ``--client-ca`` is the user with its common name. With ``--client-cert-auth``,
-nothing counts without a certificate, and a user that has a password must send it too.
+If there is a file of tokens or users, every caller needs a token, a password or a certificate. A
+certificate of ``--client-ca`` stands for the user named by the common name. With
+``--client-cert-auth``, nothing counts without a certificate, and a user that has a password must
+send the password too.
 
 The operator can allow further values of ``Host`` and ``Origin``, such as those of a proxy. No web
-page may write, whatever its site. A port asks again while a request is open, so a stream ends when
-its access does. What a grant allows is for the application to decide.
+page of any site may write. A port checks again while a request is open, so a stream ends when the
+caller's access does. What a grant allows is for the application to decide.
 """
 
 from __future__ import annotations
@@ -51,34 +52,35 @@ _holder_of: Final = lru_cache(HOLDERS_KEPT)(holder_of)
 
 
 class Presented(NamedTuple):
-    """What a request shows of its caller."""
+    """What a request reveals about the caller."""
 
     session: ssl.SSLObject | None
-    """The TLS session of its connection, which has the client's certificate."""
+    """The TLS session of the request's connection, which has the client's certificate."""
     host: str | None
-    """The header ``Host``; None for gRPC, which no browser speaks without TLS. "" is no browser
-    either: HAProxy's checks send none."""
+    """The header ``Host``; None for gRPC, which no browser speaks without TLS. "" (no such header,
+    as in HAProxy's checks) does not come from a browser either."""
     origin: str | None
     is_page: bool = False
-    """Whether a header other than ``Origin`` shows that a browser has sent it."""
+    """True if a header other than ``Origin`` shows that a browser has sent the request."""
     only_reads: bool = False
     authorization: str = ""
     address: str = ""
 
 
 class Admitted(NamedTuple):
-    """A caller. ``name`` is "" for a local one, and ``grant`` None if it has no user name."""
+    """An admitted caller. ``name`` is "" for a local caller, and ``grant`` is None for a caller
+    without a user name."""
 
     name: str
     grant: Grant | None
     proof: Literal["certificate", "user", "token"] | None
     ceiling: Grant | None = None
-    """A further limit on what it reads: see :attr:`Guard.ceiling`."""
+    """A further limit on what the caller reads: see :attr:`Guard.ceiling`."""
 
 
 @dataclass(frozen=True)
 class Guard:
-    """The rule of one port."""
+    """The rule of one port for who may call."""
 
     cluster_id: bytes
     revoked: Callable[[], AbstractSet[str] | None]
@@ -86,21 +88,23 @@ class Guard:
     host: str
     """The address that is served; "" for a unix socket."""
     is_local: bool
-    """Whether only this machine can connect, without TLS."""
+    """True if only this machine can connect, and without TLS."""
     tokens: Tokens | None = None
     hosts: Collection[str] = ()
     """Further names of this machine."""
     origins: Collection[str] = ()
     """The other sites whose pages may read."""
     option: str = "--http"
-    """The option that has opened the port. The names of its other options begin with it."""
+    """The option that has opened the port. The names of the port's other options begin with this
+    text."""
     users: Logins | None = None
     authorities: Authorities | None = None
-    """Those of ``--client-ca``. TLS passes their certificates, which can claim any grant."""
+    """The authorities of ``--client-ca``. TLS passes their certificates, which can claim any
+    grant."""
     ceiling: Callable[[], Grant | None] | None = None
     """Returns the rights of the write credentials, if they are to limit what all callers read."""
     is_plain: bool = False
-    """Whether other machines can connect without TLS. Then ``is_local`` is false."""
+    """True if other machines can connect without TLS. Then ``is_local`` is false."""
     needs_certificate: bool = False
     """The value of ``--client-cert-auth``."""
     refusals: RefusalLog = field(default_factory=RefusalLog)
@@ -126,12 +130,12 @@ class Guard:
             name, _, password = base64.b64decode(encoded).partition(b":")
             token = await self.users.token_for(name_of(name), password, shown.address)
         except ValueError:
-            return shown  # it has no token either, so it is refused
+            return shown  # the request has no token either, and so will be refused
         return shown._replace(authorization=token)
 
     def check_login(self, shown: Presented) -> None:
         """Raise :class:`RefusedError` if the caller may not even try a password. Otherwise the
-        answer would tell a caller without a certificate whether its guess was right."""
+        answer would tell a caller without a certificate whether a guess was right."""
         if self.needs_certificate:
             try:
                 self._certified(shown)
@@ -150,11 +154,12 @@ class Guard:
 
     @property
     def _is_open(self) -> bool:
-        """Whether other machines need no credentials."""
+        """True if other machines need no credentials."""
         return self.is_plain and self.tokens is None and self.users is None
 
     def _certified(self, shown: Presented) -> Grant | Foreigner | None:
-        """The holder of the caller's certificate, which is valid now; None if it shows none."""
+        """The holder of the caller's certificate, which is valid now; None if the caller shows no
+        certificate."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
             return self._foreigner(certificate, shown.session) or self._grant(certificate)
         if self.needs_certificate:
@@ -204,7 +209,7 @@ class Guard:
         raise RefusedError(403, "forbidden", why)
 
     def _foreigner(self, certificate: bytes, session: ssl.SSLObject) -> Foreigner | None:
-        """The holder of a certificate of ``--client-ca``; None for one of the cluster."""
+        """The holder of a certificate of ``--client-ca``; None for a certificate of the cluster."""
         if self.authorities is None:
             return None
         try:
@@ -262,8 +267,8 @@ class Guard:
             raise RefusedError(403, "foreign_origin", why)
 
     def _is_own(self, host: str) -> bool:
-        """Whether a ``Host`` header names this machine. This stops DNS rebinding: a page whose
-        domain resolves to this machine still sends its own domain."""
+        """True if a ``Host`` header names this machine. This stops DNS rebinding: a page whose
+        domain resolves to this machine still sends that domain."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
             names = ("localhost", self.host.lower(), *self.hosts)
@@ -272,8 +277,8 @@ class Guard:
             return False
 
     def _is_private(self, host: str) -> bool:
-        """Whether a ``Host`` header is one that no public web site can have: an address, a name
-        without a dot, such as that of a container, or a name in a private domain."""
+        """True if no public web site can have this ``Host`` header: an address, a name without a
+        dot, such as a container's name, or a name in a private domain."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
             if "." in name and not (self._is_own(host) or name.endswith(PRIVATE_DOMAINS)):
@@ -288,7 +293,7 @@ class Guard:
             holder = _holder_of(certificate, self.cluster_id)
         except ConfigError as error:
             raise RefusedError(403, "forbidden", str(error)) from error
-        if time.time() >= holder.not_after_s:  # a renewed one needs a new connection
+        if time.time() >= holder.not_after_s:  # a renewed certificate needs a new connection
             why = "your certificate has expired. Renew it with `trex cert renew`"
             raise RefusedError(403, "forbidden", why, {"connection": "close"})
         revoked = self.revoked()

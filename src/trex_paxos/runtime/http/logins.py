@@ -23,7 +23,8 @@ from trex_paxos.runtime.http.users import SALT_BYTES, Password, hashed, read_use
 from trex_paxos.runtime.logs import log_event
 
 PAUSE_S: Final = 1.0
-"""Seconds after a wrong password in which its address gets no other checked for that name."""
+"""Seconds after a wrong password in which no other password for that name from that address is
+checked."""
 LOGIN_S: Final = 10.0
 """The longest wait for the check of a password, in seconds."""
 WRONG_KEPT: Final = 8192
@@ -33,9 +34,9 @@ LOG: Final = logging.getLogger("trex.http")
 
 
 class Logins:
-    """The users in ``file``, which is read again when it has changed. While it cannot be used,
-    nobody is known, and all methods raise :class:`RefusedError` with the status 503. ``option`` has
-    opened the port."""
+    """The users in ``file``, which is read again after each change. While the file cannot be used,
+    nobody is known, and the look-ups raise :class:`RefusedError` with the status 503. ``option`` is
+    the command-line option that opened the port."""
 
     def __init__(self, file: Path, option: str) -> None:
         self._file = file
@@ -50,13 +51,14 @@ class Logins:
         self._proven: dict[bytes, Password] = {}
         """Fast digests of the passwords that were right. HTTP sends one with each request."""
         self._wrong: dict[bytes, None] = {}
-        """Fast digests of those that were wrong: each alone, and with each address that sent it."""
+        """Fast digests of the passwords that were wrong: each password alone, and combined with
+        each address that sent it."""
         self._turns: WeakValueDictionary[tuple[str, ...], asyncio.Lock] = WeakValueDictionary()
         self._thread = ThreadPoolExecutor(1, "trex-passwords")
         self._read()
 
     def is_usable(self) -> bool:
-        """Whether the file can be used now."""
+        """True if the file can be used now."""
         if self._trouble or stamp_of(self._file) != self._stamp:
             self._read()
         return not self._trouble
@@ -67,7 +69,7 @@ class Logins:
         return self._grants.get(name)
 
     def has_password(self, name: str) -> bool:
-        """Whether ``name`` is a user with a password."""
+        """True if ``name`` is a user with a password."""
         self._refresh()
         return name in self._passwords
 
@@ -94,16 +96,17 @@ class Logins:
         return token
 
     async def _in_turn(self, name: str, password: bytes, address: str) -> str:
-        """The token, or "". A right password waits for its turn like a guess, or else an answer
-        that does not come at once would mean "wrong". A mistake that the address repeats, such as
-        an old password, is no guess: it takes no turn from others, and causes no pause."""
+        """The token, or "" for a wrong password. A right password waits in line like a guess, or
+        else an answer that does not come at once would mean "wrong". A mistake that the address
+        repeats, such as an old password, is no guess, and so takes no turn from others and causes
+        no pause."""
         known = self._passwords.get(name)
         mistake = self._fast(name, known, password, address)
         if mistake in self._wrong:
             return ""
         turn = self._turn(address, name[: NAME_CHARS_MAX + 1])
         await turn.acquire()
-        if mistake in self._wrong:  # another request has sent it while this one waited
+        if mistake in self._wrong:  # another request has made this mistake while this one waited
             turn.release()
             return ""
         token = ""
@@ -112,7 +115,7 @@ class Logins:
                 token = known.token
             else:
                 self._note_wrong(mistake)
-        finally:  # a caller that does not wait for its answer gets the pause too
+        finally:  # a caller that does not wait for the answer gets the pause too
             if token:
                 turn.release()
             else:
@@ -122,8 +125,8 @@ class Logins:
     async def _is_right(
         self, name: str, known: Password | None, password: bytes, address: str
     ) -> bool:
-        """A password is hashed once, however many machines send it at the same time. An unknown
-        name takes as long as a wrong password."""
+        """True if ``password`` is right. A password is hashed once, however many machines send it
+        at the same time. An unknown name takes as long as a wrong password."""
         fast = self._fast(name, known, password)
         if fast in self._proven:
             return True
@@ -177,7 +180,8 @@ class Logins:
 
 
 def name_of(sent: bytes) -> str:
-    """The name in HTTP's Basic. Most clients send UTF-8, but Python's ``requests`` Latin-1."""
+    """The user name in HTTP's Basic authentication. Most clients send UTF-8, but Python's
+    ``requests`` sends Latin-1."""
     try:
         return sent.decode()
     except UnicodeDecodeError:
@@ -185,8 +189,9 @@ def name_of(sent: bytes) -> str:
 
 
 def _matches(password: bytes, known: Password | None) -> bool:
-    """Whether ``password`` is ``known``: as it was sent, without the byte order mark of the file
-    that it was read from, or as Latin-1, in which Python's ``requests`` sends it."""
+    """True if ``password`` matches ``known`` in one of three spellings: as sent, without the byte
+    order mark of the file that the password came from, or decoded as Latin-1, which Python's
+    ``requests`` sends."""
     spellings = (
         password,
         password.removeprefix(codecs.BOM_UTF8),
@@ -201,5 +206,6 @@ def _matches(password: bytes, known: Password | None) -> bool:
 
 
 def _digest(token: str) -> bytes:
-    """Tokens are looked up by this, so that the time of a lookup tells nothing of them."""
+    """The digest by which a token is looked up, so that the time of a lookup reveals nothing about
+    the tokens."""
     return hashlib.sha256(token.encode()).digest()

@@ -1,8 +1,8 @@
-"""The metrics and health endpoints of a voter or listener, based on its newest report.
+"""The metrics and health endpoints of a voter or listener, based on that node's newest report.
 
 ===================  ==========================================================================
 ``/livez``           200 while the node reports; 503 when only a restart can help
-``/readyz``          200 if it is ready, else 503 with the reason; ``?verbose`` lists all checks
+``/readyz``          200 if ready, else 503 with the reason; ``?verbose`` lists all checks
 ``/metrics``         for Prometheus
 ``/status``          the whole report, as JSON
 ===================  ==========================================================================
@@ -103,7 +103,7 @@ class Monitor:
         return Response(msgspec.json.encode(_plain(self.vitals)), 200, PLAIN, JSON)
 
     def application(self, *, status: bool) -> Starlette:
-        """As an ASGI application; with or without ``/status``."""
+        """These endpoints as an ASGI application, with or without ``/status``."""
         routes = [
             Route("/livez", self.livez),
             Route("/readyz", self.readyz),
@@ -125,7 +125,8 @@ def open_to_all(app: ASGIApp) -> ASGIApp:
 
 
 def exposition(pid: int, *reports: tuple[Iterable[Metric], object]) -> bytes:
-    """For Prometheus: the metrics of process ``pid``, and of each report those named with it."""
+    """Prometheus's text format for the metrics of process ``pid``, and for each pair of metrics and
+    report in ``reports``."""
     found = list(ProcessCollector(pid=lambda: pid, registry=None).collect())
     for metrics, report in reports:
         found += _families(metrics, report, time.monotonic())
@@ -165,7 +166,7 @@ def _family(metric: Metric, values: Labelled) -> Family:
 
 
 def _plain(value: object) -> object:
-    """Convert ``value`` to JSON types. A struct becomes an object with its field names."""
+    """Convert ``value`` to JSON types. A struct becomes an object with the field names as keys."""
     match value:
         case Ballot():
             return str(value)

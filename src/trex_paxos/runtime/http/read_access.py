@@ -1,7 +1,8 @@
-"""Limits on reading over HTTP: what the certificate of a request lets it see.
+"""Limits on reading over HTTP: what the caller's certificate lets a request see.
 
-A thing that a request names must be readable, whether it exists or not. Lists and changes are cut.
-A lease has no name, so a caller with a limit sees it only in the rows that are attached to it.
+Anything that a request names must be readable, existing or not. Lists and changes are filtered. A
+lease has no name, so a caller with a limit sees a lease only in the rows that are attached to that
+lease.
 """
 
 from __future__ import annotations
@@ -34,16 +35,18 @@ class ReadAccess:
         return None
 
     def has(self, name: str) -> bool:
-        """Whether it may read ``name``, and so all that begins with it. "" stands for all."""
+        """True if the request may read ``name``, and so all names with that prefix. "" stands for
+        all names."""
         return self._hiding(name) is None
 
     def need(self, name: str, what: str) -> None:
-        """Raise :class:`RefusedError` unless it :meth:`has` ``name``. The error names ``what``."""
+        """Raise :class:`RefusedError` unless the request may read ``name``. The error names
+        ``what``."""
         if limited := self._hiding(name):
             raise RefusedError(403, "forbidden", why_unreadable(limited, what))
 
     def names(self, names: Ordered[str], prefix: str = "") -> Iterator[str]:
-        """The readable ones of ``names`` that begin with ``prefix``. It visits no others."""
+        """The readable ``names`` that begin with ``prefix``. No other names are visited."""
         if (hiding := self._hiding(prefix)) is None:
             yield from takewhile(lambda name: name.startswith(prefix), names.since(prefix))
             return
@@ -52,16 +55,17 @@ class ReadAccess:
                 yield from self.names(names, readable)
 
     def has_row(self, kind: str, name: str) -> bool:
-        """Whether it may read a row. The ``name`` of a claim is that of its lock or election."""
+        """True if the request may read a row. The ``name`` of a claim is the name of the lock or
+        election."""
         return self.has(name if kind in ("config", "member", "claim") else "")
 
     def shows(self, change: Change) -> bool:
-        """Whether it may read ``change``."""
+        """True if the request may read ``change``."""
         row = change.new or change.old
         return self.has_row(change.kind, row.name if isinstance(row, Claim) else change.key)
 
     def cut(self, touches: Callable[[Change], bool]) -> Callable[[Change], bool]:
-        """The filter ``touches``, for the changes that it :meth:`shows` only."""
+        """The filter ``touches``, limited to the changes that the request may read."""
         if not self._limits:
             return touches
         return lambda change: touches(change) and self.shows(change)

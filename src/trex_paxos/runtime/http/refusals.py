@@ -1,4 +1,5 @@
-"""The log of callers that a port has refused. Anybody can be refused, so its rate is bounded."""
+"""The log of callers that a port has refused. Anybody can cause a refusal, so the rate of log lines
+is bounded."""
 
 from __future__ import annotations
 
@@ -17,15 +18,17 @@ LOG: Final = logging.getLogger("trex.http")
 
 
 class RefusalLog:
-    """The refusals of one port. Each cause has its own rate, so a frequent one hides no other."""
+    """The refusals of one port. Each cause has a separate rate, so a frequent cause hides no
+    other."""
 
     def __init__(self) -> None:
         self._next_s: dict[str, float] = {}
         self._times: Counter[str] = Counter()
 
     def add(self, option: str, cause: str, address: str, why: str) -> None:
-        """Log that the port of ``option`` refused the caller at ``address``. ``cause`` is one of
-        a few fixed words. ``why`` names the option that would admit it, and holds no secret."""
+        """Log that the port of ``option`` refused the caller at ``address``. ``cause`` is one of a
+        few fixed words. ``why`` names the option that would admit the caller, and holds no
+        secret."""
         now_s = time.monotonic()
         self._times[cause] += 1
         if now_s >= self._next_s.get(cause, now_s):

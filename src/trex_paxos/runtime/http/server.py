@@ -32,10 +32,11 @@ LOG: Final = logging.getLogger("trex.http")
 
 
 class SharedPort(NamedTuple):
-    """How HTTP/1 shares its socket with another protocol."""
+    """How HTTP/1 shares a socket with another protocol."""
 
     protocol: Callable[[Config, ServerState], asyncio.Protocol]
-    """Makes the first protocol of a connection, which may hand it to a :class:`Connection`."""
+    """Makes the first protocol of a connection, which may hand the connection to a
+    :class:`Connection`."""
     alpn: tuple[str, ...]
     """The protocols that TLS offers, the preferred one first."""
 
@@ -70,13 +71,14 @@ class _RenewedAcceptor(Acceptor):
                 self._context.set_alpn_protocols(self._alpn)
 
     def connected(self, transport: asyncio.BaseTransport) -> None:
-        """Note the client's certificates, even if it sends no request: it may resume later."""
+        """Note the client's certificates, even without a request: the client may resume the session
+        later."""
         session = transport.get_extra_info("ssl_object")
         if session and self._tls and self._tls.authorities:
             self._tls.authorities.chain_of(session)
 
     def handshake_failed(self, error: OSError, address: str) -> None:
-        """Log it, unless the caller has only left, as a load balancer's check does."""
+        """Log the failure, unless the caller has only left, as a load balancer's check does."""
         has_left = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError)
         if (tls := self._tls) and isinstance(error, ssl.SSLError) and not has_left:
             cause, why = why_no_handshake(error, tls.option, has_tls12=tls.has_tls12)
@@ -106,7 +108,7 @@ async def serving(
         lifespan="off",
         interface="asgi3",
         log_config=None,
-        log_level=logging.ERROR,  # it warns of each malformed request
+        log_level=logging.ERROR,  # uvicorn warns of each malformed request
         access_log=False,
         proxy_headers=False,
         timeout_keep_alive=int(IDLE_S),

@@ -1,7 +1,7 @@
 """The file of ``--users``: names with their rights, and perhaps the hash of a password.
 
-A token is derived from that hash. So it holds at every port that has the same file, until the
-password changes, and the file is as secret as the passwords.
+A token is derived from that hash. So a token is valid at every port that has the same file, until
+the password changes, and the file is as secret as the passwords.
 """
 
 from __future__ import annotations
@@ -34,27 +34,29 @@ class Password(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def token(self) -> str:
-        """What a caller gets for the password."""
+        """The login token that a caller gets for the password."""
         return hmac.new(self.scrypt, b"trex token", "sha256").hexdigest()
 
 
 def hashed(password: bytes, salt: bytes) -> Password:
-    """Hash ``password``. It takes 16 MiB and about 0.2 s, without the GIL."""
+    """Hash ``password``. This takes 16 MiB and about 0.2 s, without the GIL."""
     return Password(salt, hashlib.scrypt(password, salt=salt, n=1 << 14, r=8, p=5, dklen=32))
 
 
 class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One entry. An unknown key is refused: it may be a limit that is misspelt, or newer."""
+    """One entry of the file. An unknown key is refused, because that key may be a limit that is
+    misspelt or from a newer version."""
 
     role: UserRole
     prefixes: tuple[str, ...] = ()
     read_prefixes: tuple[str, ...] = ()
     password: Password | None = None
     is_locked: bool = False
-    """Its password is not known yet. Until it is, nobody is this user, not even by certificate."""
+    """True if the user's password is not known yet. Until then, nobody can act as this user, not
+    even by certificate."""
 
     def grant(self, name: str) -> Grant:
-        """Its rights. Raises :class:`ConfigError` if they make no sense."""
+        """The user's rights. Raises :class:`ConfigError` if they make no sense."""
         return Grant(name, self.role, self.prefixes, self.read_prefixes)
 
 
@@ -71,7 +73,7 @@ def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _user(name: str, entry: dict[str, object]) -> User:
-    """Raises ``ValueError``, which names the user."""
+    """The user that ``entry`` describes. Raises ``ValueError``, which names the user."""
     try:
         user = msgspec.convert(entry, User)
         user.grant(name)

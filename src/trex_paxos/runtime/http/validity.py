@@ -17,27 +17,28 @@ from trex_paxos.runtime.logs import log_event
 
 
 class Validity:
-    """The time in which all certificates in ``pem`` are valid. It is the content of ``file``, which
-    the port of ``option`` presents. Raises ``ValueError``."""
+    """The time in which all certificates in ``pem`` are valid. ``pem`` is the content of ``file``,
+    which the port of ``option`` presents. Raises ``ValueError``."""
 
     def __init__(self, pem: bytes, file: Path, option: str) -> None:
         chain: list[x509.Certificate] = []
         for each in certificates_in(pem):
-            with suppress(*UNREADABLE):  # OpenSSL has accepted it, so it is served
+            with suppress(*UNREADABLE):  # OpenSSL has accepted this certificate, so serve it
                 chain.append(x509.load_der_x509_certificate(each))
         self.from_s = max((int(each.not_valid_before_utc.timestamp()) for each in chain), default=0)
         self.until_s = min((int(each.not_valid_after_utc.timestamp()) for each in chain), default=0)
-        """In seconds since 1970; 0: it is not known."""
+        """When the first of the certificates expires, in seconds since 1970; 0 if not known."""
         self._file = file
         self._option = option
         self._again_s: dict[str, float] = {}
 
     def is_valid(self) -> bool:
-        """Whether the dates let a client connect now."""
+        """True if the dates let a client connect now."""
         return not self.until_s or self.from_s <= time.time() < self.until_s
 
     def log(self) -> None:
-        """Log an error if it is not valid, or a warning if it ends soon: at once, then daily."""
+        """Log an error if a certificate is not valid, or a warning if one expires soon: at once,
+        then daily."""
         now_s, end = time.time(), date(self.until_s)
         event, level = "port.certificate.invalid", logging.ERROR
         if now_s < self.from_s:

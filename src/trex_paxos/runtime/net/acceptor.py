@@ -1,7 +1,7 @@
 """Accepting connections, such that none stays open when the server stops.
 
 ``asyncio.Server.close()`` leaks a connection that was accepted but has no protocol yet. So does
-cancelling the task that creates its transport, if that task has not started.
+cancelling the task that creates the connection's transport, if that task has not started.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ ACCEPTS_AT_ONCE: Final = 64
 """Connections that a :class:`QueueingAcceptor` accepts, or finds abandoned, in one pass of the
 loop."""
 CROWD_HANDSHAKE_S: Final = 20.0
-"""Seconds that a handshake may take there. Machines on which all programs start at once are slow,
-and each handshake that is cut off comes again."""
+"""Seconds that a handshake may take at a :class:`QueueingAcceptor`. Machines on which all programs
+start at once are slow, and each handshake that is cut off comes again."""
 FULL_PAUSE_S: Final = 0.02
-"""The pause before it closes the oldest handshake for a new one. Slow clients thus slow it down,
-instead of losing their handshakes."""
+"""The pause before a :class:`QueueingAcceptor` closes the oldest handshake for a new one. Slow
+clients thus slow the acceptor down, instead of losing their handshakes."""
 CROWD: Final = 16
 """This many connections that wait for their handshake are a crowd."""
 LOG: Final = logging.getLogger("trex.accepting")
@@ -44,7 +44,7 @@ LOG: Final = logging.getLogger("trex.accepting")
 
 async def accept(listening: socket.socket) -> socket.socket:
     """Accept the next connection. Replaces ``loop.sock_accept``, which fails with
-    ``InvalidStateError`` if it is cancelled just as a connection arrives."""
+    ``InvalidStateError`` if cancelled just as a connection arrives."""
     while True:
         try:
             return _accept_now(listening)
@@ -85,7 +85,7 @@ class Acceptor:
 
     async def pause(self) -> None:
         """Wait until the next connection may be accepted. The default is one pass of the loop, so
-        that a stopping server leaves most of the backlog to its successor. May be overridden."""
+        that a stopping server leaves most of the backlog to the next server. May be overridden."""
         await asyncio.sleep(0)
 
     def accept_failed(self, error: OSError | MemoryError) -> None:
@@ -101,10 +101,10 @@ class Acceptor:
         return HANDSHAKE_S
 
     def connected(self, transport: asyncio.BaseTransport) -> None:
-        """Called when a new connection has got its protocol. May be overridden."""
+        """Called when a new connection has got a protocol. May be overridden."""
 
     def handshake_failed(self, error: OSError, address: str) -> None:
-        """Called when a new connection from ``address`` has ended before it got a protocol. May be
+        """Called when a new connection from ``address`` has ended before getting a protocol. May be
         overridden."""
 
     def drop_oldest(self) -> None:
@@ -113,14 +113,14 @@ class Acceptor:
         oldest = next(iter(self.new))
         del self.new[oldest]
         with suppress(OSError):
-            oldest.shutdown(socket.SHUT_RDWR)  # its transport sees the end, and closes it
+            oldest.shutdown(socket.SHUT_RDWR)  # the transport sees the end, and closes the socket
 
     async def aclose(self) -> None:
-        """Stop accepting. Afterwards each connection is either closed or owned by its protocol."""
+        """Stop accepting. Afterwards each connection is either closed or owned by a protocol."""
         self._accepting.cancel()
         while self.new:
             self.drop_oldest()
-        with anyio.CancelScope(shield=True):  # it takes a few passes of the loop
+        with anyio.CancelScope(shield=True):  # closing takes a few passes of the loop
             try:
                 await asyncio.wait([self._accepting, *self._tasks])
             finally:
@@ -149,7 +149,7 @@ class Acceptor:
 
     async def _connect(self, sock: socket.socket) -> None:
         address = ""
-        with suppress(OSError):  # it has been reset already
+        with suppress(OSError):  # the connection has been reset already
             address = "" if sock.family == socket.AF_UNIX else sock.getpeername()[0]
         try:
             transport, _ = await self._loop.connect_accepted_socket(
@@ -214,7 +214,7 @@ class TlsAcceptor(Acceptor):
         self._count("accept_failed")
 
     def handshake_failed(self, error: OSError, address: str) -> None:  # noqa: ARG002
-        """Count the failure, and report it if TLS rejected the connection."""
+        """Count the failure, and call ``refused`` if TLS rejected the connection."""
         if not isinstance(error, ssl.SSLError):
             self._count("tls_unfinished")
             return
@@ -228,7 +228,7 @@ class QueueingAcceptor(TlsAcceptor):
 
     Up to ``waiting_max`` connections wait here, instead of in the kernel. The oldest and the newest
     get a handshake in turns: so none waits for ever, and an operator who comes after a crowd need
-    not wait for all of it. A connection whose client has given up gets no handshake.
+    not wait for the whole crowd. A connection whose client has given up gets no handshake.
     """
 
     def __init__(
@@ -249,7 +249,7 @@ class QueueingAcceptor(TlsAcceptor):
         self._takes_newest = False
 
     def handshake_s(self) -> float:
-        """CROWD_HANDSHAKE_S."""
+        """Seconds that a TLS handshake may take: CROWD_HANDSHAKE_S."""
         return CROWD_HANDSHAKE_S
 
     async def pause(self) -> None:
@@ -259,7 +259,7 @@ class QueueingAcceptor(TlsAcceptor):
         await super().pause()
 
     async def aclose(self) -> None:
-        """Also close the connections that wait."""
+        """Stop accepting, and also close the connections that wait."""
         try:
             await super().aclose()
         finally:
@@ -291,7 +291,7 @@ class QueueingAcceptor(TlsAcceptor):
 
 
 def _has_hung_up(sock: socket.socket) -> bool:
-    """Whether the other end has closed ``sock``. Only Linux shows that while data is unread."""
+    """True if the other end has closed ``sock``. Only Linux shows that while data is unread."""
     if not hasattr(select, "POLLRDHUP"):
         return False
     poll = select.poll()

@@ -35,14 +35,16 @@ CONNECT_S: Final = 2.0
 _READ_BYTES: Final = 1 << 18
 
 Check = Callable[[Holder], str]
-"""A callback that returns why a server's certificate is rejected; "" if it is accepted."""
+"""A callback that returns why a server's certificate is rejected, or "" to accept the
+certificate."""
 
 
 async def connect_checked(
     host: str, port: int, context: ssl.SSLContext, cluster_id: bytes, check: Check, timeout_s: float
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
-    """Open a TLS connection, and return it with the holder of the server's certificate. Raises
-    ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if that is rejected."""
+    """Open a TLS connection, and return the streams and the holder of the server's certificate.
+    Raises ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if the certificate is
+    rejected."""
     async with asyncio.timeout(timeout_s):
         reader, writer = await open_tls(await resolved(host), port, context)
     try:
@@ -57,14 +59,14 @@ async def connect_checked(
 
 
 async def _closed(writer: asyncio.StreamWriter) -> None:
-    """Wait until an aborted connection has closed its socket, which takes a few loop passes."""
+    """Wait until the socket of an aborted connection is closed, which takes a few loop passes."""
     with anyio.CancelScope(shield=True), suppress(OSError):
         await writer.wait_closed()
 
 
 class CatchupLink:
-    """A connection to a catch-up port, with one request at a time. Create it with :meth:`open`.
-    After a failed or cancelled request it must be closed."""
+    """A connection to a catch-up port, with one request at a time. Create a link with :meth:`open`.
+    After a failed or cancelled request the link must be closed."""
 
     def __init__(
         self,
@@ -109,10 +111,10 @@ class CatchupLink:
         timeout_s: float,
         on_read: Callable[[int], None] = lambda _size: None,
     ) -> Frame:
-        """Send ``request`` and return the frame of its answer. ``on_read`` gets the size of each
+        """Send ``request`` and return the frame of the answer. ``on_read`` gets the size of each
         read. Raises ``OSError`` (including ``TimeoutError``) or :class:`FrameError`."""
-        # No drain(): a request is small, and a server that refused the connection and closed it has
-        # left its reason to be read.
+        # No drain(): a request is small, and a server that has refused and closed the connection
+        # has left a reason to be read.
         if not self._writer.is_closing():
             self._writer.write(frame(self._identity, Channel.CATCHUP, encode_body(request)))
         async with asyncio.timeout(timeout_s):
@@ -128,7 +130,7 @@ class CatchupLink:
                     return frames[0]
 
     def abort(self) -> None:
-        """Close at once. A running :meth:`ask` fails, even if its answer has already arrived."""
+        """Close at once. A running :meth:`ask` fails, even if the answer has already arrived."""
         if not self._aborted:
             self._aborted = True
             self._writer.transport.abort()

@@ -1,7 +1,7 @@
 """The server loop of a catch-up port, for archives and relaying listeners.
 
-:func:`serve_connection` identifies the client, reads its requests, counts why the connection ended,
-and closes it. A :class:`CatchupService` supplies the limits and the answers.
+:func:`serve_connection` identifies the client, reads the requests, counts why the connection ended,
+and closes the connection. A :class:`CatchupService` supplies the limits and the answers.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ class CatchupPeer:
     writer: asyncio.StreamWriter
     holder: Holder
     has_asked: bool = False
-    """Whether a complete request has arrived."""
+    """True if a complete request has arrived."""
 
 
 class CatchupService(Protocol):
     """The parts in which catch-up servers differ."""
 
     async def admit(self, session: CatchupPeer) -> bool:
-        """Register a new session, or send it a refusal and return False."""
+        """Register a new session, or send a refusal and return False."""
         ...
 
     def request_timeout_s(self, session: CatchupPeer) -> float:
@@ -48,7 +48,7 @@ class CatchupService(Protocol):
         ...
 
     def release(self, session: CatchupPeer) -> None:
-        """Forget a session that has ended, whether or not it was admitted."""
+        """Forget a session that has ended, admitted or not."""
         ...
 
     def count(self, name: str) -> None:
@@ -68,8 +68,8 @@ async def serve_connection(
     *,
     graceful: bool,
 ) -> None:
-    """Serve one accepted TLS connection until it ends, then close it: with a TLS shutdown if
-    ``graceful`` and all answers were sent, otherwise by aborting it."""
+    """Serve one accepted TLS connection to the end, then close the connection: with a TLS shutdown
+    if ``graceful`` and all answers were sent, otherwise by an abort."""
     try:
         holder = other_end(writer.get_extra_info("ssl_object"), cluster_id)
         # With these limits drain() waits until an answer is sent, so answers never pile up.

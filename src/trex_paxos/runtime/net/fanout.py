@@ -1,14 +1,14 @@
 """The stream over TCP connections, for machines that multicast does not reach.
 
-A follower connects to a catch-up port and sends :class:`Follow`. From then on it receives the same
-sealed datagrams that voters multicast, and sends its datagrams for voters over the same connection.
-Nodes on the way need not open the datagrams, and need not be trusted. A follower may say that it is
-*quiet*, and then gets no :class:`Detail`.
+A follower connects to a catch-up port and sends :class:`Follow`. From then on the follower receives
+the same sealed datagrams that voters multicast, and sends datagrams for voters over the same
+connection. Nodes on the way need not open the datagrams, and need not be trusted. A follower may
+declare itself *quiet*, and then gets no :class:`Detail`.
 
 :class:`Fanout` is the server side, used by archives and relaying listeners. :func:`open_feed` and
-:class:`FollowerFeed` are the follower's side. A subscription is a lease: it expires when the
-follower sends nothing for FOLLOW_LEASE_S. The server never waits for a follower. One that reads too
-slowly loses datagrams, as on any network, and after STUCK_S its connection.
+:class:`FollowerFeed` are the follower's side. A subscription is a lease, which expires when the
+follower sends nothing for FOLLOW_LEASE_S. The server never waits for a follower. A follower that
+reads too slowly loses datagrams, as on any network, and is disconnected after STUCK_S.
 """
 
 from __future__ import annotations
@@ -56,18 +56,18 @@ FOLLOW_LEASE_S: Final = 10.0
 SILENCE_S: Final = 3.0
 """Seconds without a datagram after which a feed counts as broken. Each voter sends every second."""
 IDLE_S: Final = 1.25
-"""A quiet follower that got nothing for this many seconds gets a detail after all. So its feed
+"""A quiet follower that got nothing for this many seconds gets a detail after all. So the feed
 stays alive while only the leader's datagrams are missing."""
 FOLLOWER_BYTES_MAX: Final = 1 << 18
-"""Maximum bytes buffered for one follower; further datagrams for it are dropped."""
+"""Maximum bytes buffered for one follower; further datagrams for that follower are dropped."""
 STUCK_S: Final = 10.0
 """Seconds with a full buffer after which a follower is disconnected."""
 UP_PER_S_MAX: Final = 350
 """Maximum datagrams per second from one follower, which may be a relay for hundreds of nodes.
 Further ones are dropped."""
 FLOOD_PAUSE_S: Final = 1.0
-"""Seconds for which reading pauses when a follower exceeds that rate. Its data then queues up at
-its own end."""
+"""Seconds for which reading pauses when a follower exceeds UP_PER_S_MAX. The data then queues up at
+the follower's end."""
 ARCHIVES_MAX: Final = 2 * VOTERS_MAX
 """Maximum number of archives that follow one archive. They do not count as followers."""
 NAMED_MAX: Final = 4
@@ -84,7 +84,8 @@ assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives rene
 
 
 class Detail(bytes):
-    """A voter's datagram, or its body, that only monitors need (``core.stream.tip_schedule``)."""
+    """A voter's datagram, or the body of a datagram, that only monitors need
+    (``core.stream.tip_schedule``)."""
 
     __slots__ = ()
 
@@ -116,7 +117,7 @@ def referral(
 ) -> tuple[str, ...]:
     """The relays to suggest to a refused follower. A node's own ``followers`` come first: they are
     alive, and nearest to the voters. ``others`` are known from reports, which may be minutes old.
-    Followers of older versions are known only so."""
+    Followers of older versions are known only from reports."""
     named = chance.sample(followers, min(NAMED_MAX, len(followers)))
     if len(named) < NAMED_MAX:
         named += others()
@@ -133,11 +134,11 @@ class _Follower:
         self.follow = follow
         self.helps = follow.helps if helper_address(follow.helps) else ""
         self.is_quiet = False
-        """Whether the follower has asked for no details."""
+        """True if the follower has asked for no details."""
         self.written_s = now_s
         self._transport = transport
         self._stuck_s: float | None = None
-        """Since when its buffer has been full."""
+        """Since when the follower's buffer has been full."""
         self.up: Final = TokenBucket(UP_PER_S_MAX, UP_PER_S_MAX, now_s)
 
     def write(self, data: bytes, now_s: float) -> str:
@@ -163,10 +164,10 @@ class _Follower:
 class Fanout:
     """Forwards datagrams to at most ``followers_max`` followers, and also to archives.
 
-    ``path()`` returns the route by which this node gets the stream; while that is None, followers
-    are refused. ``up`` receives the followers' datagrams for voters, and whether the sender is an
-    archive. ``others()`` returns listeners that relay, for :func:`referral`. ``changed`` is called
-    when a follower has joined or left, or has changed whether it is quiet.
+    ``path()`` returns the route by which this node gets the stream; while the route is None,
+    followers are refused. ``up`` receives the followers' datagrams for voters, and whether the
+    sender is an archive. ``others()`` returns listeners that relay, for :func:`referral`.
+    ``changed`` is called when a follower has joined or left, or has begun or ceased to be quiet.
     """
 
     def __init__(
@@ -202,7 +203,7 @@ class Fanout:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no follower wants details."""
+        """True if no follower wants details."""
         return all(each.is_quiet for each in self._followers)
 
     def relays(self) -> tuple[str, ...]:
@@ -214,7 +215,7 @@ class Fanout:
         return sum(each.follow.own == own for each in self._followers)
 
     def _why_not(self, follow: Follow, path: tuple[int, ...] | None) -> str:
-        """Why this follower is refused; "" if it is accepted."""
+        """Why this follower is refused; "" if the follower is accepted."""
         if path is None:
             return "it gets no stream itself now"
         if follow.instance in path:
@@ -230,9 +231,9 @@ class Fanout:
         follow: Follow,
         may: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Forward the stream to the sender of ``follow`` until it leaves, or ``may`` returns False
-        at a renewal. The caller must then close the connection. Raises ``FrameError`` on invalid
-        data, ``TimeoutError`` when the lease expires, or ``OSError``."""
+        """Forward the stream to the sender of ``follow`` until that follower leaves, or ``may``
+        returns False at a renewal. The caller must then close the connection. Raises ``FrameError``
+        on invalid data, ``TimeoutError`` when the lease expires, or ``OSError``."""
         if writer.is_closing():
             return
         path = self._path()
@@ -304,7 +305,7 @@ class Fanout:
             self._write(wanting, data)
 
     def moved(self) -> None:
-        """Send the changed ``path()`` to all followers, or dismiss them if it is None."""
+        """Send the changed ``path()`` to all followers, or dismiss them if the path is None."""
         path = self._path()
         answer = FollowAccepted(path) if path is not None else AskOther(0, "its own stream ended")
         self._write(list(self._followers), self._framed(answer))
@@ -327,15 +328,15 @@ class Fanout:
 
 
 class FollowerFeed:
-    """A follower's connection to the stream. Create it with :func:`open_feed`, and use it from one
-    task at a time."""
+    """A follower's connection to the stream. Create a feed with :func:`open_feed`, and use the feed
+    from one task at a time."""
 
     def __init__(
         self, identity: Identity, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self.path: tuple[int, ...] = ()
-        """The nodes between this follower and the voters, nearest first. It may change while the
-        feed runs. A follower that finds itself in the path must leave."""
+        """The nodes between this follower and the voters, nearest first. The path may change while
+        the feed runs. A follower that finds itself in the path must leave."""
         self._identity = identity
         self._reader = reader
         self._writer = writer
@@ -353,9 +354,9 @@ class FollowerFeed:
             self._first += await self._read()
 
     async def receive(self) -> tuple[bytes, ...]:
-        """Return the next datagrams; none if only ``path`` has changed. Call it again at once,
-        because it also renews the subscription. Raises ``ConnectionError`` if the feed has ended or
-        has been silent for SILENCE_S."""
+        """Return the next datagrams; none if only ``path`` has changed. Call this method again at
+        once, because the call also renews the subscription. Raises ``ConnectionError`` if the feed
+        has ended or has been silent for SILENCE_S."""
         for _ in range(2):  # after a stall of this loop, data may be waiting
             with suppress(TimeoutError):
                 async with asyncio.timeout(SILENCE_S / 2):
@@ -420,7 +421,7 @@ class FollowerFeed:
         self._writer.transport.abort()
 
     async def aclose(self) -> None:
-        """Abort the connection and wait until it is closed."""
+        """Abort the connection and wait until the socket is closed."""
         self.leave()
         with suppress(OSError):
             await self._writer.wait_closed()
@@ -434,9 +435,9 @@ async def open_feed(
     identity: Identity,
     follow: Follow,
 ) -> FollowerFeed:
-    """Follow the node whose catch-up port is ``host`` and ``port``. ``check`` returns why its
-    certificate is rejected, or "". Raises ``ConnectionError`` with the reason of a failure, or
-    :class:`AskedOtherError` if the node refuses and may suggest others."""
+    """Follow the node whose catch-up port is ``host`` and ``port``. ``check`` returns why that
+    node's certificate is rejected, or "". Raises ``ConnectionError`` with the reason of a failure,
+    or :class:`AskedOtherError` if the node refuses and may suggest others."""
     try:
         reader, writer, _ = await connect_checked(
             host, port, context, identity.cluster_id, check, CONNECT_S

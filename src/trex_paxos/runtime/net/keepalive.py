@@ -15,12 +15,12 @@ GONE_S: Final = KEEPALIVE_IDLE_S + KEEPALIVE_PROBES * KEEPALIVE_INTERVAL_S
 
 
 def keep_alive(transport: asyncio.BaseTransport, gone_s: float = GONE_S) -> None:
-    """Make the kernel probe an idle connection, close it after ``gone_s`` seconds without an
-    acknowledgement, and send small frames without delay."""
+    """Make the kernel probe an idle connection, close the connection after ``gone_s`` seconds
+    without an acknowledgement, and send small frames without delay."""
     sock = transport.get_extra_info("socket")
     if sock is None:
         return
-    with suppress(OSError, ValueError):  # it was closed a moment ago; uvloop raises ValueError
+    with suppress(OSError, ValueError):  # the socket has just closed; uvloop raises ValueError
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for option, number in (

@@ -1,7 +1,7 @@
 """Resolving the cluster file's host names, addresses and interfaces on this machine.
 
 Only this module distinguishes IPv4 from IPv6; other modules get matching addresses and sockets. A
-name with both kinds resolves to its IPv4 address if this machine has a route to it.
+name with both kinds resolves to the IPv4 address if this machine has a route to that address.
 """
 
 from __future__ import annotations
@@ -102,8 +102,8 @@ async def resolved(host: str) -> str:
 
 def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
     """A warning if ``voter``'s ``host`` resolves to a loopback address on this machine, so that
-    other machines cannot connect to it; "" if it does not, or if that is intended. Blocks like
-    :func:`addresses_of`."""
+    other machines cannot connect to the voter; "" for any other address, or if loopback is
+    intended. Blocks like :func:`addresses_of`."""
     entry = cluster.voter(voter)
     try:
         address = address_of(entry.host)
@@ -156,7 +156,7 @@ class _Datagrams(socket.socket):
 
 def socket_for(address: str, kind: socket.SocketKind = socket.SOCK_DGRAM) -> socket.socket:
     """A socket that can be bound to ``address``. A datagram socket can send to either address
-    family. A forked child does not get it."""
+    family. A forked child does not get the socket."""
     made = _Datagrams if kind == socket.SOCK_DGRAM else socket.socket
     sock = made(socket.AF_INET6 if is_ipv6(address) else socket.AF_INET, kind)
     keep_socket_from_children(sock)
@@ -170,9 +170,9 @@ def server_socket(address: str, port: int, waiting_max: int) -> socket.socket:
     sock = socket_for(address, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # TCP learns of a narrow path by ICMP, and hangs where that is dropped. The connections
-        # inherit this limit and announce it, so it holds in both directions.
-        with suppress(OSError):  # macOS refuses it before there is a connection
+        # TCP learns of a narrow path by ICMP, and hangs where ICMP is dropped. The connections
+        # inherit and announce this limit, so the limit holds in both directions.
+        with suppress(OSError):  # macOS refuses this option before there is a connection
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES_MAX)
         sock.bind((address, port))
         sock.listen(waiting_max)
@@ -219,7 +219,7 @@ def _ipv6_interfaces() -> list[tuple[str, str]]:
 def stream_address(cluster: ClusterConfig) -> str:
     """The current address of the interface that ``[stream] interface`` selects on this machine, in
     the group's address family. Raises :class:`AddressError`, which lists the interfaces. For "auto"
-    it blocks like :func:`addresses_of`."""
+    this blocks like :func:`addresses_of`."""
     wanted, group = cluster.stream.interface, cluster.stream.group
     if wanted in (ANY_INTERFACE, _ANY_IPV6):
         if not is_ipv6(group) and _has_route(group):
@@ -243,8 +243,8 @@ def stream_address(cluster: ClusterConfig) -> str:
 
 
 def missing_interface(cluster: ClusterConfig, error: OSError) -> AddressError | None:
-    """Translate an error of the stream's sockets into an :class:`AddressError` if it means that
-    ``[stream] interface`` is missing on this machine now; otherwise return None."""
+    """Translate an error of the stream's sockets into an :class:`AddressError` if the error means
+    that ``[stream] interface`` is missing on this machine now; otherwise return None."""
     if isinstance(error, AddressError):
         return error
     return _no_interface(cluster) if error.errno in _MISSING else None
@@ -321,8 +321,8 @@ def join(sock: socket.socket, group: str, address: str) -> bool:
 
 
 def join_again(sock: socket.socket, group: str, before: str, address: str) -> bool:
-    """Like :func:`join`, for a socket that joined when the address was ``before``. It joins on a
-    recreated interface, and does nothing on an unchanged one."""
+    """Like :func:`join`, for a socket that joined when the address was ``before``. Joins on a
+    recreated interface, and does nothing on an unchanged interface."""
     if not join(sock, group, address):
         return False
     # The kernel keeps the membership of an interface that is gone, and allows a socket only 20.
@@ -334,8 +334,8 @@ def join_again(sock: socket.socket, group: str, before: str, address: str) -> bo
 
 
 def leave(sock: socket.socket, group: str, address: str) -> None:
-    """The inverse of :func:`join`. For IPv6 it leaves on any interface, because a removed address
-    no longer identifies one. Raises ``OSError`` if ``sock`` is not a member."""
+    """The inverse of :func:`join`. For IPv6 this leaves on any interface, because a removed address
+    no longer identifies an interface. Raises ``OSError`` if ``sock`` is not a member."""
     if is_ipv6(group):
         member = _ipv6_member(group, 0)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, member)

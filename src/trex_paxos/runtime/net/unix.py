@@ -10,8 +10,8 @@ from pathlib import Path
 
 
 def private_socket(path: Path, waiting_max: int) -> tuple[socket.socket, int]:
-    """Open a listening socket that only its owner can use. Returns it and the inode of its file.
-    Replaces a stale socket file that no process listens on. Raises ``OSError``."""
+    """Open a listening socket that only the owner can use. Returns the socket and the inode of the
+    socket file. Replaces a stale socket file that no process listens on. Raises ``OSError``."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -40,13 +40,13 @@ def _is_served(path: Path) -> bool:
 
 
 def make_private(path: Path) -> int:
-    """Restrict the socket file to its owner, and return its inode."""
+    """Restrict the socket file to the owner, and return the file's inode."""
     path.chmod(0o600)
     return path.stat().st_ino
 
 
 def remove_own(path: Path, inode: int) -> None:
-    """Remove the socket file, unless another process has replaced it."""
+    """Remove the socket file, unless another process has replaced the file."""
     with suppress(OSError):
         if path.stat().st_ino == inode:
             path.unlink()
