@@ -1,8 +1,8 @@
 """Loading the add-ons: services (``service``) and etcd's endpoint (``listeners.etcd``).
 
 An add-on imports the backbone, and the backbone never imports an add-on. The backbone loads a part
-of one by name, when a user asks for the feature. So a process without a service has none of that
-code, and the backbone works if an add-on's folder is deleted.
+of an add-on by name, when a user asks for the feature. So a process without a service has none of
+that code, and the backbone works if an add-on's folder is deleted.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ FEATURES: Final = {"service": "services", "listeners.etcd": "etcd's API"}
 
 
 class AddOnMissingError(ImportError, BaseTrexError):
-    """A feature was asked for, and its add-on has been removed from this installation."""
+    """A feature was asked for, but the feature's add-on has been removed from this installation."""
 
 
 def has_add_on(name: str) -> bool:
-    """Whether the add-on is installed that has the module ``name``, such as ``service.cli``."""
+    """True if the add-on that has the module ``name``, such as ``service.cli``, is installed."""
     found = find_spec(f"trex_paxos.{_package_of(name)}")
     return found is not None and found.origin is not None  # an emptied folder has no origin
 

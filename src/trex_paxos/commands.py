@@ -1,7 +1,7 @@
 """Entry points of the installed commands.
 
-Importing a program may take seconds on a busy machine. Ctrl-C during that time also ends it without
-a traceback.
+Importing a program may take seconds on a busy machine. Ctrl-C during that time also ends the
+program without a traceback.
 """
 
 import gc

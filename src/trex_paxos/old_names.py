@@ -23,8 +23,8 @@ ALIASES: Final = {
 
 
 class _AliasLoader(SourceFileLoader):
-    """Loads ``voters.client`` as the module ``trex_paxos.voters.client``. A file loader, because
-    ``python -m voters.archive`` asks it for code."""
+    """Loads ``voters.client`` as the module ``trex_paxos.voters.client``. This is a file loader,
+    because ``python -m voters.archive`` asks the loader for code."""
 
     def exec_module(self, module: ModuleType) -> None:
         sys.modules[module.__name__] = import_module(_real_name(module.__name__))
@@ -49,7 +49,8 @@ class _AliasFinder:
 
 
 def stand_for(alias: str) -> None:
-    """Replace the module ``alias``, which is being imported, with its ``trex_paxos`` package."""
+    """Replace the module ``alias``, which is being imported, with the matching ``trex_paxos``
+    package."""
     if alias == "__main__":  # python -m voters
         spec = sys.modules[alias].__spec__
         assert spec is not None
@@ -81,7 +82,7 @@ def _users_own(alias: str) -> ModuleSpec | None:
 
 
 def _is_ours(found: ModuleSpec | None) -> bool:
-    """Whether ``found`` is an alias too, in a checkout or in any installation of TRex."""
+    """True if ``found`` is an alias too, in a checkout or in any installation of TRex."""
     file = Path(found.origin or "") if found else Path()
     return file.is_file() and f"from {__name__} import".encode() in file.read_bytes()
 
