@@ -1,1 +1,5 @@
-"""Multi-Paxos as a pure function. Start with ``algorithm``."""
+"""Multi-Paxos as a pure function.
+
+Start with ``algorithm``, which lists the rules. ``state`` has the types that the algorithm takes
+and returns, and ``invariants`` checks every step.
+"""

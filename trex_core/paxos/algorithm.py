@@ -2,26 +2,29 @@
 
 Every protocol decision of a voter is made here. The caller, called the *shell*, does the I/O. The
 algorithm is multi-Paxos with one Prepare for a whole suffix of the log. PMS is Lamport's "Paxos
-Made Simple". The code cites each of these rules where it follows it:
+Made Simple". ``fixed`` is the last slot that a voter knows to be committed. The code cites these
+rules where it follows them:
 
 R1  A candidate writes the promise for its ballot to disk before it sends Prepare, so no ballot is
     used twice (I7).
 R2  A voter promises a Prepare at or above its promised ballot, for slots above ``fixed``, and
-    replies with the (slot, ballot) pairs that it holds. It refuses a Prepare below its promised
-    ballot, or for slots at or below ``fixed``. PMS §2.2 1(b).
+    replies with the (slot, ballot) pairs that the voter holds. The voter refuses a Prepare below
+    the promised ballot, or for slots at or below ``fixed``. PMS §2.2 1(b).
 R3  A candidate becomes leader once a promise quorum has answered *this* ballot for *every* slot
-    from its first. In each slot it proposes again the value of the highest ballot reported. It is
-    free to choose only where no voter reported one: a no-op below the last reported slot, commands
-    above it. PMS §2.2 2(a), §3.
+    from the Prepare's first slot. In each slot, the leader proposes again the value of the highest
+    ballot reported. The leader is free to choose only where no voter reported one: a no-op below
+    the last reported slot, commands above that slot. PMS §2.2 2(a), §3.
 R4  A voter accepts an Accept at or above its promised ballot, for slots above ``fixed``; this is
-    also a promise (I6). It refuses any other Accept. PMS §2.2 2(b).
+    also a promise (I6). The voter refuses any other Accept. PMS §2.2 2(b).
 R5  Votes (Prepare, Promise, Accepted) are sent only after all earlier records are synced. This
     includes a voter's votes to itself. Accepts do not wait for the local disk. PMS §2.5.
-R6  A slot is fixed when an accept quorum has accepted one ballot in it. A leader announces slots in
-    order, and only those whose votes it counted at its own ballot (I8). PMS §2.3.
+R6  A slot is committed when an accept quorum has accepted one ballot in that slot. A leader
+    announces slots in order, and only slots whose votes it counted at its own ballot (I8).
+    PMS §2.3.
 R7  A follower learns a slot from an announcement only if it holds exactly that (slot, ballot), or
-    if the hash chain over its values equals the announced chain. Otherwise it catches up.
-R8  A value learned from a peer is fixed. It never counts as accepted, and has no ballot.
+    if the hash chain over its values equals the announced chain. Otherwise the follower catches up.
+R8  A value learned from a peer is committed. Such a value never counts as accepted, and has no
+    ballot.
 R9  A voter that has lost its leader first asks whether the others have too (pre-vote). A leader
     that has had no reply from an accept quorum for an election timeout steps down (check-quorum).
 R10 A message is ignored if its boot number is below the highest seen from that sender.
@@ -32,21 +35,24 @@ R11 When the leader's process has ended, followers do not wait for an election t
 The set of voters changes through the log (E1 and E2 are in ``eras``):
 
 E3  A candidate's ballot carries the current era. A leader proposes only in slots of that era, at
-    most WINDOW_SLOTS_MAX above ``fixed``. It does not propose recovered values beyond that limit:
-    once all earlier slots are fixed, it runs a new election and recovers the rest again.
-E4  A voter promises and accepts only ballots of its current era. It refuses others, and catches up.
-    So a voter that has promised in an era holds all slots before that era.
+    most WINDOW_SLOTS_MAX above ``fixed``. Recovered values beyond that limit are not proposed:
+    once all earlier slots are committed, the leader runs a new election and recovers the rest
+    again.
+E4  A voter promises and accepts only ballots of its current era. On any other ballot, the voter
+    refuses, and catches up if the ballot's era is later. So a voter that has promised in an era
+    holds all slots before that era.
 E5  Quorums consist of seats of the current era. A vote counts only if its sender's disk has a seat.
 E6  A leader that knows of a coming era fills the rest of its own era with no-ops. When the last
-    slot is fixed, it announces that in a heartbeat and starts an election at once, without a
-    pre-vote. If it has no seat in the new era, it steps down.
+    slot is committed, the leader announces the commit in a heartbeat and starts an election at
+    once, without a pre-vote. A leader without a seat in the new era steps down.
 E7  A voter without a seat only learns: at each election timeout it asks an archive for new slots.
     So does a voter whose pre-vote fails, because it may have missed its own removal. So does a
     voter that lacks the first slot, whichever candidate there is: all the others may be new too.
-E9  Until the first slot is fixed, the voters are those of the local cluster file. All of them must
-    promise, and each promises only to a candidate with the same initial chain. The first slot
-    records their incarnations. No new value is proposed above it until it is fixed, so no vote of
-    another disk can count there. After that the file only lists further voters to catch up from.
+E9  Until the first slot is committed, the voters are those of the local cluster file. All of them
+    must promise, and each promises only to a candidate with the same initial chain. The first slot
+    records their incarnations. No new value is proposed above the first slot until that slot is
+    committed, so no vote of another disk can count there. After that the file only lists further
+    voters to catch up from.
 
 A leader's ballot never changes. A higher ballot needs a new election with phase 1 (defect D1).
 """
@@ -135,7 +141,10 @@ from trex_paxos.core.wire.messages import (
 )
 
 FLIGHTS_MAX: Final = 64
-"""Maximum number of runs proposed but not yet fixed. Beyond it, proposals form larger runs."""
+"""Maximum number of flights, which are runs that are proposed but not yet committed.
+
+At this limit, further proposals wait and then form larger runs.
+"""
 RESEND_FLIGHTS_MAX: Final = 8
 """Maximum number of flights retransmitted in one tick."""
 FILL_SLOTS: Final = 128
@@ -254,8 +263,10 @@ class _Turn:
     # --- helpers ----------------------------------------------------------------------------
 
     def set(self, **changes: Any) -> None:  # noqa: ANN401 - fields of the state
-        """Replace fields of the state. Code that runs per commit calls ``_replace``: it is
-        faster."""
+        """Replace fields of the state.
+
+        Code that runs for every commit calls ``_replace`` directly, which is faster.
+        """
         self.state = _replace(self.state, **changes)
 
     def send(self, to: int, message: PeerMessage) -> None:
@@ -277,12 +288,12 @@ class _Turn:
         return self.config.quorums(self.voters)
 
     def has_seat(self, voter: int, incarnation: int) -> bool:
-        """Whether this disk of ``voter`` votes on the next slot (E5)."""
+        """True if this disk of ``voter`` votes on the next slot (E5)."""
         eras = self.state.eras
         return voter in self.config.voters if eras is None else eras.now.has(voter, incarnation)
 
     def is_seated(self) -> bool:
-        """Whether this voter's own disk has a seat (E7)."""
+        """True if this voter's own disk has a seat (E7)."""
         return self.has_seat(self.config.voter, self.config.incarnation)
 
     def send_to_peers(self, message: PeerMessage) -> None:
@@ -324,7 +335,9 @@ class _Turn:
         )
 
     def yield_to(self, ballot: Ballot) -> None:
-        """Become a follower if leader or candidate with a ballot below ``ballot``."""
+        """Become a follower if this voter is a leader or candidate with a ballot below
+        ``ballot``.
+        """
         role = self.state.role
         if (type(role) is Leader or type(role) is Candidate) and role.ballot < ballot:
             self.follow(self.state.attempt)
@@ -344,9 +357,11 @@ class _Turn:
     # --- admission (R10, E5) ----------------------------------------------------------------
 
     def admit(self, event: Receive) -> bool:
-        """Whether to process a message: the sender's disk has a seat in this era or the coming one,
-        and its boot number is the newest. A sender whose disk was rolled back gets
-        ``StaleJournal``."""
+        """True if the message may be processed: the sender's disk has a seat in this era or the
+        coming era, and the message has the newest boot number of that disk.
+
+        A sender whose disk was rolled back gets ``StaleJournal``.
+        """
         sender, incarnation = event.sender, event.incarnation
         config, eras = self.config, self.state.eras
         if sender == config.voter:
@@ -483,22 +498,24 @@ class _Turn:
         self.fill_era()
         role = self.leading()
         newest = role.beat_ticks[-1][1] if role.beat_ticks else -config.heartbeat_ticks
-        # R6. If a proposal is in flight or expected, the next Accept announces what is fixed.
+        # R6. If a proposal is in flight or expected, the next Accept announces the commits.
         is_news = self.state.fixed > role.announced and not (role.flights or is_busy)
         if is_news or tick - newest >= config.heartbeat_ticks:
             self.on_beat()
         self.try_hand_over()
 
     def full_disk_wait(self) -> int:
-        """Extra ticks before a pre-vote: a voter with a full disk lets the others go first. If all
-        disks are full, one must still lead, because reads need a leader. The shell then refuses
-        proposals."""
+        """Extra ticks before a pre-vote, so that a voter with a full disk lets the others go first.
+
+        If all disks are full, some voter must still lead, because reads need a leader. The shell
+        then refuses proposals.
+        """
         return 0 if self.state.has_room else self.config.election_ticks_max
 
     def on_disk_room(self, has_room: bool) -> None:
         self.set(has_room=has_room)
         if not has_room:
-            self.on_start_hand_over(0)  # its own proposals would use up the remaining space
+            self.on_start_hand_over(0)  # a leader's proposals would use up the remaining space
 
     def leading(self) -> Leader:
         role = self.state.role
@@ -526,7 +543,7 @@ class _Turn:
                     self.send(voter, message)
 
     def on_ended(self, voter: int) -> None:
-        """R11."""
+        """R11: if ``voter`` was the leader, bring this follower's pre-vote forward."""
         state, voters, me = self.state, self.voters, self.config.voter
         if voter != state.leader.voter or voter not in voters or not self.is_seated():
             return
@@ -614,7 +631,7 @@ class _Turn:
         self.send(voter, Prepare(ballot, first, chain))
 
     def on_prepare(self, sender: int, message: Prepare) -> None:
-        """R2, E4."""
+        """R2, E4: answer a Prepare with a promise or a refusal."""
         ballot, first = message.ballot, message.first
         if ballot.voter != sender or not self.is_seated():
             return
@@ -622,7 +639,7 @@ class _Turn:
         if ballot < state.promised or state.fixed >= first or ballot.era != self.era:
             self.refuse(sender, ballot)
             if ballot.era > self.era:
-                self.chase(first - 1, sender)  # a candidate has fixed all before its first slot
+                self.chase(first - 1, sender)  # the candidate has committed all earlier slots
             return
         if state.genesis is None and message.chain:  # E9
             self.chase(first - 1, sender)
@@ -748,7 +765,7 @@ class _Turn:
 
     def on_fetch(self, sender: int, message: Fetch) -> None:
         """Reply with exactly the requested pairs. Refuse if another ballot is promised or the slots
-        are fixed."""
+        are committed."""
         state = self.state
         if message.ballot.voter != sender:
             return
@@ -872,7 +889,7 @@ class _Turn:
             self.send(self.config.voter, Accepted(role.ballot, first, last))
 
     def on_accept(self, sender: int, message: Accept) -> None:
-        """R4, E4."""
+        """R4, E4: accept or refuse the values of an Accept."""
         ballot = message.ballot
         if ballot.voter != sender or not message.values:
             return
@@ -907,7 +924,7 @@ class _Turn:
         self.send(sender, Accepted(ballot, first, last))
 
     def on_accepted(self, sender: int, message: Accepted) -> None:
-        """R6: count, and fix in slot order."""
+        """R6: count the sender's vote, and commit the slots that have a quorum, in slot order."""
         role = self.state.role
         if not isinstance(role, Leader) or message.ballot != role.ballot:
             return
@@ -939,9 +956,12 @@ class _Turn:
             self.fill_era()
 
     def restart_election(self, seated: tuple[int, ...]) -> None:
-        """E6, and E3 for the rest of a recovered plan: announce what is fixed, also to the voters
-        ``seated`` until now, and start an election with a new ballot. No pre-vote is needed,
-        because there can be no other leader."""
+        """Announce the committed slots, and start an election with a new ballot.
+
+        This is needed at the end of an era (E6), and for the rest of a recovered plan (E3). The
+        announcement also goes to ``seated``, the voters that had a seat until now. No pre-vote is
+        needed, because there can be no other leader.
+        """
         self.on_beat(seated)
         self.set(leader=NO_BALLOT)
         self.follow(self.state.attempt)
@@ -949,19 +969,22 @@ class _Turn:
             self.start_election(self.state.promised)
 
     def fill_era(self) -> None:
-        """E6: if an era is coming, fill the current one with no-ops. Propose a few at a time, so
-        that commands can go in between and only have to wait for the election."""
+        """E6: if a new era is coming, fill the current era with no-ops.
+
+        Propose a few at a time, so that commands can go in between and only have to wait for the
+        election.
+        """
         eras, flying = self.state.eras, self.leading().next_slot - self.state.fixed
         if eras is not None and eras.coming is not None and flying <= FILL_SLOTS:
             self.propose_noops(min(window_left(self.state)[0], FILL_SLOTS))
 
-    # --- fixing -----------------------------------------------------------------------------
+    # --- committing -------------------------------------------------------------------------
 
     def tip(self) -> Tip:
         return Tip(self.state.fixed, self.state.chain, self.leading().counted)
 
     def fix(self, values: tuple[bytes, ...], chains: tuple[bytes, ...]) -> None:
-        """Fix the slots after ``fixed`` with the values accepted in them."""
+        """Commit the slots after ``fixed`` with the values accepted in them."""
         last = self.state.fixed + len(values)
         self.records.append(FixedRecord(last, chains[-1]))
         self.advance(values, chains)
@@ -992,13 +1015,13 @@ class _Turn:
             self.compare_chains()
 
     def after_fixed(self) -> None:
-        """End the catch-up if ``fixed`` has reached its goal, by whatever means."""
+        """End the catch-up if ``fixed`` has reached the catch-up's goal, by whatever means."""
         state = self.state
         if state.chase is not None and state.fixed >= state.chase.goal:
             self.set(chase=None)
 
     def learn_tip(self, sender: int, ballot: Ballot, tip: Tip) -> None:
-        """R7: learn fixed slots from the tip announced by the leader of ``ballot``."""
+        """R7: learn committed slots from the tip announced by the leader of ``ballot``."""
         state = self.state
         if tip.fixed <= state.fixed:
             return
@@ -1127,9 +1150,9 @@ class _Turn:
         # The sender promised a higher ballot. A ballot is never raised in place (defect D1), so
         # this needs a new election.
         if isinstance(role, Leader):
-            # An established leader with a quorum starts it at once: it must win back a peer whose
-            # election failed, and no other voter can pass a pre-vote. A new leader waits, to avoid
-            # duelling candidates.
+            # An established leader with a quorum starts the election at once: the leader must win
+            # back a peer whose election failed, and no other voter can pass a pre-vote. A new
+            # leader waits, to avoid duelling candidates.
             tick, config = self.state.tick, self.config
             heard = tick - role.quorum_tick <= 2 * config.heartbeat_ticks
             settled = tick - role.since_tick >= config.election_ticks_min
@@ -1162,8 +1185,9 @@ class _Turn:
         self.try_hand_over()
 
     def try_hand_over(self) -> None:
-        """Once nothing is in flight and the successor is up to date, ask it to start an election
-        without a pre-vote."""
+        """Once nothing is in flight and the successor is up to date, ask the successor to start an
+        election without a pre-vote.
+        """
         role = self.state.role
         if not isinstance(role, Leader) or role.handover is None or role.flights:
             return
@@ -1183,8 +1207,10 @@ class _Turn:
     # --- catch-up (R8) ----------------------------------------------------------------------
 
     def chase(self, goal: int, hint: int) -> None:
-        """Catch up to slot ``goal``, which voter ``hint`` reported as fixed, unless already
-        there."""
+        """Catch up to slot ``goal``, which voter ``hint`` reported as committed.
+
+        Does nothing if this voter has already committed that slot.
+        """
         chase = self.state.chase
         if goal <= self.state.fixed:
             return
@@ -1212,7 +1238,7 @@ class _Turn:
             self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick))
             return
         known, eras = list(self.voters), self.state.eras
-        if eras is not None and eras.coming is not None:  # the leader may be one of these
+        if eras is not None and eras.coming is not None:  # the leader may be a new voter
             known.extend(eras.coming.voters)
         if not self.has_live_leader():  # E9: all voters known from the log may be gone
             known.extend(self.config.voters)
@@ -1232,7 +1258,7 @@ class _Turn:
             self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick + wait))
 
     def on_learn(self, event: Learn) -> None:
-        """R8: learn entries fixed elsewhere, but only if they continue the local hash chain."""
+        """R8: learn entries committed elsewhere, but only if they continue the local hash chain."""
         state = self.state
         skip = state.fixed + 1 - event.first
         if skip < 0 or not event.values or event.first < 1:
@@ -1259,9 +1285,9 @@ class _Turn:
             self.ask(_replace(chase, hint=voter, attempt=0))
 
     def on_install(self, event: Install) -> None:
-        """Install a snapshot, which replaces all slots up to its own."""
+        """Install a snapshot, which replaces all slots up to and including the snapshot's slot."""
         state = self.state
-        if event.slot <= state.fixed:  # outdated during its download: ask for what is missing
+        if event.slot <= state.fixed:  # the snapshot became outdated: ask for what is missing
             if state.chase is not None:
                 self.ask_more(state.chase.asked)
             return
@@ -1280,10 +1306,13 @@ class _Turn:
             self.ask_more(state.chase.asked)
 
     def jump(self) -> None:
-        """Adjust the role after ``fixed`` has advanced by learning. A leader has counted none of
-        these slots (R6). A candidate whose first slot is now fixed prepares again with the same
-        ballot, under which it has proposed nothing. Either becomes a follower if the era has
-        changed (E3), because another leader ended that era."""
+        """Adjust the role after ``fixed`` has advanced through catch-up.
+
+        A leader has not counted the votes for the learned slots (R6). A candidate whose first slot
+        is now committed prepares again with the same ballot, under which nothing has been proposed.
+        A leader or candidate becomes a follower if the era has changed (E3), because another leader
+        ended the old era.
+        """
         state = self.state
         role = state.role
         if isinstance(role, Leader | Candidate) and (
@@ -1307,7 +1336,7 @@ class _Turn:
             )
             self.fix_counted()
         elif isinstance(role, Candidate) and state.fixed >= role.first:
-            # E5: before the first slot was fixed, the candidate could not know the seats.
+            # E5: before the first slot was committed, the candidate could not know the seats.
             parts = tuple(p for p in role.parts if self.has_seat(p.voter, p.incarnation))
             self.set(
                 role=_replace(
@@ -1331,8 +1360,10 @@ class _Turn:
         self.compare_chains()
 
     def compare_chains(self) -> None:
-        """Halt if the local chain differs from that of a majority at some slot. A difference from
-        fewer voters is only an alarm."""
+        """Halt if the local chain differs from the chain of a majority at some slot.
+
+        A difference from fewer voters is only an alarm.
+        """
         for slot, chain in self.state.chain_marks:
             reported: dict[bytes, set[int]] = {}
             for voter, at, other in self.state.chain_reports:
@@ -1364,8 +1395,10 @@ def clip(values: tuple[bytes, ...]) -> tuple[bytes, ...]:
 
 def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tuple[Promise, ...]:
     """The reply to a Prepare: the pairs held from slot ``first``, in parts of at most
-    PROMISE_PAIRS_MAX runs. Each part states the range that it covers. The last one has no upper
-    bound."""
+    PROMISE_PAIRS_MAX runs.
+
+    Each part states which range of slots is covered. The last part has no upper bound.
+    """
     pairs: list[Pairs] = []
     for run in accepted:
         if run.last < first:
@@ -1387,8 +1420,11 @@ def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tupl
 def merge_part(
     part: Part, first: int, last: int, runs: tuple[tuple[int, int, Ballot], ...]
 ) -> Part:
-    """Merge one more promise of the same voter and ballot into ``part``. The two agree on any slot
-    that both cover, because a promise does not change until its ballot proposes."""
+    """Merge one more promise of the same voter and ballot into ``part``.
+
+    The two agree on any slot that both cover, because a voter's accepted values do not change until
+    the promised ballot proposes.
+    """
     ranges = sorted((*part.covered, (first, last)))
     covered: list[tuple[int, int]] = []
     for a, b in ranges:
@@ -1401,12 +1437,14 @@ def merge_part(
 
 
 def covers(covered: tuple[tuple[int, int], ...], first: int) -> bool:
-    """Are all slots from ``first`` covered?"""
+    """True if one range in ``covered`` includes all slots from ``first`` on."""
     return any(a <= first and b == 0 for a, b in covered)
 
 
 def first_missing(role: Candidate, voter: int) -> int | None:
-    """The first slot that ``voter``'s promise does not cover yet; None if it is complete."""
+    """The first slot that ``voter``'s promise does not cover yet; None if the promise
+    is complete.
+    """
     for part in role.parts:
         if part.voter == voter:
             slot = role.first

@@ -35,7 +35,10 @@ from trex_paxos.core.wire.messages import Accept, Accepted, Fetch, Heartbeat, Pr
 
 
 class InvariantViolation(BaseTrexError):  # noqa: N818 - the field's own word
-    """A step broke a protocol rule. The process must exit without carrying out its effects."""
+    """A step broke a protocol rule.
+
+    The process must exit without carrying out the step's effects.
+    """
 
 
 def check_step(config: Config, before: State, event: Event, after: State, effects: Effects) -> None:
@@ -263,8 +266,10 @@ def _slots_held(after: State, first: int, last: int) -> int:
 
 
 def _held(after: State, first: int, values: tuple[bytes, ...]) -> bool:
-    """Whether exactly these values are held from ``first``. The common case, a single run, is
-    checked by identity."""
+    """True if the state ``after`` holds exactly ``values`` from slot ``first``.
+
+    The common case, a single run, is checked by identity.
+    """
     for run in reversed(after.accepted):
         if run.first == first and run.values is values:
             return True

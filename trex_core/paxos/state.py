@@ -1,4 +1,4 @@
-"""The state of one voter, its input events, its output effects, and its journal records.
+"""The types of the Paxos algorithm: a voter's state, events, effects and journal records.
 
 ``algorithm.step`` turns one :class:`State` into the next. :func:`replay` rebuilds a state from
 journal records after a restart. All values are immutable. Small maps are tuples of pairs sorted by
@@ -30,9 +30,9 @@ from trex_paxos.core.wire.messages import (
 class Config(msgspec.Struct, frozen=True):
     """The constant settings of one voter's algorithm. Times are in ticks; the shell defines a tick.
 
-    ``voters`` are the ids of the initial voters, ascending. Once the first slot is fixed, the log
-    determines the voters (``eras``). ``voter`` is this voter's id. ``seed`` is input to the hash
-    that chooses election timeouts between ``election_ticks_min`` and ``election_ticks_max``.
+    ``voters`` are the ids of the initial voters, ascending. Once the first slot is committed, the
+    log determines the voters (``eras``). ``voter`` is this voter's id. ``seed`` is input to the
+    hash that chooses election timeouts between ``election_ticks_min`` and ``election_ticks_max``.
     Recommended: min >= 5 * ``heartbeat_ticks``. ``quorum`` counts promises, pre-votes, accepts and
     heartbeat rounds. None means a majority; with any other system the voters cannot be changed.
     ``level`` is the feature level recorded in the first slot
@@ -75,7 +75,7 @@ def _majority(voters: tuple[int, ...]) -> Majority:
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Values accepted at ``ballot`` for the slots from ``first``, one each; never empty."""
+    """Values accepted at ``ballot``, one for each slot from ``first``. A run is never empty."""
 
     first: int
     ballot: Ballot
@@ -88,9 +88,11 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Part(msgspec.Struct, frozen=True):
-    """One voter's promise to a candidate, merged from the parts received so far. ``covered`` are
-    the slot ranges (first, last) that it has answered for; last 0 means no upper bound. ``runs``
-    are the (first, last, ballot) that it has accepted in those ranges."""
+    """One voter's promise to a candidate, merged from the parts received so far.
+
+    ``covered`` are the slot ranges (first, last) that the voter has answered for; last 0 means no
+    upper bound. ``runs`` are the (first, last, ballot) that the voter has accepted in those ranges.
+    """
 
     voter: int
     incarnation: int
@@ -99,7 +101,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Flight(msgspec.Struct, frozen=True):
-    """Slots ``first``..``last``, proposed but not yet fixed. ``votes`` are the voters that have
+    """Slots ``first``..``last``, proposed but not yet committed. ``votes`` are the voters that have
     accepted all of them."""
 
     first: int
@@ -118,15 +120,17 @@ class Polling(msgspec.Struct, frozen=True):
 
     attempt: int
     answers: tuple[tuple[int, bool], ...]
-    """(voter, whether it has a live leader), including this voter's own answer."""
+    """Pairs of (voter, True if the voter has a live leader), including this voter's own answer."""
     highest: Ballot
     """The highest promised ballot in any answer."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """The role of a voter that runs phase 1 with ``ballot`` for all slots from ``first``. ``plan``
-    lists what must be proposed again, once a promise quorum is complete. ``fetched`` are the values
-    obtained for it so far."""
+    """The role of a voter that runs phase 1 with ``ballot`` for all slots from ``first``.
+
+    ``plan`` lists what must be proposed again, once a promise quorum is complete. ``fetched`` are
+    the values obtained for the plan so far.
+    """
 
     ballot: Ballot
     first: int
@@ -139,7 +143,9 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class Ack(msgspec.Struct, frozen=True, gc=False):
-    """The newest heartbeat reply of ``voter``: the round, its slots, whether it has disk space."""
+    """The newest heartbeat reply of ``voter``: the heartbeat round, the voter's last committed and
+    last accepted slots, and whether the voter has disk space.
+    """
 
     voter: int
     beat: int
@@ -153,10 +159,11 @@ class Ack(msgspec.Struct, frozen=True, gc=False):
 class Leader(msgspec.Struct, frozen=True):
     """The role of the leader, with ``ballot``, since slot ``first``.
 
-    It proposes next in ``next_slot``. ``flights`` are the slots proposed but not yet fixed. It has
-    counted the votes for ``counted``..fixed itself, at this ballot. ``barrier`` is the last slot
-    that earlier leaders may have fixed: no read may be answered until it is fixed here. If the
-    recovered values exceed the window, the barrier lies above those proposed again (E3).
+    The next proposal goes into ``next_slot``. ``flights`` are the slots proposed but not yet
+    committed. The leader itself has counted the votes for the slots from ``counted`` to
+    ``State.fixed``, at this ballot. ``barrier`` is the last slot that earlier leaders may have
+    committed: no read may be answered until this leader has committed that slot. If the recovered
+    values exceed the window, the barrier lies above the slots that were proposed again (E3).
     """
 
     ballot: Ballot
@@ -177,7 +184,7 @@ class Leader(msgspec.Struct, frozen=True):
     since_tick: int
     """When this leadership began."""
     announced: int
-    """The fixed slot last announced to the followers."""
+    """The committed slot last announced to the followers."""
     barrier: int = 0
     handover: tuple[int, int] | None = None
     """(successor, tick at which to give up), while a hand-over is in progress."""
@@ -187,9 +194,11 @@ Role: TypeAlias = Follower | Polling | Candidate | Leader
 
 
 class CatchupState(msgspec.Struct, frozen=True):
-    """A catch-up in progress. ``goal`` is a slot known to be fixed, and ``hint`` the voter that
-    reported it. ``asked`` is the voter being asked (0: none). At ``until_tick`` the next one is
-    asked."""
+    """A catch-up in progress.
+
+    ``goal`` is a slot known to be committed, and ``hint`` is the voter that reported the goal.
+    ``asked`` is the voter being asked (0: none). At ``until_tick`` the next voter is asked.
+    """
 
     asked: int
     hint: int
@@ -202,7 +211,8 @@ class State(msgspec.Struct, frozen=True):
     """The complete state of one voter. ``promised``, ``fixed``, ``chain``, ``accepted``,
     ``genesis`` and ``eras`` are durable. The other fields are lost on a restart.
 
-    ``accepted`` holds only slots above ``fixed``, as ascending, disjoint runs.
+    ``fixed`` is the last committed slot. ``accepted`` holds only slots above ``fixed``, as
+    ascending, disjoint runs.
     """
 
     promised: Ballot
@@ -210,7 +220,7 @@ class State(msgspec.Struct, frozen=True):
     chain: bytes
     accepted: tuple[Run, ...]
     genesis: Genesis | None
-    """None until the cluster's first slot is fixed here. The same holds for ``eras``."""
+    """None until the cluster's first slot is committed here. The same holds for ``eras``."""
     eras: Eras | None = None
     """The voters of slot ``fixed + 1``, and those of the coming era."""
     role: Role = Follower()
@@ -218,31 +228,34 @@ class State(msgspec.Struct, frozen=True):
     leader: Ballot = NO_BALLOT
     """The ballot of the leader last heard from; NO_BALLOT if there is none."""
     heard_tick: int = 0
-    """The tick at which that leader was last heard from, minus the quorum age that it reported."""
+    """The tick at which ``leader`` was last heard from, minus the quorum age in that message."""
     deadline: int = 0
     """Tick at which a follower polls, or a poller or candidate tries again."""
     attempt: int = 0
-    """Elections tried since a leader was last heard from. Increases the back-off."""
+    """The number of elections tried since a leader was last heard from.
+
+    The back-off grows with this number.
+    """
     boots: tuple[tuple[int, int, int], ...] = ()
     """(voter, incarnation, highest boot number seen)"""
     chase: CatchupState | None = None
     has_room: bool = True
-    """Whether the local journal disk has enough free space to accept values."""
+    """True if the local journal disk has enough free space to accept values."""
     halted: str = ""
-    """The reason why this voter must stop. Once it is set, all events are ignored."""
+    """The reason why this voter must stop. Once a reason is set, all events are ignored."""
     chain_marks: tuple[tuple[int, bytes], ...] = ()
     """(slot, own chain) at the newest multiples of CHAIN_CHECK_SLOTS"""
     chain_reports: tuple[tuple[int, int, bytes], ...] = ()
-    """(voter, slot, its chain) as reported"""
+    """The newest chain report of each other voter, as (voter, slot, the voter's chain there)."""
 
     @property
     def last_accepted(self) -> int:
-        """The highest slot accepted or fixed."""
+        """The highest slot accepted or committed."""
         return self.accepted[-1].last if self.accepted else self.fixed
 
 
 def voters_now(config: Config, state: State) -> tuple[int, ...]:
-    """The voters of the next slot: those of the current era, or else the initial ones."""
+    """The voters of the next slot: the voters of the current era, or else the initial voters."""
     return config.voters if state.eras is None else state.eras.now.voters
 
 
@@ -265,8 +278,10 @@ class Tick(msgspec.Struct, frozen=True, gc=False):
 
 
 class Receive(msgspec.Struct, frozen=True, gc=False):
-    """A message has arrived from ``sender``, which may be this voter. ``incarnation`` and ``boot``
-    are from its frame."""
+    """A message has arrived from ``sender``, which may be this voter.
+
+    ``incarnation`` and ``boot`` are from the message's frame.
+    """
 
     sender: int
     incarnation: int
@@ -275,16 +290,21 @@ class Receive(msgspec.Struct, frozen=True, gc=False):
 
 
 class Propose(msgspec.Struct, frozen=True, gc=False):
-    """Propose these encoded values in the next slots, in order. Ignored unless this voter leads and
-    is not handing over. The shell finds out by comparing ``Leader.next_slot`` before and after."""
+    """Propose these encoded values in the next slots, in order.
+
+    The event is ignored unless this voter leads and is not handing over. The shell sees whether the
+    values were proposed by comparing ``Leader.next_slot`` before and after the step.
+    """
 
     values: tuple[bytes, ...]
 
 
 class Learn(msgspec.Struct, frozen=True, gc=False):
-    """Fixed entries received by catch-up from ``voter``: ``values`` from slot ``first``.
-    ``tip_slot`` is that voter's newest fixed slot. ``values`` is empty if it has nothing newer
-    yet."""
+    """Committed entries received by catch-up from ``voter``: ``values`` from slot ``first``.
+
+    ``tip_slot`` is that voter's newest committed slot. ``values`` is empty if that voter has
+    nothing newer yet.
+    """
 
     voter: int
     first: int
@@ -321,14 +341,16 @@ class DiskRoom(msgspec.Struct, frozen=True, gc=False):
 
 
 class Ended(msgspec.Struct, frozen=True, gc=False):
-    """The process of ``voter`` seems to have ended: its port refuses connections. This is a hint
-    and may be wrong."""
+    """The process of ``voter`` seems to have ended: the voter's port refuses connections.
+
+    This is a hint and may be wrong.
+    """
 
     voter: int
 
 
 class Beat(msgspec.Struct, frozen=True, gc=False):
-    """Start a heartbeat round at once (a read or a lease renewal waits for its quorum)."""
+    """Start a heartbeat round at once, because a read or a lease renewal waits for a quorum."""
 
 
 Event: TypeAlias = (
@@ -363,14 +385,14 @@ class AcceptRecord(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False
 
 
 class FixedRecord(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """What is accepted up to slot ``last`` is fixed; the chain at ``last`` is ``chain``."""
+    """The values accepted up to slot ``last`` are committed. The chain at ``last`` is ``chain``."""
 
     last: int
     chain: bytes
 
 
 class LearnedRecord(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """``values`` from slot ``first`` are fixed, as learned from another voter. ``chain`` is the
+    """``values`` from slot ``first`` are committed, as learned from another voter. ``chain`` is the
     chain at the last of them. The record has no ballot and does not count as an accept."""
 
     first: int
@@ -379,7 +401,7 @@ class LearnedRecord(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=Fals
 
 
 class InstallRecord(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """The snapshot at ``slot`` replaces all slots up to and including it."""
+    """The snapshot at ``slot`` replaces all slots up to and including ``slot``."""
 
     slot: int
     chain: bytes
@@ -390,14 +412,14 @@ Record: TypeAlias = PromiseRecord | AcceptRecord | FixedRecord | LearnedRecord |
 
 
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """Send ``message`` to voter ``to``. If that is this voter, deliver it as a ``Receive``."""
+    """Send ``message`` to voter ``to``. Deliver a message to this voter itself as a ``Receive``."""
 
     to: int
     message: PeerMessage
 
 
 class Catchup(msgspec.Struct, frozen=True, gc=False):
-    """Fetch the fixed slots from ``first`` on from the archive of ``voter``, over TCP."""
+    """Fetch the committed slots from ``first`` on from the archive of ``voter``, over TCP."""
 
     voter: int
     first: int
@@ -426,7 +448,10 @@ class Effects(msgspec.Struct, frozen=True, gc=False):
 
 
 def overlay(runs: tuple[Run, ...], new: Run) -> tuple[Run, ...]:
-    """``runs`` with the slots of ``new`` replaced by it; still ascending and disjoint."""
+    """``runs`` with ``new`` laid over them, replacing any slots that overlap.
+
+    The result is still ascending and disjoint.
+    """
     if not runs or runs[-1].first + len(runs[-1].values) <= new.first:
         return (*runs, new)
     out: list[Run] = []
@@ -495,8 +520,8 @@ def replay(state: State, record: Record) -> tuple[State, tuple[FixedRun, ...]]:
 
     Replay starts from :func:`first_state`, or from a snapshot's (slot, chain, genesis) with the
     promise in the oldest journal header. The parts of a record that concern slots at or below
-    ``fixed`` are skipped. Returns the state and the newly fixed runs, to be applied in order.
-    Raises :class:`ReplayError` if a fixed slot has no value or the chain does not match.
+    ``fixed`` are skipped. Returns the state and the newly committed runs, to be applied in order.
+    Raises :class:`ReplayError` if a committed slot has no value or the chain does not match.
     """
     match record:
         case PromiseRecord(ballot=ballot):
