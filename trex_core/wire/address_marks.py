@@ -1,17 +1,19 @@
-"""Address marks, which distinguish a cluster from a copy of it.
+"""Address marks, which distinguish a cluster from a copy of that cluster.
 
 A copy of a cluster's folder, started for a test, has the same cluster id, keys and multicast group.
-Only the addresses of its voters differ, or they could not run beside the originals. So every sender
-on the stream includes its *address mark*: a hash of the archive addresses of all voters in its
-cluster file, which are the addresses that listeners connect to. The mark is in the header of each
-datagram (``frames``). It is also signed with each tip (``crypto``), so that it cannot be replaced.
+Only the addresses of the copied voters differ, or they could not run beside the originals. So every
+sender on the stream includes an *address mark*: a hash of the archive addresses of all voters in
+the sender's cluster file, which are the addresses that listeners connect to. The mark is in the
+header of each datagram (``frames``). The mark is also signed with each tip (``crypto``), so nobody
+can replace it.
 
-:class:`Marks` enforces the rule: a message with a mark is used only if that mark is *known*. A mark
-is known if it is that of the local cluster file, or if a voter reported it over TLS at its address
-in that file. (Cluster files may differ, because a voter has moved or is behind NAT.)
+:class:`Marks` enforces the rule: a message with a mark is used only if that mark is *known*. The
+known marks are the mark of the local cluster file, and each mark that a voter has reported over TLS
+at the voter's address in that file. (Cluster files may differ, because a voter has moved or is
+behind NAT.)
 
-Older versions send no mark. A voter's tips without a mark are accepted until it has signed one with
-a mark.
+Older versions send no mark. A voter's tips without a mark are accepted until the voter has signed a
+tip with a mark.
 """
 
 from __future__ import annotations
@@ -34,9 +36,11 @@ def mark_in(ballot: Ballot) -> int:
 
 
 class Marks:
-    """The address marks known to one process. ``own`` is the mark of its cluster file. Each time a
-    message with an unknown mark is ignored, ``strange`` is called with the sender (0: a listener)
-    and the mark."""
+    """The address marks known to one process.
+
+    ``own`` is the mark of the process's cluster file. Each time a message with an unknown mark is
+    ignored, ``strange`` is called with the sender (0: a listener) and the mark.
+    """
 
     def __init__(self, own: int, strange: Callable[[int, int], None] | None = None) -> None:
         self._own = own
@@ -46,17 +50,18 @@ class Marks:
         self._signing: set[int] = set()
         """Voters known to sign with a mark."""
         self._ignored: dict[int, tuple[int, int]] = {}
-        """Sender -> the mark and the incarnation in its latest datagram that was ignored."""
+        """For each sender, the mark and the incarnation in the latest ignored datagram."""
         self.spoken = own
-        """The mark to send. 0 once other marks are known, as some voters may not know this one."""
+        """The mark to send. 0 once other marks are known, as some voters may not know ``own``."""
 
     def knows(self, mark: int) -> bool:
-        """Whether ``mark`` belongs to this cluster."""
+        """True if ``mark`` belongs to this cluster."""
         return mark != 0 and (mark == self._own or mark in self._given.values())
 
     def hears(self, sender: int, mark: int, incarnation: int = 0) -> bool:
-        """Whether to accept a datagram with ``sender``, ``mark`` (0: none) and ``incarnation`` in
-        its header."""
+        """True if a datagram may be accepted whose header has ``sender``, ``mark`` (0: none) and
+        ``incarnation``.
+        """
         if mark == 0 or self._known(sender, mark):
             return True
         self._ignored[sender] = (mark, incarnation)
@@ -64,12 +69,15 @@ class Marks:
 
     def stranger(self, voter: int) -> int | None:
         """The incarnation of the disk that last sent as ``voter`` under a mark that is still
-        unknown; None if there is none. A copy has the incarnation of the disk that votes. A new
-        disk, which is to replace that one, has another."""
+        unknown; None if there is no such disk.
+
+        A copy of the cluster has the same incarnation as the disk that votes. A new disk that is to
+        replace the voting disk has a different incarnation.
+        """
         return self._ignored[voter][1] if voter in self._ignored else None
 
     def counts(self, voter: int, mark: int) -> bool:
-        """Whether to accept a tip that ``voter`` signed with ``mark`` (0: none)."""
+        """True if a tip that ``voter`` signed with ``mark`` (0: none) may be accepted."""
         return (mark == 0 and voter not in self._signing) or self._known(voter, mark)
 
     def _known(self, voter: int, mark: int) -> bool:
@@ -85,8 +93,9 @@ class Marks:
             self._signing.add(voter)
 
     def given_by(self, voter: int) -> int | None:
-        """The mark that ``voter`` reported over TLS (0: none); None if it has not been asked
-        yet."""
+        """The mark that ``voter`` reported over TLS (0: none); None if the voter was
+        not asked yet.
+        """
         return self._given.get(voter)
 
     def given(self, voter: int, mark: int) -> None:

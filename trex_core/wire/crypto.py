@@ -20,8 +20,8 @@ stream key  voters and listeners       The stream, repair requests and reports. 
 
 The stream key does not prove where a datagram came from, so a voter signs its tips with Ed25519
 (:class:`Signer`). Through the hash chain, a signature covers everything that a listener applies. A
-copy of the cluster has the same keys. It is recognised by its address mark (``address_marks``),
-which is signed with each tip.
+copy of the cluster has the same keys. The copy is recognised by its address mark
+(``address_marks``), which is signed with each tip.
 
 The module is pure: the caller supplies random numbers and reads the key files.
 """
@@ -80,8 +80,10 @@ _SNAPSHOT: Final = struct.Struct(">HQQ")
 
 
 def _sub_key(purpose: bytes, secret: bytes, cluster_id: bytes, run: Frame, salt: bytes) -> AESGCM:
-    """Derive the cipher that is unique to one sender and one run of its process. ``purpose`` has at
-    most 16 bytes."""
+    """Derive the cipher that is unique to one sender and one run of the sender's process.
+
+    ``purpose`` has at most 16 bytes.
+    """
     digest = hashlib.blake2b(digest_size=KEY_BYTES, key=secret, person=purpose)
     digest.update(cluster_id)
     digest.update(_RUN.pack(run.sender, run.incarnation, run.boot))
@@ -103,9 +105,9 @@ def _opened(data: bytes, head: Frame, cipher: AESGCM) -> Frame:
 class Sealer:
     """Encrypts and numbers the datagrams of one sender on one channel.
 
-    ``salt`` is chosen at random at each process start. For the stream it has 4 bytes. Between
-    voters it is the secret of KEY_BYTES bytes that peers pass to :meth:`PeerOpener.told`. ``marks``
-    provides the address mark to send, on the stream only.
+    ``salt`` is chosen at random at each process start. For the stream, the salt has 4 bytes.
+    Between voters, the salt is the secret of KEY_BYTES bytes that peers pass to
+    :meth:`PeerOpener.told`. ``marks`` provides the address mark to send, on the stream only.
     """
 
     _salt: bytes
@@ -152,8 +154,10 @@ class Sealer:
 
 
 class StreamOpener:
-    """Decrypts datagrams sealed with the stream key: the stream, repairs, requests and reports. If
-    ``marks`` is given, it rejects datagrams from a copy of the cluster."""
+    """Decrypts datagrams sealed with the stream key: the stream, repairs, requests and reports.
+
+    If ``marks`` is given, datagrams from a copy of the cluster are rejected.
+    """
 
     def __init__(self, cluster_id: bytes, ring: KeyRing, marks: Marks | None = None) -> None:
         self._cluster_id = cluster_id
@@ -206,7 +210,7 @@ class ReplayWindow:
         """Bit n is set if number ``top - n`` was used."""
 
     def fresh(self, number: int) -> bool:
-        """Whether ``number`` is still acceptable."""
+        """True if ``number`` is still acceptable."""
         behind = self._top - number
         if behind < 0:
             return True
@@ -215,7 +219,7 @@ class ReplayWindow:
         )
 
     def take(self, number: int) -> None:
-        """Mark ``number`` as used. It must be :meth:`fresh`."""
+        """Mark ``number`` as used. The number must be :meth:`fresh`."""
         ahead = number - self._top
         if ahead <= 0:
             self._taken |= 1 << -ahead
@@ -228,7 +232,10 @@ class ReplayWindow:
 
 
 class _PeerKey:
-    """The sub-key that a voter announced for one run. ``serial`` identifies its certificate."""
+    """The sub-key that a voter announced for one run.
+
+    ``serial`` identifies the certificate with which the voter made the announcement.
+    """
 
     __slots__ = ("boot", "cipher", "secret", "serial", "window")
 
@@ -255,8 +262,11 @@ class PeerOpener:
         sub-keys, so a used number stays used whatever is announced in between."""
 
     def use(self, ring: KeyRing) -> None:
-        """Use the keys of ``ring`` from now on. A sub-key stays valid while its epoch is in the
-        ring. Voters announce sub-keys for new epochs themselves."""
+        """Use the keys of ``ring`` from now on.
+
+        A sub-key stays valid while the sub-key's epoch is in the ring. Voters announce sub-keys for
+        new epochs themselves.
+        """
         self._ring = ring
         for told in self._told.values():
             for run in [each for each in told if ring.secret(each[1]) is None]:
@@ -268,13 +278,13 @@ class PeerOpener:
         """Register a voter's announcement of its sub-key.
 
         The voter ``identity``, authenticated by the certificate ``serial``, encrypts with the key
-        of ``epoch`` and with ``secret`` (KEY_BYTES). Its next datagram has number ``counter``. A
-        repeated announcement for the same run keeps the replay window.
+        of ``epoch`` and with ``secret`` (KEY_BYTES). The voter's next datagram has number
+        ``counter``. A repeated announcement for the same run keeps the replay window.
 
-        Returns whether this replaced the sub-keys of another run of the same disk. Raises
-        :class:`FrameError` with "epoch" if the key is unknown here, "body" if the secret or counter
-        is invalid, and "replay" if a later boot was already announced: delayed bytes must not bring
-        an earlier boot back.
+        Returns True if the announcement replaced the sub-keys of another run of the same disk.
+        Raises :class:`FrameError` with "epoch" if the key is unknown here, "body" if the secret or
+        counter is invalid, and "replay" if a later boot was already announced: delayed bytes must
+        not bring an earlier boot back.
         """
         if len(secret) != KEY_BYTES or counter < 1:
             raise FrameError("body")
@@ -355,8 +365,11 @@ def _snapshot_payload(cluster_id: bytes, voter: int, offer: SnapshotOffer) -> by
 
 
 class Signer:
-    """Signs on behalf of one voter. ``private`` is its Ed25519 key (KEY_BYTES). ``mark`` is the
-    address mark of its cluster file; with 0 it signs without a mark, like older versions."""
+    """Signs on behalf of one voter.
+
+    ``private`` is the voter's Ed25519 key (KEY_BYTES). ``mark`` is the address mark of the voter's
+    cluster file. With 0, tips are signed without a mark, as in older versions.
+    """
 
     def __init__(self, private: bytes, cluster_id: bytes, voter: int, mark: int = 0) -> None:
         self.mark: Final = mark
@@ -366,8 +379,10 @@ class Signer:
         self._voter = voter
 
     def tip(self, ballot: Ballot, slot: int, chain: bytes) -> bytes:
-        """Sign the statement "``slot`` is fixed and its chain is ``chain``". ``ballot`` is the
-        leader's ballot or an encoded mark (``address_marks.marked``)."""
+        """Sign the statement "``slot`` is committed and the chain there is ``chain``".
+
+        ``ballot`` is the leader's ballot or an encoded mark (``address_marks.marked``).
+        """
         return self._sign(_tip_payload(self._cluster_id, self._voter, ballot, slot, chain))
 
     def signed_tip(self, slot: int, chain: bytes) -> SignedTip:
@@ -393,8 +408,10 @@ def _data_payload(cluster_id: bytes, voter: int, data: bytes) -> bytes:
 
 
 class Verifier:
-    """Verifies signatures with the voters' public keys. It caches each voter's newest valid tip,
-    because all datagrams of one flush carry the same tip."""
+    """Verifies signatures with the voters' public keys.
+
+    Each voter's newest valid tip is cached, because all datagrams of one flush carry the same tip.
+    """
 
     def __init__(self, public: Mapping[int, bytes], cluster_id: bytes) -> None:
         self._cluster_id = cluster_id
@@ -412,11 +429,11 @@ class Verifier:
         self._good: dict[int, tuple[bytes, bytes]] = {}
 
     def knows(self, voter: int) -> bool:
-        """Is there a key of ``voter``?"""
+        """True if a public key of ``voter`` is known."""
         return voter in self._keys
 
     def tip(self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes) -> bool:
-        """Did ``voter`` sign this tip?"""
+        """True if ``voter`` signed this tip."""
         words = _tip_payload(self._cluster_id, voter, ballot, slot, chain)
         if not words:
             return False
@@ -428,12 +445,12 @@ class Verifier:
         return True
 
     def offer(self, offer: SnapshotOffer) -> bool:
-        """Did a voter sign this offer of a snapshot?"""
+        """True if the voter ``offer.signer`` signed this offer of a snapshot."""
         words = _snapshot_payload(self._cluster_id, offer.signer, offer)
         return bool(words) and self._verify(offer.signer, offer.signature, words)
 
     def words(self, voter: int, data: bytes, signature: bytes) -> bool:
-        """Did ``voter`` sign ``data``?"""
+        """True if ``voter`` signed ``data``."""
         return self._verify(voter, signature, _data_payload(self._cluster_id, voter, data))
 
     def _verify(self, voter: int, signature: bytes, words: bytes) -> bool:

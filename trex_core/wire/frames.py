@@ -1,7 +1,7 @@
 """Framing: the frame format shared by UDP, TCP and the journal.
 
-Decoding is total: for any bytes it returns a frame or raises :class:`FrameError`, with a reason
-that callers count. It raises no other exception. *Sealed* means encrypted and authenticated.
+Decoding is total: for any bytes, a decoder returns a frame or raises :class:`FrameError`, with a
+reason that callers count. No other exception is raised. *Sealed* means encrypted and authenticated.
 
 Frame, big endian (HEADER_BYTES = 80 bytes, then the body)::
 
@@ -70,19 +70,22 @@ _NO_TAG: Final = bytes(16)
 _ZERO_CRC: Final = bytes(4)
 TAG_BYTES: Final = 16
 NONCE_BYTES: Final = 12
-"""Length of the nonce, which is the datagram's number. It is never reused with one sub-key."""
+"""Length of the nonce, which is the datagram's number. No nonce is reused with one sub-key."""
 _TAG_AT: Final = HEADER_BYTES - TAG_BYTES
 _SENDER: Final = slice(20, 22)
 
 Cipher: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
-"""An AES-GCM function, as ``crypto`` provides it: (nonce of NONCE_BYTES, data, associated data) to
-data. Encrypted data ends with its tag of TAG_BYTES."""
+"""An AES-GCM function from ``crypto``, which encrypts or decrypts.
+
+The arguments are a nonce of NONCE_BYTES, the data, and the associated data. Encrypted data ends
+with a tag of TAG_BYTES.
+"""
 
 assert HEADER_BYTES == 80, "the frame's layout is documented above"
 
 
 def is_from_voter(data: bytes) -> bool:
-    """Whether the header of a datagram names a voter as its sender. Nothing is verified."""
+    """True if the header of a datagram names a voter as the sender. Nothing is verified."""
     return any(data[_SENDER])
 
 
@@ -187,8 +190,11 @@ class Framer:
 
 
 def body_bytes(header: bytes, cluster_id: bytes, bytes_max: int = TCP_BODY_BYTES_MAX) -> int:
-    """Length of the body that follows ``header`` (its first HEADER_BYTES bytes) in a byte stream.
-    Raises :class:`FrameError`: short, magic, version, cluster or length."""
+    """Length of the body that follows ``header`` in a byte stream.
+
+    Only the first HEADER_BYTES bytes of ``header`` are read. Raises :class:`FrameError`: short,
+    magic, version, cluster or length.
+    """
     length: int = _fields(header, cluster_id, bytes_max)[13]
     return length
 
@@ -220,7 +226,7 @@ def unframe(data: bytes, cluster_id: bytes, channel: int) -> Frame:
 
 
 def _unframed(data: bytes, fields: tuple[Any, ...], channel: int) -> Frame:
-    """Check and return the frame in ``data``, given its unpacked header ``fields``."""
+    """Check and return the frame in ``data``, given the unpacked header ``fields``."""
     body = data[HEADER_BYTES:]
     crc = zlib.crc32(data[64:], zlib.crc32(data[:60] + _ZERO_CRC))
     if crc != fields[14]:
@@ -260,8 +266,11 @@ def sealed_frame(
 
 
 def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
-    """Parse an encrypted frame without decrypting it. ``body`` holds the ciphertext and the tag.
-    *No field is authenticated* before :func:`unsealed`. Raises only :class:`FrameError`."""
+    """Parse the header of an encrypted frame, without decrypting.
+
+    ``body`` holds the ciphertext and the tag. *No field is authenticated* before :func:`unsealed`.
+    Raises only :class:`FrameError`.
+    """
     (
         _, _, of, _, sender, epoch, incarnation, boot, salt, counter, part, parts, receiver, length,
         mark, tag,
@@ -292,8 +301,10 @@ def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
 
 
 def unsealed(data: bytes, head: Frame, decrypt: Cipher) -> Frame:
-    """Decrypt the frame ``data``, given its :func:`sealed_head`. If header, body or tag were
-    altered, the exception of ``decrypt`` propagates."""
+    """Decrypt the frame ``data``, given the ``head`` from :func:`sealed_head`.
+
+    If header, body or tag were altered, the exception of ``decrypt`` propagates.
+    """
     counter = head.counter
     body = decrypt(counter.to_bytes(NONCE_BYTES, "big"), head.body, data[:_TAG_AT])
     return Frame(
@@ -340,9 +351,11 @@ def decode_catchup(body: bytes) -> CatchupMessage:
 
 
 class Reassembler:
-    """Reassembles messages that were split into several datagrams. It keeps at most
-    ``messages_max`` incomplete messages and evicts the oldest. If one part is lost, the message is
-    lost."""
+    """Reassembles messages that were split into several datagrams.
+
+    At most ``messages_max`` incomplete messages are kept, and the oldest is evicted first. If one
+    part is lost, the message is lost.
+    """
 
     def __init__(self, messages_max: int = 64) -> None:
         self._messages_max = messages_max
@@ -367,10 +380,10 @@ class Reassembler:
 
 
 class FrameBuffer:
-    """Splits a TCP byte stream into frames, without I/O: ``feed`` it bytes, get whole frames.
+    """Splits a TCP byte stream into frames, without I/O: ``feed`` takes bytes and returns frames.
 
-    It holds at most one incomplete frame. An invalid header raises :class:`FrameError` at once, so
-    a peer from outside the cluster cannot make it buffer data.
+    The buffer holds at most one incomplete frame. An invalid header raises :class:`FrameError` at
+    once, so a peer from outside the cluster cannot fill the buffer.
     """
 
     def __init__(
@@ -385,7 +398,7 @@ class FrameBuffer:
         self._start, self._crc = b"", 0
         self._checked: Frame
         """The prefix, checksum and fields of the last header that was fully checked. The next
-        header usually has the same prefix, and then only its length and checksum need checking."""
+        header usually has the same prefix, and then only the length and checksum need checking."""
 
     def feed(self, data: bytes) -> list[Frame]:
         """Add bytes and return the frames that they complete. After a :class:`FrameError` the

@@ -16,7 +16,7 @@ KEYS_MAX: Final = 4
 
 
 class Key(msgspec.Struct, frozen=True):
-    """A shared secret of KEY_BYTES bytes. ``epoch`` identifies it in each frame."""
+    """A shared secret of KEY_BYTES bytes. ``epoch`` identifies the key in each frame."""
 
     epoch: Annotated[int, msgspec.Meta(ge=1, le=EPOCH_MAX)]
     secret: Annotated[bytes, msgspec.Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
@@ -46,7 +46,7 @@ class KeyRing(msgspec.Struct, frozen=True):
         return self.keys[0]
 
     def secret(self, epoch: int) -> bytes | None:
-        """The secret of ``epoch``; None if it is not held."""
+        """The secret of ``epoch``; None if the ring has no key of that epoch."""
         for key in self.keys:
             if key.epoch == epoch:
                 return key.secret

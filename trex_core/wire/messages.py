@@ -2,7 +2,7 @@
 
 The protocol rules are in ``paxos.algorithm``, framing is in ``frames``, and a voter's state is in
 ``paxos.state``. All types are frozen ``msgspec.Struct``s, encoded as MessagePack arrays. A type may
-change only by appending fields with defaults.
+change only by appending fields with defaults. A field named ``fixed`` is the last committed slot.
 
 Message tree::
 
@@ -28,12 +28,18 @@ import msgspec
 COMMAND_BYTES_MAX: Final = 1 << 20
 """Largest command a client may submit, in bytes."""
 KV_COMMAND_BYTES_MAX: Final = (16 << 20) // 10
-"""The same for the commands of feature level 4. Each holds a request to etcd, of up to 1.5 MiB."""
+"""Largest command of feature level 4, in bytes.
+
+Such a command holds a request to etcd, of up to 1.5 MiB.
+"""
 VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX + 128 + 512
 """Largest encoded :class:`Value`, in bytes: a command, its envelope and the name of a caller."""
 PACKET_BYTES_MAX: Final = 1280
-"""Largest IP packet sent, in bytes. It is the smallest MTU that IPv6 allows, so nothing depends on
-fragments or on ICMP, which many networks drop."""
+"""Largest IP packet sent, in bytes.
+
+This is the smallest MTU that IPv6 allows, so nothing depends on fragments or on ICMP, which many
+networks drop.
+"""
 DATAGRAM_BYTES_MAX: Final = PACKET_BYTES_MAX - 40 - 8
 """Largest UDP payload sent, in bytes: a packet without the headers of IPv6 and UDP."""
 RECEIVED_BYTES_MAX: Final = 1400
@@ -45,10 +51,12 @@ RUN_SLOTS_MAX: Final = 512
 RUN_BYTES_MAX: Final = 1 << 20
 """Maximum bytes of values in one run. A single larger value forms a run of its own."""
 WINDOW_SLOTS_MAX: Final = 1024
-"""Maximum number of slots that a leader has proposed but not yet fixed. It may be lowered, but must
-never exceed ``eras.ERA_SLOTS``."""
+"""Maximum number of slots that a leader has proposed but not yet committed.
+
+The limit may be lowered, but must never exceed ``eras.ERA_SLOTS``.
+"""
 WINDOW_BYTES_MAX: Final = 8 << 20
-"""Maximum bytes of values that a leader has proposed but not yet fixed."""
+"""Maximum bytes of values that a leader has proposed but not yet committed."""
 PROMISE_PAIRS_MAX: Final = 40
 """Maximum number of (first, last, ballot) runs in one part of a promise, to fit one datagram."""
 CHAIN_BYTES: Final = 32
@@ -75,18 +83,21 @@ assert VALUE_BYTES_MAX <= WINDOW_BYTES_MAX, "one value must fit the window"
 assert RUN_SLOTS_MAX <= WINDOW_SLOTS_MAX, "one run must fit the window"
 
 Number: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=(1 << 63) - 1)]
-"""A slot, count or age. Decoding rejects values that do not fit a signed 64-bit column. It is
-negative only in fields that document -1 as "none"."""
+"""A slot, count or age.
+
+Decoding rejects values that do not fit a signed 64-bit column. The number is negative only in
+fields that document -1 as "none".
+"""
 
 
 # --- values ---------------------------------------------------------------------------------
 
 
 class Ballot(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """A Paxos ballot, ordered by (era, round, voter). It is used only in slots of its era
-    (``eras``).
+    """A Paxos ballot, ordered by (era, round, voter).
 
-    Source: PMS §2.2 (proposal numbers). The voter id makes it unique.
+    A ballot is used only in the slots of its era (``eras``). The voter id makes each ballot unique.
+    Source: PMS §2.2 (proposal numbers).
     """
 
     era: Number = 0
@@ -98,7 +109,7 @@ class Ballot(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False)
 
 
 NO_BALLOT: Final = Ballot()
-"""A ballot below all real ones. It is the promise of a voter that has promised nothing yet."""
+"""A ballot below all real ballots: the promise of a voter that has promised nothing yet."""
 
 
 class Kind:
@@ -109,7 +120,7 @@ class Kind:
     COMMAND: Final = 1
     """A command of a session for the state machine."""
     OPEN: Final = 2
-    """Opens a session. Its slot number becomes the session id."""
+    """Opens a session. The number of this value's slot becomes the session id."""
     CLOSE: Final = 3
     """Closes the session ``Value.session``."""
     GENESIS: Final = 4
@@ -117,19 +128,23 @@ class Kind:
     SKIP: Final = 5
     """Consumes a session's sequence number whose command is known not to have been proposed."""
     ENGINE: Final = 6
-    """A state machine command issued by the leader itself (lease expiry). ``session`` is 0, or the
-    leader's own session (``sessions.LEADER``); the command has no effect if that is not open."""
+    """A state machine command issued by the leader itself (lease expiry).
+
+    ``session`` is 0, or the leader's own session (``sessions.LEADER``); the command has no effect
+    if that session is not open.
+    """
     ERA: Final = 7
     """Changes the set of voters (``command`` = encoded :class:`EraChange`)."""
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The content of one slot. A later leader that proposes it again repeats it byte for byte.
+    """The content of one slot. A later leader that proposes the value again repeats the same bytes.
 
-    ``ballot`` is the ballot of the first proposal; its voter is the proposer. ``time_ms`` is the
-    proposer's wall clock in milliseconds since 1970 (informational: no decision may depend on it).
-    ``session``, ``sequence`` and ``unanswered`` identify the command for exactly-once execution.
-    ``command`` has at most COMMAND_BYTES_MAX bytes, or KV_COMMAND_BYTES_MAX at feature level 4.
+    ``ballot`` is the ballot of the first proposal; ``ballot.voter`` is the proposer. ``time_ms`` is
+    the proposer's wall clock in milliseconds since 1970 (informational: no decision may depend on
+    this time). ``session``, ``sequence`` and ``unanswered`` identify the command for exactly-once
+    execution. ``command`` has at most COMMAND_BYTES_MAX bytes, or KV_COMMAND_BYTES_MAX at feature
+    level 4.
     """
 
     kind: int
@@ -142,24 +157,31 @@ class Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ValueWithCaller(Value, frozen=True, array_like=True, gc=False):
-    """A value that a listener's port has submitted for ``caller``. It decodes as a :class:`Value`
-    too: only :func:`value_caller` reads the name."""
+    """A value that a listener's port has submitted for ``caller``.
+
+    The bytes also decode as a plain :class:`Value`: only :func:`value_caller` reads the name.
+    """
 
     caller: str = ""
 
 
 class Genesis(msgspec.Struct, frozen=True, array_like=True):
-    """The value of the first slot: ``incarnations[i]`` belongs to ``voters[i]``. Its
-    ``Value.sequence`` is the feature level that the cluster begins with (0: older versions)."""
+    """The content of the first slot: ``incarnations[i]`` belongs to ``voters[i]``.
+
+    The ``sequence`` of the enclosing :class:`Value` is the feature level that the cluster begins
+    with (0: older versions).
+    """
 
     voters: tuple[int, ...]
     incarnations: tuple[int, ...]
 
 
 class Seat(msgspec.Struct, frozen=True, array_like=True):
-    """A voter's place in an era, tied to one disk: its id, its journal's incarnation, its public
-    signing key and its address. In era 0, key and address are empty and come from the configuration
-    files."""
+    """A voter's place in an era, tied to one disk.
+
+    A seat consists of the voter's id, journal incarnation, public signing key and address. In era
+    0, key and address are empty and come from the configuration files.
+    """
 
     id: Number
     incarnation: int
@@ -198,12 +220,14 @@ class Era(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return frozenset([(seat.id, seat.incarnation) for seat in self.seats])
 
     def has(self, voter: int, incarnation: int) -> bool:
-        """Whether this disk of ``voter`` has a seat."""
+        """True if this disk of ``voter`` has a seat."""
         return (voter, incarnation) in self.disks
 
 
 class Eras(msgspec.Struct, frozen=True, array_like=True):
-    """The era of the next slot to be fixed, and the following era if a change is already fixed."""
+    """The era of the next slot to be committed, and the following era if a change is already
+    committed.
+    """
 
     now: Era
     coming: Era | None = None
@@ -216,12 +240,12 @@ _PLAIN_HEADER: Final = _encoder.encode(Value(Kind.NOOP, NO_BALLOT))[0]
 
 
 def encode_value(value: Value) -> bytes:
-    """Encode a value. The second byte of the result is its kind (see :func:`value_kind`)."""
+    """Encode a value. The second byte of the result is the kind (see :func:`value_kind`)."""
     return _encoder.encode(value)
 
 
 def decode_value(data: bytes) -> Value:
-    """Decode a value. Raises ``msgspec.DecodeError`` if ``data`` is not one."""
+    """Decode a value. Raises ``msgspec.DecodeError`` if ``data`` is not an encoded value."""
     return _value_decoder.decode(data)
 
 
@@ -231,8 +255,9 @@ def decode_values(values: Iterable[bytes]) -> Iterator[Value]:
 
 
 def value_kind(data: bytes) -> int:
-    """The kind of an encoded value, read without decoding (it follows the array header). -1 if the
-    data is too short."""
+    """The kind of an encoded value, read without decoding: the kind follows the array header. -1 if
+    the data is too short.
+    """
     return data[1] if len(data) > 1 else -1
 
 
@@ -257,9 +282,11 @@ class Pairs(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Tip(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A leader's announcement: all slots up to ``fixed`` are fixed, and the chain there is
-    ``chain``. The leader counted the votes for ``counted``..``fixed`` at its own ballot (for none
-    if counted > fixed)."""
+    """A leader's announcement that all slots up to ``fixed`` are committed.
+
+    The chain at that slot is ``chain``. The leader counted the votes for ``counted``..``fixed`` at
+    its own ballot (for no slot if ``counted > fixed``).
+    """
 
     fixed: Number
     chain: bytes
@@ -267,12 +294,17 @@ class Tip(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Fingerprints(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A replica's newest hashes, each as (slot, hash): of the ``results`` of the CHAIN_CHECK_SLOTS
-    slots that end there, and of the ``states`` there. Results are comparable if ``machine`` is
-    equal, states if ``shape`` is too (``monitoring.fingerprints``). ``restored`` is the slot since
-    which the replica has run without a restore; None from older versions. ``recent`` has hashes of
-    its newest results, each as (first slot, last slot, hash). ``is_loose`` is as in
-    ``fingerprints.StateBasis``."""
+    """A replica's newest hashes, with which replicas are compared.
+
+    ``results`` and ``states`` are pairs of (slot, hash). A hash in ``results`` covers the results
+    of the CHAIN_CHECK_SLOTS slots that end at the slot; a hash in ``states`` covers the state at
+    the slot. Two replicas' results are comparable if ``machine`` is equal, and their states if
+    ``shape`` is equal too (``monitoring.fingerprints``).
+
+    ``restored`` is the slot since which the replica has run without a restore; None from older
+    versions. ``recent`` has hashes of the replica's newest results, each as (first slot, last slot,
+    hash). ``is_loose`` is as in ``fingerprints.StateBasis``.
+    """
 
     machine: Number
     shape: Number
@@ -284,10 +316,13 @@ class Fingerprints(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the sender found by comparing itself with one disk of ``voter``. ``results`` and
-    ``states`` are the first and last slot at which these differed; None if they do not differ.
-    ``equal_*`` is the newest slot at which they were equal (0: none). ``witness``: no restore of
-    the sender can be the cause of a difference from that voter."""
+    """What the sender found by comparing itself with one disk of ``voter``.
+
+    ``results`` and ``states`` are the first and last slot at which the results, or the states,
+    differed; None if they do not differ. ``equal_*`` is the newest slot at which they were equal
+    (0: none). ``witness`` is True if no restore of the sender can be the cause of a difference from
+    that voter.
+    """
 
     voter: Number
     incarnation: int
@@ -299,10 +334,13 @@ class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Divergence(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A voter's report that it differs from ``voters``, first seen at slot ``since``. ``outvoted``:
-    they are a majority that agrees, and their restores are not the cause. ``only_bytes``: only the
-    bytes of snapshots are known to differ, which equal states may cause too. ``restored``
-    is ``Fingerprints.restored`` of this voter, and ``others_restored`` of each of ``voters``."""
+    """A voter's report that it differs from ``voters``, first seen at slot ``since``.
+
+    ``outvoted`` is True if ``voters`` are a majority that agrees, and their restores are not the
+    cause. ``only_bytes`` is True if only the bytes of snapshots are known to differ, which can also
+    happen with equal states. ``restored`` is ``Fingerprints.restored`` of the reporting voter, and
+    ``others_restored`` has the same field for each of ``voters``.
+    """
 
     since: Number
     voters: tuple[Number, ...]
@@ -313,10 +351,13 @@ class Divergence(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ComparedSoFar(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How far a voter has been compared. ``results`` and ``states`` are the newest slots at which
-    they were equal to those of a majority (0: none since its start). Its state cannot be compared
-    with those of the voters ``apart``, and its results not with those of ``results_apart``.
-    ``versions`` and ``why_not`` are as in ``fingerprints.StateBasis``."""
+    """How far a voter has been compared with the other voters.
+
+    ``results`` and ``states`` are the newest slots at which the voter's results, or states, were
+    equal to a majority's (0: none since the voter started). ``apart`` are the voters whose state
+    cannot be compared with this voter's, and ``results_apart`` the voters whose results cannot.
+    ``versions`` and ``why_not`` are as in ``fingerprints.StateBasis``.
+    """
 
     results: Number = 0
     states: Number = 0
@@ -330,16 +371,21 @@ class ComparedSoFar(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Poll(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Pre-vote request: does the receiver have a live leader? The reply echoes ``attempt``. It
-    changes no durable state."""
+    """Pre-vote request: does the receiver have a live leader?
+
+    The reply echoes ``attempt``. A pre-vote changes no durable state.
+    """
 
     attempt: Number
     fixed: Number
 
 
 class PollAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Reply to a :class:`Poll`: whether the sender has a live leader, its promise and fixed
-    slot."""
+    """Reply to a :class:`Poll`.
+
+    ``hears`` is True if the sender has a live leader. ``promised`` and ``fixed`` are the sender's
+    promised ballot and last committed slot.
+    """
 
     attempt: Number
     hears: bool
@@ -358,9 +404,11 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """Phase 1(b), possibly one of several parts. It covers slots ``first``..``last``, or all from
-    ``first`` if ``last`` is 0. ``accepted`` lists what the sender has accepted there, in order,
-    without values."""
+    """Phase 1(b), possibly one of several parts.
+
+    The part covers slots ``first``..``last``, or all from ``first`` if ``last`` is 0. ``accepted``
+    lists what the sender has accepted there, in order, without values.
+    """
 
     ballot: Ballot
     first: Number
@@ -387,7 +435,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
     """Rejection of a Prepare, Accept or Fetch with ``ballot``. The sender has promised ``promised``
-    and fixed all slots up to ``fixed``. The receiver infers the reason from these two."""
+    and committed all slots up to ``fixed``. The receiver infers the reason from these two."""
 
     ballot: Ballot
     promised: Ballot
@@ -405,7 +453,9 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class HeartbeatAck(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """Reply to a heartbeat: fixed slot, highest accepted slot, whether the disk has free space."""
+    """Reply to a heartbeat: committed slot, highest accepted slot, whether the disk has
+    free space.
+    """
 
     ballot: Ballot
     beat: Number
@@ -413,18 +463,21 @@ class HeartbeatAck(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False
     last_accepted: Number
     has_room: bool = True
     knows_eras: bool = False
-    """Whether the sender's version supports changing the voters."""
+    """True if the sender's version supports changing the voters."""
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """A candidate asks for the values of exactly these (slots, ballot) pairs. TCP."""
+    """A candidate asks for the values of exactly these (slots, ballot) pairs. Sent over TCP."""
 
     ballot: Ballot
     wanted: tuple[Pairs, ...]
 
 
 class Fetched(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Values of exactly (``first``.., ``accepted_at``), for the candidate of ``ballot``. TCP."""
+    """Reply to a :class:`Fetch` by the candidate of ``ballot``, sent over TCP.
+
+    ``values`` were accepted at exactly the ballot ``accepted_at``, in the slots from ``first``.
+    """
 
     ballot: Ballot
     first: Number
@@ -433,15 +486,17 @@ class Fetched(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
 
 
 class HandOver(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """The leader of ``ballot`` asks the receiver to stand at once, without a poll."""
+    """The leader of ``ballot`` asks the receiver to start an election without a pre-vote."""
 
     ballot: Ballot
 
 
 class CertificateUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """When the certificate of ``name`` that ends at ``until_s`` was last used. ``renewed_ms`` is
-    when a program last changed to a newer one, of which the newest ends at ``newest_until_s`` (0:
-    none was seen). All times count from 1970."""
+    """The last use (``used_ms``) of the certificate of ``name`` that expires at ``until_s``.
+
+    ``renewed_ms`` is when a program last changed to a newer certificate. The newest such
+    certificate expires at ``newest_until_s`` (0: none was seen). All times count from 1970.
+    """
 
     name: str
     until_s: Number
@@ -460,15 +515,15 @@ class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False
     fingerprints: Fingerprints | None = None
     compared: tuple[Compared, ...] = ()
     certificates: tuple[CertificateUse, ...] = ()
-    """Some of the clients' certificates that end soon (``monitoring.certificates``)."""
+    """Some of the clients' certificates that expire soon (``monitoring.certificates``)."""
 
 
 class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
     """An order to stop: the receiver's journal is older than one that the cluster has seen.
 
-    ``reason`` 2: its boot number is below ``expected``, the highest known (a rolled-back disk).
-    ``reason`` 1: unknown incarnation; only older versions send this. ``incarnation`` identifies the
-    journal concerned (0 from older versions).
+    ``reason`` 2: the receiver's boot number is below ``expected``, the highest known (a rolled-back
+    disk). ``reason`` 1: unknown incarnation; only older versions send this. ``incarnation``
+    identifies the journal concerned (0 from older versions).
     """
 
     reason: Number
@@ -477,14 +532,16 @@ class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=Fals
 
 
 class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """The first message on each TLS link between voters: it announces the sender's sub-key.
+    """The first message on each TLS link between voters, which announces the sender's sub-key.
 
-    The sender encrypts its datagrams with the voter key of ``epoch`` and with ``secret``
-    (``crypto``). Its next datagram has number ``counter``. ``seat`` is its own incarnation, key and
-    addresses. ``level_known`` is the highest feature level that it supports (0: an older version).
-    ``others`` are the seats that other voters announced to it. ``machine`` names its state machine
-    (``core.machine``). ``service_level_known`` is the highest level of its service's class (0: no
-    service). The receiver's shell handles this message; ``step`` never sees it.
+    The sender encrypts datagrams with the voter key of ``epoch`` and with ``secret`` (``crypto``).
+    The sender's next datagram has number ``counter``. ``seat`` has the sender's own incarnation,
+    key and addresses. ``level_known`` is the highest feature level that the sender supports (0: an
+    older version). ``others`` are the seats that other voters announced to the sender. ``machine``
+    names the sender's state machine (``core.machine``). ``service_level_known`` is the highest
+    level of the sender's service class (0: no service).
+
+    The receiver's shell handles this message, which never reaches ``step``.
     """
 
     epoch: Number
@@ -496,11 +553,13 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     machine: str = ""
     service_level_known: Number = 0
     revoked: tuple[str, ...] = ()
-    """The sender's list of revoked certificates, if it keeps one (:class:`RevokeRequest`)."""
+    """The sender's list of revoked certificates, if there is such a list
+    (:class:`RevokeRequest`).
+    """
     is_settled: bool = False
-    """Whether ``machine`` is known to be the cluster's, and not only what the sender runs."""
+    """True if ``machine`` is known to be the cluster's, and not only what the sender runs."""
     interface: tuple[int, ...] = ()
-    """Hashes of the commands, arguments and fields that the class of its service knows."""
+    """Hashes of the commands, arguments and fields that the sender's service class knows."""
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
@@ -534,9 +593,10 @@ VOTER_ID_MAX: Final = 0xFFFF
 
 
 class SignedTip(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A statement, signed by ``voter``, that ``slot`` is fixed and the chain there is ``chain``.
-    ``ballot`` encodes the address mark signed with it (``address_marks.marked``). Older versions
-    put the leader's ballot or NO_BALLOT there."""
+    """A statement, signed by ``voter``, that ``slot`` is committed and the chain there is
+    ``chain``. ``ballot`` encodes the address mark that was signed with the tip
+    (``address_marks.marked``). Older versions put the leader's ballot or NO_BALLOT there.
+    """
 
     slot: Number
     chain: bytes
@@ -546,10 +606,12 @@ class SignedTip(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamRun(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
-    """Fixed slots from ``first``, sent on the stream. ``chain_before`` is the chain at ``first -
-    1``. ``tip_slot`` and ``tip_chain`` are a tip that voter ``signer`` signed with ``signature``;
-    ``ballot`` is as in :class:`SignedTip`. ``repair`` marks a reply to a repair request, which a
-    listener may also send."""
+    """Committed slots from ``first``, sent on the stream.
+
+    ``chain_before`` is the chain at ``first - 1``. ``tip_slot`` and ``tip_chain`` are a tip that
+    voter ``signer`` signed with ``signature``; ``ballot`` is as in :class:`SignedTip`. ``repair``
+    marks a reply to a repair request, which a listener may also send.
+    """
 
     ballot: Ballot
     first: Number
@@ -565,7 +627,8 @@ class StreamRun(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
 class StreamPart(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False):
     """Part ``index`` (from 0) of the ``count`` parts of the value in ``slot``, which is too large
     for a :class:`StreamRun`. ``path`` ties ``data`` to the other parts (``stream.parts``). The
-    other fields are those of a run. Older versions drop this message, and use catch-up."""
+    other fields are as in :class:`StreamRun`. Older versions drop this message, and use catch-up.
+    """
 
     ballot: Ballot
     slot: Number
@@ -590,16 +653,17 @@ class ListenerReport(
     """A listener's periodic status report on the repair group (``roster`` sets the interval).
 
     ``instance`` (0 to 2**63 - 1) is chosen at random at each start, to distinguish listeners with
-    the same name. A listener that helps others chooses it above VOTER_ID_MAX, and ``helps`` is the
-    ``address:port`` where it serves catch-up. ``helps_ipv6`` replaces ``helps`` on the wire for an
-    IPv6 address (``roster.outgoing``).
+    the same name. A listener that helps others chooses an instance above VOTER_ID_MAX, and serves
+    catch-up at the ``address:port`` in ``helps``. ``helps_ipv6`` replaces ``helps`` on the wire for
+    an IPv6 address (``roster.outgoing``).
 
-    ``stored`` is -1 without a store. ``behind_ms`` is how long it has been behind its tip (0: up to
-    date). ``gaps``, ``repairs`` (requests sent), ``catchups`` and ``resets`` count since its start.
-    ``leaving`` marks the last report before a clean shutdown. ``level_known`` is the highest
-    feature level that it supports (1 for older versions). ``lost``: it can follow no voter, so
-    its ``tip`` may be old. ``lacks_keys``: the cause is that it lacks a voter's public key.
-    ``service_level_known`` is the highest level of a read replica's class (0: it has no class).
+    ``stored`` is -1 without a store. ``behind_ms`` is how long the listener has been behind ``tip``
+    (0: up to date). ``gaps``, ``repairs`` (requests sent), ``catchups`` and ``resets`` count since
+    the listener started. ``leaving`` marks the last report before a clean shutdown. ``level_known``
+    is the highest feature level that the listener supports (1 for older versions). ``lost`` is True
+    if the listener can follow no voter, so ``tip`` may be old. ``lacks_keys`` is True if the cause
+    is a missing public key of a voter. ``service_level_known`` is the highest level of a read
+    replica's class (0: the listener has no class).
     """
 
     name: str
@@ -623,33 +687,43 @@ class ListenerReport(
     lacks_keys: bool = False
     service_level_known: Number = 0
     differs_since: Number = 0
-    """The slot at which it first differed from a majority of the voters; 0: it does not."""
+    """The slot at which the listener first differed from a majority of the voters; 0: no
+    difference.
+    """
     etcd: Number = 0
-    """The state of its etcd endpoint (``monitoring.vitals.EtcdState``); 0: it has none."""
+    """The state of the listener's etcd endpoint (``monitoring.vitals.EtcdState``); 0: none."""
     http: Number = 0
-    """The same for its HTTP service."""
+    """The state of the listener's HTTP service, with the same values as ``etcd``."""
     is_plain: bool = False
-    """Whether it serves HTTP or etcd's API to other machines without TLS."""
+    """True if the listener serves HTTP or etcd's API to other machines without TLS."""
     etcd_address: str = ""
-    """The ``host:port`` at which clients reach that endpoint; "": unknown."""
+    """The ``host:port`` at which clients reach the etcd endpoint; "": unknown."""
     etcd_group: Number = 0
-    """Equal for endpoints that a client can use for one another; 0: none, or not known yet."""
+    """A number shared by etcd endpoints that are interchangeable for a client. 0: no endpoint, or
+    not known yet.
+    """
     lease: Number = 0
-    """The newest lease that its process has kept for the member of the same name; 0: none."""
+    """The newest lease that the listener's process has kept for the member with the listener's
+    name; 0: none.
+    """
     is_uncompared: bool = False
-    """Whether it is a read replica whose state cannot be compared with that of the voters."""
+    """True if the listener is a read replica whose state cannot be compared with the voters'."""
     port_certificate_until_s: Number = 0
-    """When the first certificate of its HTTP and etcd ports ends; 0: they have none."""
+    """The earliest expiry of the certificates of the listener's HTTP and etcd ports; 0: the ports
+    have no certificate.
+    """
     certificate_until_s: Number = 0
-    """When its own certificate ends; 0: not reported."""
+    """When the listener's own certificate expires; 0: not reported."""
     caller: str = ""
-    """The shortened name in the certificate that ends first, of the callers of its ports."""
+    """The shortened name of the caller whose certificate expires first, among the callers of the
+    listener's ports.
+    """
     caller_until_s: Number = 0
-    """When that certificate ends; 0: no caller's certificate is due for renewal."""
+    """When the certificate of ``caller`` expires; 0: no caller's certificate is due for renewal."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A listener's report that a voter received ``age_ms`` milliseconds before its digest."""
+    """A listener's report, received ``age_ms`` milliseconds before the voter made the digest."""
 
     age_ms: Number
     report: ListenerReport
@@ -669,9 +743,12 @@ class ListenerDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One change of a voter's role: the ``number``-th since its boot, ``age_ms`` before the digest
-    that contains it. ``ballot`` is its own as candidate or leader, otherwise its leader's.
-    ``leader`` is the voter that it followed then (0: none). ``why`` is the reason as text."""
+    """One change of a voter's role: the ``number``-th since the voter started.
+
+    The change happened ``age_ms`` before the enclosing digest was made. ``ballot`` is the voter's
+    own ballot as candidate or leader, and otherwise the leader's ballot. ``leader`` is the voter
+    that was followed then (0: none). ``why`` is the reason as text.
+    """
 
     number: Number
     age_ms: Number
@@ -683,8 +760,11 @@ class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MethodFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The calls of a service's method that one voter has run since its start. ``errors`` of them
-    raised or lost their result. ``time_us`` is the time of all, and ``longest_us`` of one."""
+    """The calls of a service's method that one voter has run since starting.
+
+    ``errors`` counts the calls that raised or lost their result. ``time_us`` is the total time of
+    all calls, and ``longest_us`` the time of the longest call.
+    """
 
     name: str
     is_command: bool
@@ -695,9 +775,12 @@ class MethodFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ServiceFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One voter's figures of its service. ``state_bytes`` is the size of the encoded state after
-    ``state_slot`` (0: not measured yet). ``methods`` are those from number ``first`` on.
-    ``buckets`` is packed by ``monitoring.services``, and empty for a class without keys."""
+    """One voter's figures about the service.
+
+    ``state_bytes`` is the size of the encoded state after ``state_slot`` (0: not measured yet).
+    ``methods`` has the figures of the methods from number ``first`` on. ``buckets`` is packed by
+    ``monitoring.services``, and empty for a class without keys.
+    """
 
     level: Number
     state_bytes: Number = 0
@@ -708,8 +791,11 @@ class ServiceFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MissingVote(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A leader's report that ``voter`` has answered its heartbeats for ``wait_ms``, but not a
-    proposal of ``size_bytes``, although that was repeated."""
+    """A leader's report that ``voter`` answers heartbeats but not a proposal.
+
+    The proposal has ``size_bytes``, and has been unanswered for ``wait_ms`` although the leader has
+    repeated it.
+    """
 
     voter: Number
     wait_ms: Number
@@ -717,9 +803,12 @@ class MissingVote(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Waits(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a voter waits for. ``commit_ms`` is how long it has led with open proposals and fixed
-    none, and ``sync_ms`` how long a vote has waited for one sync of its journal. ``votes`` are
-    those that have been missing for longer than ``vitals.STALL_MS``. Older versions report none."""
+    """What a voter waits for. Older versions report no waits.
+
+    ``commit_ms`` is how long the voter has led with open proposals and committed none. ``sync_ms``
+    is how long a vote has waited for one sync of the journal. ``votes`` are the votes that have
+    been missing for longer than ``vitals.STALL_MS``.
+    """
 
     commit_ms: Number = 0
     sync_ms: Number = 0
@@ -727,7 +816,7 @@ class Waits(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A certificate in use that ends soon, at ``until_s`` (seconds since 1970), or has ended.
+    """A certificate in use that expires soon or has expired, at ``until_s`` (seconds since 1970).
 
     ``kind`` is "client" or "caller" (of a listener's port), with the ``name`` in the certificate;
     or "listener" or "port", with the listener's name. The last use was ``unused_s`` seconds ago.
@@ -740,27 +829,29 @@ class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A voter's status, sent in its stream heartbeat.
+    """A voter's status, sent in the voter's stream heartbeat.
 
-    - ``role``: "follower", "polling", "candidate", "leader", or "learner" if its disk has no seat.
+    - ``role``: "follower", "polling", "candidate", "leader", or "learner" if the disk has no seat.
     - ``machine``: as in :class:`SealTold`.
     - ``fsync_us``: the duration of the last sync.
-    - ``time_ms``: its wall clock (informational).
-    - ``proposed``: the highest slot that it has proposed as leader; 0 in other roles.
+    - ``time_ms``: the voter's wall clock (informational).
+    - ``proposed``: the highest slot that the voter has proposed as leader; 0 in other roles.
     - ``quorum_age_ms``: at a leader, the time since an accept quorum last replied. In other roles,
       the time since the last message from the leader. -1: never.
-    - ``commit_*_us``: the time from proposal to fixed, over the leader's newest slots; 0: unknown.
-    - ``heard_ms``: the time since each voter was last heard from, ascending by id. 0 for itself, -1
-      for never.
-    - ``voters``: the ids that ``heard_ms`` refers to. Empty: those of the cluster file.
-    - ``transitions``: its newest role changes, oldest first.
-    - ``mark``: its address mark (0: none). ``tip_signature`` signs the heartbeat's tip with it.
-    - ``certificate_until_s``: when its certificate expires, in seconds since 1970; 0: not reported.
-    - ``greets``: it sends every other voter a message each second. A voter that has not heard from
-      it for longer is therefore disconnected from it.
-    - ``used``: how much its state uses of each of ``metadata.state.QUOTAS``. Empty: not reported.
-    - ``left_out``: the newest slot that it has left out of the stream (0: none). A listener that
-      lacks it uses catch-up at once.
+    - ``commit_*_us``: the time from proposal to commit, over the leader's newest slots; 0: unknown.
+    - ``heard_ms``: the time since each voter was last heard from, ascending by id. 0 for the
+      sender, -1 for never.
+    - ``voters``: the ids that ``heard_ms`` refers to. Empty: the voters of the cluster file.
+    - ``transitions``: the voter's newest role changes, oldest first.
+    - ``mark``: the voter's address mark (0: none). ``tip_signature`` signs the heartbeat's tip with
+      this mark.
+    - ``certificate_until_s``: when the voter's certificate expires, in seconds since 1970; 0: not
+      reported.
+    - ``greets``: True if the voter sends every other voter a message each second. A longer silence
+      then means that the two voters are disconnected.
+    - ``used``: how much the state uses of each of ``metadata.state.QUOTAS``. Empty: not reported.
+    - ``left_out``: the newest slot that the voter has left out of the stream (0: none). A listener
+      that lacks this slot uses catch-up at once.
     """
 
     role: str
@@ -795,36 +886,37 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     left_out: Number = 0
     machine: str = ""
     agreed: Fingerprints | None = None
-    """Its newest hashes that a majority of the voters shares, for listeners to compare with."""
+    """The voter's newest hashes that a majority shares, for listeners to compare with."""
     divergence: Divergence | None = None
     snapshot_error: str = ""
-    """Why its last snapshot failed, shortened; "" if it did not."""
+    """Why the voter's last snapshot failed, shortened; "" if the snapshot did not fail."""
     service: ServiceFigures | None = None
-    """In some tips of a leader with a service. Successive ones rotate through all methods."""
+    """Set in some tips of a leader with a service. Successive tips rotate through all methods."""
     waits: Waits = Waits()
     pause_ms: Number = 0
-    """The pause between its tips for all listeners (``stream.tip_schedule``). 0: all its tips are
-    for all listeners."""
+    """The pause between the tips that the voter sends to all listeners (``stream.tip_schedule``).
+    0: every tip goes to all listeners.
+    """
     is_detail: bool = False
-    """Whether this tip is only for monitors."""
+    """True if this tip is only for monitors."""
     is_archive_down: bool = False
-    """Whether the voter's archive process has ended, and does not work again yet."""
+    """True if the voter's archive process has ended, and does not work again yet."""
     ending_certificates: tuple[EndingCertificate, ...] = ()
-    """The first of those in :class:`Status`, with a shortened name."""
+    """The first of ``Status.ending_certificates``, with a shortened name."""
     incarnation: int = 0
     """Identifies the disk whose starts ``boot`` counts. 0: not reported."""
     are_credentials_refused: bool = False
-    """Whether the voter cannot use the files that are now in its folder of credentials."""
+    """True if the voter cannot use the files that are now in the credentials folder."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
-    """The stream's heartbeat. The leader (``leading``) sends it at least every 100 ms, other voters
-    every second. At rest, most of these are only for monitors (``stream.tip_schedule``).
+    """The stream's heartbeat. The leader (``leading``) sends a tip at least every 100 ms, other
+    voters every second. At rest, most tips are only for monitors (``stream.tip_schedule``).
 
     ``ballot`` is the leader's ballot (NO_BALLOT if unknown). ``signature`` is voter ``signer``'s
-    signature of the tip with ``ballot``, for older versions; newer ones read
-    ``digest.tip_signature``. ``words`` is its signature of all preceding bytes of the encoded
-    message, so it must remain the last field.
+    signature of the tip with ``ballot``, for older versions; newer versions read
+    ``digest.tip_signature``. ``words`` is the signer's signature of all preceding bytes of the
+    encoded message, and so must remain the last field.
     """
 
     ballot: Ballot
@@ -843,10 +935,11 @@ WORDS_BYTES: Final = 66
 
 class RepairRequest(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False):
     """A listener's request that ``responder`` multicast the missing slots ``first``..``last``. The
-    responder is a voter, or a helping listener if its number is above VOTER_ID_MAX.
+    responder is a voter, or a helping listener if the number is above VOTER_ID_MAX.
 
     ``held`` lists the slots of which the listener has some parts, each with one bit per part
-    (little endian). These parts are not sent again. None: an older version, which gets no parts.
+    (little endian). These parts are not sent again. ``held`` is None from an older version, which
+    gets no parts.
     """
 
     listener: str
@@ -857,8 +950,9 @@ class RepairRequest(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=Fal
 
 
 StreamMessage: TypeAlias = StreamRun | StreamTip | RepairRequest | ListenerReport
-"""Voters send the first two to the stream's port; listeners the others to the repair port. In a
-quiet stream, details go to the repair port, and repair requests to both ports."""
+"""Voters send runs and tips to the stream's port; listeners send repair requests and reports to the
+repair port. In a quiet stream, details go to the repair port, and repair requests to both ports.
+"""
 StreamBody: TypeAlias = StreamMessage | StreamPart
 """What a datagram of the stream holds. A listener's receiver joins parts into runs."""
 
@@ -867,14 +961,14 @@ StreamBody: TypeAlias = StreamMessage | StreamPart
 
 
 class CatchupRequest(msgspec.Struct, frozen=True, array_like=True, tag=60):
-    """A request for fixed entries from slot ``first``: at most ``bytes_max`` bytes, but at least
-    one entry. ``follower`` names the requester, for logs.
+    """A request for committed entries from slot ``first``: at most ``bytes_max`` bytes, but at
+    least one entry. ``follower`` names the requester, for logs.
 
     The reply is always CatchupEntries (empty ``values``: nothing newer), SnapshotOffer or AskOther.
     With ``state``, the requester wants the newest state first and accepts a snapshot that skips
-    entries. With ``past``, it is backfilling its history: it has the lowest priority, gets entries
-    however far behind it is, and is offered the oldest snapshot from ``first`` on instead of the
-    newest.
+    entries. With ``past``, the requester is backfilling history: such a requester has the lowest
+    priority, gets entries however old they are, and is offered the oldest snapshot from ``first``
+    on instead of the newest.
     """
 
     follower: str
@@ -885,10 +979,13 @@ class CatchupRequest(msgspec.Struct, frozen=True, array_like=True, tag=60):
 
 
 class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
-    """Fixed entries from slot ``first``, with the chain at ``first - 1``. ``end`` proves them: it
-    is a signed tip at the last of these slots. ``tip`` is the newest fixed slot that the sender
-    knows, also signed. If ``values`` is empty, the sender has nothing from ``first`` yet, and
-    ``end`` is the tip. ``machine`` is as in :class:`SealTold`; listeners leave it empty."""
+    """Committed entries from slot ``first``, with the chain at ``first - 1``.
+
+    ``end`` is a signed tip at the last of these slots, which proves the entries. ``tip`` is the
+    newest committed slot that the sender knows, also signed. If ``values`` is empty, the sender has
+    nothing from ``first`` yet, and ``end`` is the tip. ``machine`` is as in :class:`SealTold`, and
+    empty from listeners.
+    """
 
     first: Number
     chain_before: bytes
@@ -899,10 +996,12 @@ class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):
-    """An offer of a snapshot, because the log no longer contains the requested slot. The snapshot
-    holds the state at ``slot``, where the chain is ``chain``. It has ``size_bytes`` bytes and the
-    BLAKE2b-256 hash ``digest``. Voter ``signer`` signed the offer with ``signature``. ``machine``
-    is as in :class:`CatchupEntries`."""
+    """An offer of a snapshot, because the log no longer contains the requested slot.
+
+    The snapshot holds the state at ``slot``, where the chain is ``chain``. The file has
+    ``size_bytes`` bytes and the BLAKE2b-256 hash ``digest``. Voter ``signer`` signed the offer with
+    ``signature``. ``machine`` is as in :class:`CatchupEntries`.
+    """
 
     slot: Number
     chain: bytes
@@ -938,11 +1037,13 @@ class AskOther(msgspec.Struct, frozen=True, array_like=True, tag=65):
 
 
 class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
-    """A subscription to the stream by unicast, valid for as long as it is renewed. The reply is
-    FollowAccepted and then a series of Carried, or AskOther. ``follower`` names the subscriber, for
-    logs. ``instance`` is the one in its reports, or a voter's id. Between archives, ``own`` asks
-    only for the datagrams of the receiver's own voter. ``helps`` is the ``address:port`` at which
-    the subscriber relays the stream, or ""."""
+    """A subscription to the stream by unicast, valid for as long as the subscriber sends renewals.
+
+    The reply is FollowAccepted and then a series of Carried, or AskOther. ``follower`` names the
+    subscriber, for logs. ``instance`` is the number in the subscriber's reports, or a voter's id.
+    Between archives, ``own`` asks only for the datagrams of the receiver's own voter. ``helps`` is
+    the ``address:port`` at which the subscriber relays the stream, or "".
+    """
 
     follower: str
     instance: Number
@@ -951,9 +1052,11 @@ class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
 
 
 class FollowAccepted(msgspec.Struct, frozen=True, array_like=True, tag=67):
-    """Confirmation of a :class:`Follow`. ``path`` lists the relays between the subscriber and the
-    voters, starting with the sender: listener instances, then a voter's id. It is sent again when
-    the path changes."""
+    """Confirmation of a :class:`Follow`.
+
+    ``path`` lists the relays between the subscriber and the voters, starting with the sender:
+    listener instances, then a voter's id. The confirmation is sent again when the path changes.
+    """
 
     path: tuple[int, ...]
 
@@ -963,23 +1066,30 @@ CARRIED_MAX: Final = 32
 
 
 class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False, omit_defaults=True):
-    """Stream datagrams relayed over TCP, encrypted exactly as they were multicast. Voters'
-    datagrams travel down to a subscriber, listeners' datagrams up from it. An empty message is a
-    keepalive."""
+    """Stream datagrams relayed over TCP, encrypted exactly as they were multicast.
+
+    Voters' datagrams travel down to a subscriber, listeners' datagrams up from a subscriber. An
+    empty message is a keepalive.
+    """
 
     datagrams: Annotated[
         tuple[Annotated[bytes, msgspec.Meta(max_length=RECEIVED_BYTES_MAX)], ...],
         msgspec.Meta(max_length=CARRIED_MAX),
     ]
     are_details: bool = False
-    """On the way down: whether the datagrams are only for monitors (``stream.tip_schedule``)."""
+    """Towards a subscriber: True if the datagrams are only for monitors
+    (``stream.tip_schedule``).
+    """
     is_quiet: bool = False
-    """On the way up: whether the subscriber wants no details from now on."""
+    """From a subscriber: True if the subscriber wants no details from now on."""
 
 
 class AcceptedRequest(msgspec.Struct, frozen=True, array_like=True, tag=69):
-    """A request for the highest slot that a voter has accepted or knows to be fixed. Every write
-    acknowledged before the request is at or below the highest reply of a promise quorum."""
+    """A request for the highest slot that a voter has accepted or knows to be committed.
+
+    Every write acknowledged before the request is at or below the highest reply of a promise
+    quorum.
+    """
 
 
 class AcceptedSlot(msgspec.Struct, frozen=True, array_like=True, tag=70):
@@ -1007,8 +1117,9 @@ CatchupMessage: TypeAlias = (
 
 
 class Vouched(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The ``name`` of a caller that a listener's port has checked, and the ``proof`` that a
-    listener says so (``access.vouching``)."""
+    """The ``name`` of a caller that a listener's port has checked, and the ``proof`` that this
+    claim comes from a listener (``access.vouching``).
+    """
 
     name: str
     proof: bytes
@@ -1062,20 +1173,26 @@ class StatusRequest(msgspec.Struct, frozen=True, array_like=True, tag=84):
     id: int
     compares: bool = False
     certificate_until_s: Number = 0
-    """When the certificate ends that the client would use for a new connection. 0: the client does
-    not report renewals on this connection."""
+    """The expiry of the certificate that the client would use for a new connection. 0: the client
+    does not report renewals on this connection.
+    """
 
 
 class HandOverRequest(msgspec.Struct, frozen=True, array_like=True, tag=85):
-    """Hand leadership to voter ``to`` (0: the most up to date). Answered when it is done or
-    failed: Answer or Refusal."""
+    """Hand leadership to voter ``to`` (0: the most up to date).
+
+    The reply is an Answer when the hand-over is done, or a Refusal when the hand-over has failed.
+    """
 
     id: int
     to: int
 
 
 class SnapshotNow(msgspec.Struct, frozen=True, array_like=True, tag=86):
-    """Take a snapshot at this voter's applied slot now. The reply is sent once it is durable."""
+    """Take a snapshot at this voter's applied slot now.
+
+    The reply is sent once the snapshot is durable.
+    """
 
     id: int
 
@@ -1085,8 +1202,8 @@ class VoterRequest(msgspec.Struct, frozen=True, array_like=True, tag=87):
     the same id) and remove the voters ``remove``.
 
     ``after`` is the slot of the newest change that the client knows (``Era.slot``). ``learned`` is
-    the newest slot that each of ``add`` has fixed. The request is refused, or answered once the new
-    voters have fixed a slot (body: the encoded :class:`Eras`).
+    the newest slot that each of ``add`` has committed. The request is refused, or answered once the
+    new voters have committed a slot (body: the encoded :class:`Eras`).
     """
 
     id: int
@@ -1104,9 +1221,12 @@ class LevelQuery(msgspec.Struct, frozen=True, array_like=True, tag=88):
 
 
 class LevelRequest(msgspec.Struct, frozen=True, array_like=True, tag=89):
-    """Raise the cluster's feature level to ``level``, for an admin. Answered by the leader once it
-    has that level (body: the encoded level), or refused. With ``service``, the level of the
-    cluster's service, if it has one, is raised too: to the highest that any voter knows."""
+    """An admin's request to raise the cluster's feature level to ``level``.
+
+    The leader refuses, or answers once the level is reached (body: the encoded level). With
+    ``service``, the level of the cluster's service, if there is a service, is raised too: to the
+    highest level that any voter knows.
+    """
 
     id: int
     level: Number
@@ -1114,10 +1234,13 @@ class LevelRequest(msgspec.Struct, frozen=True, array_like=True, tag=89):
 
 
 class Await(msgspec.Struct, frozen=True, array_like=True, tag=90):
-    """A watch on one row of the metadata service: wait until its version differs from ``version``.
-    A row's version is the slot that last wrote it, or 0 if it is absent. ``table`` and ``key`` are
-    as in its ``Change``. The leader replies with the encoded version, at once if it already
-    differs. It refuses the request when its leadership ends. Needs feature level 2."""
+    """A watch on one row of the metadata service, until the row's version is not ``version``.
+
+    A row's version is the slot that last wrote the row, or 0 if the row is absent. ``table`` and
+    ``key`` are as in the row's ``Change``. The leader replies with the encoded version, at once if
+    the version already differs. The request is refused when the leadership ends. Needs feature
+    level 2.
+    """
 
     id: int
     table: str
@@ -1132,8 +1255,10 @@ class AwaitEnd(msgspec.Struct, frozen=True, array_like=True, tag=91):
 
 
 class LeaseHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The process that keeps a member's ``lease`` alive (0: the member has none). If it
-    ``is_required``, no other listener of the member's name can stand in for it."""
+    """The process that keeps a member's ``lease`` alive (0: the member has no lease).
+
+    With ``is_required``, no other listener of the member's name can stand in for that process.
+    """
 
     lease: Number = 0
     is_required: bool = False
@@ -1145,7 +1270,7 @@ class AppliedWait(msgspec.Struct, frozen=True, array_like=True, tag=92):
     of the names that are behind).
 
     ``holders[i]`` decides whose reports count for ``names[i]`` (``roster.AppliedSlots``). A name
-    without one has no lease. Older voters ignore ``holders``."""
+    without a holder has no lease. Older voters ignore ``holders``."""
 
     id: int
     slot: int
@@ -1155,18 +1280,24 @@ class AppliedWait(msgspec.Struct, frozen=True, array_like=True, tag=92):
 
 
 class RevokeRequest(msgspec.Struct, frozen=True, array_like=True, tag=93):
-    """Add ``serials`` to the list of revoked certificates that a voter with a ``Machine`` of the
-    user's keeps beside the log. Without any, it only reads the list. Any voter replies, once they
-    are on its disk and in force (body: the whole list, as ``access.revoked_text``)."""
+    """Add ``serials`` to a voter's list of revoked certificates.
+
+    A voter that runs a user's ``Machine`` keeps this list beside the log. A request without serials
+    only reads the list. Any voter replies, once the serials are on disk and in force (body: the
+    whole list, as ``access.revoked_text``).
+    """
 
     id: int
     serials: tuple[str, ...]
 
 
 class LeaseQuery(msgspec.Struct, frozen=True, array_like=True, tag=94):
-    """Ask how long ``lease`` has left. The leader replies when it would to a :class:`Renew` (body:
-    the encoded milliseconds, or None if there is no such lease). It may only be sent from feature
-    level 4 on: an older voter closes the connection."""
+    """Ask how long ``lease`` has left.
+
+    The leader replies under the same condition as for a :class:`Renew` (body: the encoded
+    milliseconds, or None if there is no such lease). The request may only be sent from feature
+    level 4 on: an older voter closes the connection.
+    """
 
     id: int
     lease: int
@@ -1193,7 +1324,7 @@ ClientRequest: TypeAlias = (
 
 class ListenerLevel(msgspec.Struct, frozen=True, array_like=True):
     """The highest feature level that a listener supports, as reported ``age_ms`` ago.
-    ``service_level_known`` is as in its report."""
+    ``service_level_known`` is as in :class:`ListenerReport`."""
 
     name: str
     level_known: Number
@@ -1217,7 +1348,7 @@ LISTENER_LEVELS_MAX: Final = 1000
 
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=100, gc=False):
-    """The result of a submitted command that was fixed in ``slot``. ``status`` is one of:
+    """The result of a submitted command that was committed in ``slot``. ``status`` is one of:
 
     - 0: applied. ``body`` is the state machine's result.
     - 1: failed, with the state unchanged. ``body`` is the class name of the exception.
@@ -1245,8 +1376,8 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=102, gc=False):
 
     After NOT_LEADER (``leader`` is the leader, 0 if unknown), BUSY (window or inbox full),
     NO_QUORUM, TOO_LARGE and DISK_FULL, the command was certainly not proposed. After
-    LEADERSHIP_LOST it was proposed and its outcome is unknown. MALFORMED is an invalid or rejected
-    request; ``detail`` explains it.
+    LEADERSHIP_LOST the command was proposed and the outcome is unknown. MALFORMED is an invalid or
+    rejected request; ``detail`` gives the reason.
     """
 
     id: int
@@ -1257,12 +1388,13 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=102, gc=False):
 
 QUERY_RAISED: Final = "the state machine raised "
 """The start of a refusal's ``detail`` if a user's ``query`` raised. The exception's class name
-follows, and from newer voters ": " and its message."""
+follows, and from newer voters ": " and the exception's message."""
 
 
 class PeerView(msgspec.Struct, frozen=True, array_like=True):
-    """One voter's view of a peer: milliseconds since it was last heard from (-1: never), and its
-    fixed and accepted slots."""
+    """One voter's view of a peer: milliseconds since the peer was last heard from (-1: never), and
+    the peer's last committed and last accepted slots.
+    """
 
     voter: int
     heard_ms: int
@@ -1272,9 +1404,11 @@ class PeerView(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Overload(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How often a voter has refused or put off work for lack of capacity in the last minute. Most
-    of it was of ``kind`` ("reads", "writes", "requests" or "connections"), and was caused by the
-    certificate with the name ``source``."""
+    """How often a voter has refused or put off work for lack of capacity in the last minute.
+
+    Most of that work was of ``kind`` ("reads", "writes", "requests" or "connections"), and was
+    caused by the certificate with the name ``source``.
+    """
 
     count: Number
     kind: str
@@ -1284,14 +1418,16 @@ class Overload(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """One voter's own view, for ``trex status``.
 
-    ``time_ms`` is its wall clock in milliseconds since 1970 (informational; 0: not reported).
-    ``certificate_until_s`` is when its certificate expires, in seconds since 1970. ``greets`` is as
-    in :class:`VoterDigest`. ``eras`` are the current and coming voters; None if the voter has not
-    fixed the first slot, or is too old to support changes of voters. ``seat`` is its own seat, and
-    ``others`` are the seats that other voters announced to it. ``level`` is the feature level of
-    its state, and ``level_known`` the highest that it supports (0: an older version, which supports
-    level 1). ``used`` is as in :class:`VoterDigest`. ``machine`` is as in :class:`SealTold`.
-    ``service_level`` and ``service_level_known`` are the two levels of a service (0: it has none).
+    ``time_ms`` is the voter's wall clock in milliseconds since 1970 (informational; 0: not
+    reported). ``certificate_until_s`` is when the voter's certificate expires, in seconds since
+    1970. ``eras`` are the current and coming voters; None if the voter has not committed the first
+    slot, or is too old to support changes of voters. ``seat`` is the voter's own seat, and
+    ``others`` are the seats that other voters have announced.
+
+    ``level`` is the feature level of the voter's state, and ``level_known`` the highest level that
+    the voter supports (0: an older version, which supports level 1). ``service_level`` and
+    ``service_level_known`` are the same two levels for a service (0: no service). ``greets`` and
+    ``used`` are as in :class:`VoterDigest`. ``machine`` is as in :class:`SealTold`.
     """
 
     id: int
@@ -1332,31 +1468,38 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     service_level_known: Number = 0
     divergence: Divergence | None = None
     snapshot_error: str = ""
-    """Why its last snapshot failed; "" if it did not."""
+    """Why the voter's last snapshot failed; "" if the snapshot did not fail."""
     differing_listeners: tuple[tuple[str, Number], ...] = ()
     """Some of the listeners that report a ``differs_since``, by name, with that slot."""
     restored_slot: Number | None = None
-    """The slot since which it has run without a restore or a restart; None from older versions."""
+    """The slot since which the voter has run without a restore or a restart; None from older
+    versions.
+    """
     compared: ComparedSoFar | None = None
     """None from older versions, and from a voter that has no other to compare with."""
     service_warnings: tuple[str, ...] = ()
-    """What it has found in the service's class since its start, such as the use of a clock."""
+    """Problems that the voter has found in the service's class since starting, such as the use of a
+    clock.
+    """
     waits: Waits = Waits()
     late_leases: int = 0
-    """How many leases have lasted much longer than their time in the last 5 minutes, as it led."""
+    """How many leases have lasted much longer than their time to live in the last 5 minutes, while
+    this voter led.
+    """
     level_pending: bool = False
-    """Whether it has yet to reach the feature level with which the cluster begins."""
+    """True if the voter has not yet reached the feature level with which the cluster begins."""
     overload: Overload | None = None
-    """None if it is not overloaded, and from older versions."""
+    """None if the voter is not overloaded, and from older versions."""
     is_archive_down: bool = False
-    """Whether the voter's archive process has ended, and does not work again yet."""
+    """True if the voter's archive process has ended, and does not work again yet."""
     down_ports: tuple[tuple[str, str], ...] = ()
-    """Some listeners whose process for a port is down: the name, and "etcd" or "http"."""
+    """Some listeners whose process for a port is down, each as (name, "etcd" or "http")."""
     ending_certificates: tuple[EndingCertificate, ...] | None = None
-    """The certificates of clients and listeners that end first, from 30 days before. None from
-    older versions, and for a client that may not see all names."""
+    """The certificates of clients and listeners that expire first, from 30 days before their
+    expiry. None from older versions, and for a client that may not see all names.
+    """
     are_credentials_refused: bool = False
-    """Whether the voter cannot use the files that are now in its folder of credentials."""
+    """True if the voter cannot use the files that are now in the credentials folder."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status
