@@ -1,2 +1,5 @@
-"""The stream of fixed slots, without sockets: ordering, proof, repair, and the roster of
-listeners."""
+"""The stream that carries committed slots from voters to listeners, without sockets.
+
+Start with ``learner``, which orders the slots and requests missing slots. ``proof`` checks slots
+against signed tips, ``repair_cache`` answers repair requests, and ``roster`` tracks the listeners.
+"""

@@ -1,20 +1,23 @@
-"""The learner: it orders a lossy stream of fixed slots, and decides where to request missing ones.
+"""The learner, which orders a lossy stream of committed slots and requests missing slots.
 
-It is pure: time is ``now_ms`` in events, and randomness is a hash of (seed, name, ...). Delivery is
-Ordered, Unique and Reliable (no gap), and each run continues the hash chain of the previous one.
+The learner is pure: time is ``now_ms`` in events, and randomness is a hash of (seed, name, ...).
+Delivery is Ordered, Unique and Reliable (no gap), and each run continues the hash chain of the
+previous run.
 
 Repair follows RFC 5401. After a gap, the learner waits for a truncated exponential back-off sized
-for a large group. It suppresses its request if another listener sends the same one. A request names
-one *helper*: first a voter (the leader only if there is no other), then an up-to-date listener.
+for a large group. The learner suppresses its request if another listener sends the same request. A
+request names one *helper*: first a voter (the leader only if there is no other), then an up-to-date
+listener.
 
 After REPAIR_ROUNDS_MAX unanswered rounds, when far behind, when the stream is silent, or when a
-voter reports that it left a missing slot out of the stream, the learner catches up over TCP. It
-tries one voter after the other for as long as it takes. Once all have failed, it also asks
-listeners in between, for one answer each. A listener cannot lie, because voters sign the data, but
+voter reports having left a missing slot out of the stream, the learner catches up over TCP. The
+learner tries one voter after the other until one succeeds. Once all voters have failed, listeners
+are asked in between, for one answer each. A listener cannot lie, because voters sign the data, but
 only a voter is trusted to be fast.
 
-In a crowd (``turns``), a learner that has been up to date asks a voter only when its turn has come.
-Until then it goes on requesting repairs, and asks the listener that it follows by unicast.
+When listeners are too many to connect at once (a *crowd*, see ``turns``), a learner that has been
+up to date waits for its turn before asking a voter. Until then the learner goes on requesting
+repairs, and asks the listener that it follows by unicast.
 """
 
 from __future__ import annotations
@@ -40,25 +43,27 @@ from trex_paxos.core.wire.messages import (
 REPAIR_ROUNDS_MAX: Final = 2
 """Rounds of multicast repair for one gap before TCP; a suppressed round counts."""
 CROWD_ROUNDS_MAX: Final = 8
-"""Rounds of repair for one gap in a crowd. They go on during the catch-up."""
+"""Rounds of repair for one gap in a crowd (``turns``). The rounds continue during the catch-up."""
 REPAIR_SLOTS_MAX: Final = 256
 """Maximum number of slots in one repair request."""
 CATCHUP_BACKOFF_DOUBLINGS_MAX: Final = 5
 HELPERS_MAX: Final = 8
 """Maximum number of listeners remembered as helpers; the most recently reported are kept."""
 HELPER_MS: Final = 10_000
-"""Milliseconds after its report during which a listener may be asked for help."""
+"""Milliseconds after a listener's report during which that listener may be asked for help."""
 
 _replace = msgspec.structs.replace
 
 
 class LearnerConfig(msgspec.Struct, frozen=True):
     """A learner's settings. ``name`` and ``seed`` feed the hash for the back-off.
+
     ``backoff_ms_max`` is T and ``group_size`` the assumed group size of RFC 5401 (too large is
     safe, too small is not). ``repair_wait_ms`` is the wait for a repair, ``silence_ms`` the silence
     after which TCP replaces the stream, and ``retry_ms`` the first pause after a failed catch-up
-    (it doubles). ``upstream`` is the voter or listener that it follows by unicast, or 0. A quiet
-    stream may be silent for two of the leader's pauses longer."""
+    (later pauses double). ``upstream`` is the voter or listener that the learner follows by
+    unicast, or 0. A quiet stream may be silent for ``silence_ms`` plus two of the leader's pauses.
+    """
 
     name: str
     voters: tuple[int, ...]
@@ -98,8 +103,11 @@ class Gap(msgspec.Struct, frozen=True, gc=False):
 
 
 class CatchingUp(msgspec.Struct, frozen=True, gc=False):
-    """A catch-up in progress. ``helper`` is the node that was asked at ``due_ms``, or 0 if the next
-    one is to be asked then. No voter is asked before ``turn_ms``."""
+    """A catch-up in progress.
+
+    ``helper`` is the node that was asked at ``due_ms``, or 0 if the next node is to be asked at
+    that time. No voter is asked before ``turn_ms``.
+    """
 
     helper: int
     due_ms: int
@@ -127,8 +135,11 @@ class Helper(msgspec.Struct, frozen=True, gc=False):
 
 
 class LearnerState(msgspec.Struct, frozen=True):
-    """A learner's state. It has delivered up to ``slot``, where the chain is ``chain``. ``tip`` is
-    the highest slot known to be fixed."""
+    """A learner's state.
+
+    The learner has delivered up to ``slot``, where the chain is ``chain``. ``tip`` is the highest
+    slot known to be committed.
+    """
 
     slot: int
     chain: bytes
@@ -143,17 +154,23 @@ class LearnerState(msgspec.Struct, frozen=True):
     """Listeners that serve others, the most recently reported last."""
     buffer_slots: int = 0
     buffer_bytes: int = 0
-    """Total size of the values in ``buffer``. It is stored because summing thousands of runs takes
-    longer than the time between two datagrams."""
+    """Total size of the values in ``buffer``.
+
+    The total is stored because summing thousands of runs takes longer than the time between two
+    datagrams.
+    """
     left_out: int = 0
     """The highest slot that a voter has left out of the stream."""
     crowd: int = 0
     """The number of listeners that the leader knows."""
     settled: bool = False
-    """Whether it has received the stream and been up to date since it started."""
+    """True if the learner has received the stream and been up to date at some time
+    since starting.
+    """
     overrun_ms: int = 0
-    """Until then: the time over which it spreads its catch-ups, because archives were overrun. It
-    halves with each catch-up."""
+    """The time over which a learner that is not yet ``settled`` spreads catch-ups, because archives
+    were overrun. The time halves with each catch-up.
+    """
     failures: int = 0
     """Requests that have failed since the last answer, although their voters were on the stream."""
     pause_ms: int = 0
@@ -176,8 +193,10 @@ class RepairHeard(msgspec.Struct, frozen=True, gc=False):
 
 
 class HelperHeard(msgspec.Struct, frozen=True, gc=False):
-    """The listener ``instance`` has reported. ``able`` is whether it serves others and is up to
-    date."""
+    """The listener ``instance`` has reported.
+
+    ``able`` is True if that listener serves others and is up to date.
+    """
 
     instance: int
     able: bool
@@ -320,7 +339,8 @@ class _LearnerTurn:
         known = next((h for h in self.state.heard if h.voter == sender), None)
         boot, heartbeat_tip = (known.boot, known.heartbeat_tip) if known is not None else (0, 0)
         if isinstance(message, StreamTip):
-            # A new disk counts its boots from 1 again. Its vote takes a slot, so its tip is newer.
+            # A new disk counts boots from 1 again. Giving the disk a vote takes a slot, so the new
+            # disk's tip is newer.
             if message.digest.boot < boot and message.tip_slot <= heartbeat_tip:
                 self.counters.append("earlier_boot")  # a replay must not hide a silence
                 return
@@ -463,7 +483,11 @@ class _LearnerTurn:
             self.voters_turn()
 
     def time_answer(self, answered: CatchingUp) -> None:
-        """Without a stream, only slow answers show a crowd. A single one may be chance."""
+        """Treat a slow answer as a sign of a crowd.
+
+        Without a stream there is no other sign. A single slow answer may be a coincidence, and so
+        counts less.
+        """
         if not self.state.heard and self.now - answered.due_ms >= QUEUED_MS:
             again = self.state.overrun_ms > 0
             self.set(overrun_ms=OVERRUN_TURNS_MS if again else OVERRUN_TURNS_MS // 3)
@@ -490,8 +514,11 @@ class _LearnerTurn:
         self.set(catching=CatchingUp(0, self.now + wait, catching.attempt + 1, turn_ms))
 
     def is_on_stream(self, voter: int) -> bool:
-        """Whether ``voter`` was heard lately. If not, its failures are no sign of a crowd: a
-        machine that is off lets requests time out just as an overrun archive does."""
+        """True if ``voter`` was heard lately.
+
+        Failures of a silent voter are no sign of a crowd: a machine that is off lets requests time
+        out just as an overrun archive does.
+        """
         since_ms = self.now - 3 * self.config.silence_ms
         return any(h.voter == voter and h.at_ms > since_ms for h in self.state.heard)
 
@@ -503,11 +530,14 @@ class _LearnerTurn:
         return OVERRUN_TURNS_MS * min(self.state.failures, 3) // 3
 
     def turns_ms(self) -> int:
-        """The time over which the crowd spreads its turns."""
+        """The time over which the listeners of a crowd spread their turns."""
         return 0 if self.follows_archive() else turns_ms(self.state.crowd, len(self.config.voters))
 
     def follows_archive(self) -> bool:
-        """An archive's own followers need no turn: they are few, and all others wait for them."""
+        """True if this learner follows a voter's archive by unicast.
+
+        Such followers need no turn: they are few, and all other listeners wait for them.
+        """
         return 0 < self.config.upstream <= VOTER_ID_MAX
 
     def turn_ms(self, within_ms: int) -> int:
@@ -573,7 +603,7 @@ class _LearnerTurn:
             self.ask(self.config.upstream, waiting.attempt, waiting.turn_ms)
 
     def repair_failed(self) -> bool:
-        """Whether the rounds of repair that come before a catch-up are over."""
+        """True if the rounds of repair that come before a catch-up are over."""
         gap = self.state.gap
         return gap is not None and gap.rounds >= REPAIR_ROUNDS_MAX and self.now >= gap.due_ms
 
@@ -581,8 +611,10 @@ class _LearnerTurn:
         return CROWD_ROUNDS_MAX if self.turns_ms() else REPAIR_ROUNDS_MAX
 
     def repairs(self) -> bool:
-        """Whether to request repairs. A crowd does so during a catch-up too, because one repair
-        serves all of it."""
+        """True if the learner may request repairs.
+
+        A crowd requests repairs during a catch-up too, because one repair serves the whole crowd.
+        """
         if self.state.catching is None:
             return True
         gap = self.state.gap
@@ -597,7 +629,9 @@ class _LearnerTurn:
         return self.now >= self.silent_from_ms()
 
     def far_behind(self) -> bool:
-        """Whether repairs cannot bring what is missing: it is too much, or too large."""
+        """True if repairs cannot close the gap: too many slots are missing, or a missing value is
+        too large for the stream.
+        """
         state = self.state
         return state.tip - state.slot > self.config.far_behind_slots or state.slot < state.left_out
 
@@ -621,8 +655,11 @@ class _LearnerTurn:
         self.begin_round(gap, "repair_requested")
 
     def begin_round(self, gap: Gap, counter: str) -> None:
-        """Wait for the repair, and then for a new back-off. That holds for a suppressed request
-        too: else all who heard it would send the next one at the same moment."""
+        """Begin a round: wait for the repair, and then for a new back-off.
+
+        A suppressed request gets a back-off too. Otherwise all listeners that heard the same
+        request would send their next request at the same moment.
+        """
         if not gap.rounds:
             self.counters.append("gap_opened")
         self.counters.append(counter)

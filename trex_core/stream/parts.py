@@ -1,10 +1,10 @@
 """Values that are too large for one datagram: splitting them into parts, and joining the parts.
 
-A joined value is an ordinary run of one slot, and a signed tip must prove it like any other
-(``proof``). But the chain covers only the whole value, so it cannot show which part is forged.
+A joined value is an ordinary run of one slot, and needs the proof of a signed tip like any other
+run (``proof``). But the chain covers only the whole value, and so cannot show which part is forged.
 Therefore the parts are the leaves of a hash tree, and each carries its path to the root. Only parts
-with the same root are joined. A forged part leads to another root, so it never mixes with the
-genuine ones. Every node splits a value in the same way, so any node can repair any part. Only
+with the same root are joined. A forged part leads to another root, and so never mixes with the
+genuine parts. Every node splits a value in the same way, so any node can repair any part. Only
 version 0.2.0 makes larger parts: a listener that gets both kinds requests the whole value again.
 
 No I/O and no clock.
@@ -28,22 +28,27 @@ and the envelope. Listeners fetch larger values by catch-up."""
 PART_BYTES: Final = 864
 """Bytes of the value in each part but the last."""
 RECEIVED_PART_BYTES_MAX: Final = 960
-"""The same in version 0.2.0, whose parts are accepted too."""
+"""Bytes in each part that version 0.2.0 sends. Such parts are accepted too."""
 PARTS_MAX: Final = -(-STREAM_VALUE_BYTES_MAX // PART_BYTES)
 """Maximum number of parts of one value."""
 NODE_BYTES: Final = 16
-"""Bytes of a hash in the tree. It only keeps forged parts apart; safety rests on the chain."""
+"""Bytes of a hash in the tree.
+
+The tree only keeps forged parts apart; safety rests on the chain.
+"""
 UNFINISHED_PARTS_MAX: Final = 8192
 """Maximum number of parts that wait for the rest of their values; the oldest values are dropped
 first."""
 HELD_SLOTS_MAX: Final = 32
-"""Maximum number of unfinished values in one repair request, so that it fits a datagram."""
+"""Maximum number of unfinished values in one repair request, so that the request fits a
+datagram.
+"""
 
 _EMPTY_NODE: Final = hashlib.blake2b(digest_size=NODE_BYTES)
 _MASK_BYTES: Final = -(-PARTS_MAX // 8)
 
 _Key: TypeAlias = tuple[int, bytes, int, bytes]
-"""What all parts of one value share: slot, chain before it, number of parts, root."""
+"""What all parts of one value share: slot, chain before the slot, number of parts, root."""
 
 
 def _node(data: bytes) -> bytes:
@@ -86,7 +91,7 @@ class SplitValue:
 
 
 def well_formed(part: StreamPart) -> bool:
-    """Whether the numbers and sizes in ``part`` are those of a split value."""
+    """True if the numbers and sizes in ``part`` are those of a split value."""
     return (
         0 <= part.index < part.count
         and 1 < part.count <= PARTS_MAX
@@ -105,8 +110,10 @@ def _root(part: StreamPart) -> bytes:
 
 
 def held_parts(request: RepairRequest) -> dict[int, int] | None:
-    """Slot -> the parts that the sender of ``request`` holds, one bit each. None: it is of an older
-    version, and cannot use parts."""
+    """For each slot, the parts that the sender of ``request`` holds, one bit per part.
+
+    None if the sender is of an older version, and cannot use parts.
+    """
     if request.held is None:
         return None
     return {slot: int.from_bytes(mask[:_MASK_BYTES], "little") for slot, mask in request.held}
@@ -120,7 +127,10 @@ def _run(part: StreamPart, value: bytes) -> StreamRun:
 
 
 class _Unfinished(msgspec.Struct, gc=False):
-    """The parts of one value so far, by index, and the one that came first with its sender."""
+    """The parts of one value so far, by index.
+
+    ``first`` is the part that arrived first, from ``sender``.
+    """
 
     sender: int
     first: StreamPart
@@ -134,15 +144,18 @@ class PartJoiner:
         self._count = count
         self._unfinished: OrderedDict[_Key, _Unfinished] = OrderedDict()
         self._keys: dict[int, set[_Key]] = {}
-        """Slot -> its unfinished values. At most one of them is genuine."""
+        """The unfinished values of each slot. At most one value of a slot is genuine."""
         self._done = 0
         self.parts = 0
-        """The number of parts that wait."""
+        """The number of parts that wait for the rest of their values."""
 
     def add(self, sender: int, part: StreamPart) -> list[tuple[int, StreamRun]]:
-        """Add a :func:`well_formed` part. If it was the last one missing, return the value as an
-        unproven run with its sender. If the first part had another tip, the run is returned with
-        that tip too: one may be forged, or too far ahead to prove the value soon."""
+        """Add a :func:`well_formed` part.
+
+        If the part completes a value, return the value as an unproven run, with the sender. If the
+        first part had another tip, a second run is returned with that tip: either tip may be
+        forged, or too far ahead to prove the value soon.
+        """
         if part.slot <= self._done:
             self._count("duplicate")
             return []
@@ -167,7 +180,9 @@ class PartJoiner:
         return [(sender, run)] if earlier == run else [(sender, run), (held.sender, earlier)]
 
     def done(self, slot: int) -> None:
-        """Record that everything up to ``slot`` was delivered, and drop its parts."""
+        """Record that everything up to ``slot`` was delivered, and drop the parts of
+        those slots.
+        """
         news, self._done = range(self._done + 1, slot + 1), slot
         keys = self._keys
         if keys:  # this is called often, and all parts may be forged: never scan all of them
@@ -186,8 +201,11 @@ class PartJoiner:
         return replace(request, held=tuple(held))
 
     def is_served_by(self, request: RepairRequest) -> bool:
-        """Whether the answer to another listener's ``request`` includes the parts that are missing
-        here in its slots. If not, it must not suppress this listener's own request."""
+        """True if the answer to another listener's ``request`` includes the parts that this
+        listener lacks in the requested slots.
+
+        Otherwise ``request`` must not suppress this listener's own request.
+        """
         theirs = held_parts(request)
         if theirs is None:
             return self._done + 1 not in self._keys
@@ -196,8 +214,9 @@ class PartJoiner:
         )
 
     def _mask(self, slot: int) -> int:
-        """The parts of ``slot`` that are here, one bit each. None count if they belong to several
-        values, because forged parts must not keep genuine ones from being requested."""
+        """The parts of ``slot`` that this listener holds, one bit each. 0 if the parts belong to
+        several values, because forged parts must not keep genuine parts from being requested.
+        """
         keys = self._keys.get(slot, ())
         if len(keys) != 1:
             return 0

@@ -1,11 +1,11 @@
-"""Proof of stream slots: a slot is accepted only if a signed tip proves it.
+"""Proof of stream slots: a slot is accepted only if proven by a signed tip.
 
 Any holder of the stream key can multicast anything, but cannot sign as a voter. A tip is a signed
 pair of a slot and the chain there. Each run of slots carries the chain before its first slot. So a
-verified tip proves the run that ends there, that run proves the one before it, and so on backwards,
+verified tip proves the run that ends there, that run proves the previous run, and so on backwards,
 regardless of arrival order and of how slots were split into datagrams (DESIGN §5). A forgery proves
 nothing and harms nothing else. Unproven runs wait in a bounded buffer, and their slots are
-requested again like lost ones.
+requested again like lost slots.
 
 No I/O and no clock. ``wire.crypto`` verifies the signatures.
 """
@@ -36,10 +36,12 @@ Verify = Callable[[int, Ballot, int, bytes, bytes], bool]
 
 
 class ContradictionError(BaseTrexError):
-    """Voters' signatures contradict each other or the listener's data: ``slot`` would have both
-    ``chains``, of which the first is the one held here. ``tips`` are the evidence: they are at that
-    slot, or their chain passes through it. The applied state may be wrong, and no further input can
-    be trusted."""
+    """Voters' signatures contradict each other or the listener's data.
+
+    ``slot`` would have both ``chains``, of which the first is the chain that this listener holds.
+    ``tips`` are the evidence: they are at that slot, or their chain passes through that slot. The
+    applied state may be wrong, and no further input can be trusted.
+    """
 
     def __init__(self, slot: int, chains: tuple[bytes, bytes], tips: tuple[SignedTip, ...]) -> None:
         signed = ", ".join(f"voter {tip.voter} for slot {tip.slot}" for tip in tips)
@@ -59,7 +61,7 @@ class ContradictionError(BaseTrexError):
 
 
 def tip_of(message: StreamRun | StreamTip) -> SignedTip:
-    """The tip in ``message``, with the address mark if it was signed under one."""
+    """The tip in ``message``, with the address mark if the tip was signed with a mark."""
     if isinstance(message, StreamTip) and message.digest.mark:
         return SignedTip(
             message.tip_slot,
@@ -98,7 +100,7 @@ class Proof:
         """The highest tip that was verified."""
         self._waiting: dict[tuple[int, bytes, bytes], _Unproven] = {}
         self._covering: dict[int, dict[tuple[int, bytes, bytes], None]] = {}
-        """Slot -> the waiting runs that contain it."""
+        """For each slot, the waiting runs that contain the slot."""
         self._slots = self._bytes = 0
         self._done = 0
 
@@ -118,13 +120,18 @@ class Proof:
         self._anchor(slot, chain)
 
     def delivered(self, run: FixedRun) -> None:
-        """Record that ``run`` was delivered. It is proven, so every later tip must agree with its
-        chains."""
+        """Record that ``run`` was delivered.
+
+        The run is proven, so every later tip must agree with the run's chains.
+        """
         for slot, chain in enumerate(run.chains, run.first):
             self._anchor(slot, chain)
 
     def tip(self, tip: SignedTip) -> bool:
-        """Verify ``tip`` and remember it. Raises :class:`ContradictionError`."""
+        """Verify and remember ``tip``.
+
+        Returns False if the signature is invalid. Raises :class:`ContradictionError`.
+        """
         known = self._tips.get(tip.slot)
         if known is not None and (known.chain, known.signature) == (tip.chain, tip.signature):
             return True
@@ -162,7 +169,7 @@ class Proof:
         return self._tips[slot] if slot is not None else None
 
     def waits(self, run: StreamRun) -> bool:
-        """Whether the last slot of ``run`` waits for a proof. If so, the run's tip is worth
+        """True if the last slot of ``run`` waits for a proof. If so, the run's tip is worth
         verifying, even if only a part of the run waits, or the same run with another tip."""
         return run.first + len(run.values) - 1 in self._covering
 
@@ -188,8 +195,10 @@ class Proof:
         self, heard: list[tuple[int, StreamRun]], tips: list[tuple[int, bytes]]
     ) -> list[tuple[int, StreamRun]]:
         """Return the runs that are proven now, in slot order, out of ``heard`` and the waiting
-        ones. ``tips`` (slot, chain) must be verified. The tip in each returned run is proven
-        too."""
+        runs.
+
+        ``tips`` (slot, chain) must be verified. The tip in each returned run is proven too.
+        """
         out: list[tuple[int, StreamRun]] = []
         for sender, run in heard:
             self._wait(sender, run)
@@ -222,9 +231,11 @@ class Proof:
         return out
 
     def _proven_part(self, waiting: _Unproven, count: int) -> StreamRun:
-        """The first ``count`` slots of a waiting run. If its tip is not verified, the last of these
-        slots becomes the tip. That much is proven, and a newer tip would make later runs of the
-        same batch look lost."""
+        """The first ``count`` slots of a waiting run.
+
+        If the run's tip is not verified, the last of these slots becomes the tip. That slot is
+        proven, and a newer tip would make later runs of the same batch look lost.
+        """
         run = waiting.run
         known = self._tips.get(run.tip_slot)
         if count == len(run.values) and known is not None and known.chain == run.tip_chain:
@@ -239,7 +250,10 @@ class Proof:
         )
 
     def _anchor(self, slot: int, chain: bytes) -> bool:
-        """Record that the chain at ``slot`` is ``chain``. Returns whether that is new."""
+        """Record that the chain at ``slot`` is ``chain``.
+
+        Returns True if this was not known before.
+        """
         held = self._anchors.get(slot)
         if held is not None:
             if held != chain:  # both are proven

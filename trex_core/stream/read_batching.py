@@ -1,9 +1,9 @@
 """Read batching: how many datagrams to read from a socket that has become readable.
 
 After a silence there is usually only one datagram. On a core that has slept, a failed second read
-costs half as much as decrypting the first datagram. If there is another, a level-triggered poll
-reports it at once. But a long time between two reads does not prove a silence: a busy loop reads
-just as rarely, and would fall behind if it read only one datagram each time.
+costs half as much as decrypting the first datagram. A level-triggered poll reports any further
+datagram at once. But a long time between two reads does not prove a silence: a busy loop reads just
+as rarely, and would fall behind if it read only one datagram each time.
 
 No I/O and no clock: the caller reads the socket and passes the time.
 """
@@ -15,8 +15,11 @@ from typing import Final
 ALONE_S: Final = 0.001
 """Reads less than this many seconds apart belong to one burst."""
 ALONE_MAX: Final = 4
-"""Maximum number of single reads in a row. The next read checks for more datagrams, and single
-reads stay off for as long as it finds more."""
+"""Maximum number of single reads in a row.
+
+The next read checks for more datagrams, and single reads stay off for as long as each read finds
+several.
+"""
 
 
 class ReadBatching:

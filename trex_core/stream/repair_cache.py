@@ -1,11 +1,11 @@
-"""The repair cache: the newest fixed slots, kept in memory to answer repair requests at a limited
-rate.
+"""The repair cache: the newest committed slots, kept in memory to answer repair requests at a
+limited rate.
 
-Voters and relaying listeners each have one. Its slots are consecutive. Bytes and slots are limited,
-and the oldest are dropped first. A repair request only queues its range; at most REPAIR_RANGES_MAX
-ranges are queued. A token bucket limits the bytes per second of repairs. All listeners receive a
-repair, so a slot is not resent within REPAIR_LINGER_S. Of a value in parts (``parts``), only the
-parts that the listener lacks are resent.
+Voters and relaying listeners each have a cache, which holds consecutive slots. Bytes and slots are
+limited, and the oldest are dropped first. A repair request only queues the requested range; at most
+REPAIR_RANGES_MAX ranges are queued. A token bucket limits the bytes per second of repairs. All
+listeners receive a repair, so a slot is not resent within REPAIR_LINGER_S. Of a value in parts
+(``parts``), only the parts that the listener lacks are resent.
 
 No sockets and no clock: callers pass the time.
 """
@@ -114,7 +114,8 @@ class RepairCache:
         self._bytes_max = bytes_max
         burst_bytes = max(repair_bytes_per_s // 10, 2 * DATAGRAM_BYTES_MAX)
         self._budget = TokenBucket(repair_bytes_per_s, burst_bytes)
-        # By slot, from ``_base`` on: the value, the chain before it, when it was repaired last.
+        # By slot, from ``_base`` on: the value, the chain before the slot, the time of the last
+        # repair.
         self._base = 1
         self._values: list[bytes] = []
         self._chains: list[bytes] = []
@@ -126,7 +127,7 @@ class RepairCache:
         self.first = 1
         """The oldest slot held; ``last + 1`` when none is."""
         self.last = 0
-        """The newest fixed slot."""
+        """The newest committed slot."""
         self.chain = b""
         """The chain at ``last``."""
 
@@ -139,7 +140,7 @@ class RepairCache:
         self.first, self.last, self.chain = last + 1, last, chain
 
     def add(self, run: FixedRun) -> None:
-        """Append a newly fixed run. It must follow ``last``."""
+        """Append a newly committed run, which must begin right after ``last``."""
         values = self._values
         values += run.values
         self._chains += (run.chain_before, *run.chains[:-1])
@@ -178,8 +179,10 @@ class RepairCache:
         return Piece(first, self._chains[start], tuple(values[start:at]))
 
     def part(self, slot: int, index: int) -> PartPiece | None:
-        """Part ``index`` of a held value that :meth:`cut` found too large for a datagram. None if
-        it has fewer parts, or is too large for the stream."""
+        """Part ``index`` of a held value that :meth:`cut` found too large for a datagram.
+
+        None if the value has fewer parts, or is too large for the stream.
+        """
         if slot not in self._splits:
             value = self._values[slot - self._base]
             if len(value) > STREAM_VALUE_BYTES_MAX:
@@ -222,7 +225,7 @@ class RepairCache:
 
     @property
     def waiting(self) -> bool:
-        """Whether there are requests that :meth:`repair` has not served yet."""
+        """True if there are requests that :meth:`repair` has not served yet."""
         return bool(self._ranges)
 
     def request(self, first: int, last: int, held: dict[int, int] | None = None) -> None:
@@ -259,8 +262,10 @@ class RepairCache:
                 self._count("repair.sent")
 
     def _next_piece(self, wanted: _Requested, now_s: float) -> Piece | PartPiece:
-        """Take the next piece off a request. It has no values if there is nothing (more) to send of
-        a large value."""
+        """Take the next piece off a request.
+
+        The piece has no values if there is nothing (more) to send of a large value.
+        """
         piece = self.cut(wanted.first, wanted.last)
         assert piece is not None, "what was skipped to is held"
         if piece.values:
@@ -288,7 +293,10 @@ class RepairCache:
         return None
 
     def _skip_repaired(self, now_s: float) -> bool:
-        """Move the oldest range past what was repaired a moment ago; False when it is done."""
+        """Move the oldest range past the slots that were repaired a moment ago.
+
+        Returns False if no slot of the range is left.
+        """
         wanted = self._ranges[0]
         slot = max(wanted.first, self.first)
         while slot <= wanted.last:

@@ -1,12 +1,12 @@
 """The roster of listeners, built from their reports, and the schedule of these reports.
 
 Listeners periodically multicast a :class:`ListenerReport` to all nodes. As in RTCP (RFC 3550
-§6.2-6.3), a listener's interval grows with the number of listeners it knows, so that together they
-send about REPORTS_PER_S_MAX reports a second, however many they are. When its report is due, a
-listener counts again and waits longer if the number has grown ("timer reconsideration"). So
-hundreds that start at once cause no flood. Beyond RTCP, a newcomer counts as several listeners
-while it is new, because more are likely to follow. And a listener draws each interval only once,
-because each further draw would wake its process.
+§6.2-6.3), a listener's interval grows with the number of known listeners, so that all listeners
+together send about REPORTS_PER_S_MAX reports a second, however many they are. When a report is due,
+a listener counts again and waits longer if the number has grown ("timer reconsideration"). So
+hundreds that start at once cause no flood. Beyond RTCP, a newcomer counts as several listeners for
+a short time, because more are likely to follow. And a listener draws each interval only once,
+because each further draw would wake the process.
 
 Pure: callers pass the time (any monotonic clock, in milliseconds) and the random numbers. Memory is
 bounded for any input, and the cost of a report does not depend on the number of listeners.
@@ -33,27 +33,33 @@ from trex_paxos.core.wire.messages import (
 REPORT_MS_MIN: Final = 2_000
 """Mean time between two reports of a listener when they are few, in milliseconds."""
 REPORTS_PER_S_MAX: Final = 50
-"""Reports per second of all listeners together. The mean is about 0.8 of it. A single second may
-have 1.5 times as many, or twice as many when thousands start at once."""
+"""Reports per second of all listeners together.
+
+The mean rate is about 0.8 times this limit. A single second may have 1.5 times the limit, or twice
+the limit when thousands start at once.
+"""
 NODE_REPORTS_PER_S: Final = 500
 """Early reports per second of all nodes of stores together. The rate is higher, because a node that
 returns or joins waits for all the others."""
 LISTENERS_MAX: Final = 16_384
-"""Maximum number of listeners in the roster. A further one replaces the one with the oldest report
-if that one is silent, and is ignored otherwise. So a flood of names cannot evict known
-listeners."""
+"""Maximum number of listeners in the roster.
+
+A further listener replaces the listener with the oldest report if that listener is silent, and is
+ignored otherwise. So a flood of names cannot evict known listeners.
+"""
 SILENT_INTERVALS: Final = 3
 """A listener counts as silent after this many mean intervals without a report: two reports in a row
-were lost, or it died."""
+were lost, or the listener died."""
 LEFT_OUT_MS: Final = SILENT_INTERVALS * LISTENERS_MAX * 1000 // REPORTS_PER_S_MAX
-"""A listener that found the roster full has reported again after this time, if it still runs."""
+"""The time within which a listener that found the roster full reports again, if still running."""
 FORGET_INTERVALS: Final = 10
 """A listener is forgotten after this many mean intervals without a report, but not before
 FORGET_MS_MIN."""
 FORGET_MS_MIN: Final = 60_000
 BEHIND_MS: Final = 3_000
-"""A listener counts as behind if it reports that it has not been at its tip for this many
-milliseconds."""
+"""A listener counts as behind if it reports not having been up to date for this many
+milliseconds.
+"""
 NAME_BYTES_MAX: Final = 128
 """Longest name of a listener, in bytes."""
 VERSION_BYTES_MAX: Final = 64
@@ -66,7 +72,7 @@ DIGEST_BYTES: Final = 27
 """An upper bound on the size of an encoded ListenerDigest without its rows."""
 
 _NEW_MS: Final = 2_000
-"""Milliseconds after its first report during which a listener counts as new."""
+"""Milliseconds after a listener's first report during which the listener counts as new."""
 _NEW_COUNTS: Final = 5
 """A new listener counts as this many in :meth:`Roster.expected`."""
 _SURVEY_MS: Final = 1_000
@@ -94,7 +100,7 @@ def report_interval_ms(known: int, draw: float) -> int:
 
 
 def sane(report: ListenerReport) -> bool:
-    """Whether ``report`` is valid. Receivers must drop all other reports."""
+    """True if ``report`` is valid. Receivers must drop all other reports."""
     return (
         0 < len(report.name.encode(errors="replace")) <= NAME_BYTES_MAX
         and len(report.version.encode(errors="replace")) <= VERSION_BYTES_MAX
@@ -168,8 +174,10 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
 
 
 class Reporter:
-    """The report schedule of one listener. Call :meth:`due` at ``next_ms``, or at any other
-    time."""
+    """The report schedule of one listener.
+
+    Call :meth:`due` at ``next_ms``, or at any other time.
+    """
 
     def __init__(self, now_ms: int) -> None:
         self._last_ms = now_ms
@@ -190,7 +198,8 @@ class Reporter:
         """As :meth:`soon`, for a node of a store. All ``members`` together stay within
         NODE_REPORTS_PER_S."""
         within_ms = members * 1000 // NODE_REPORTS_PER_S
-        # Without this, changes that never pause would double the rate: the mean draw is a half.
+        # Without this lower bound, changes that never pause would double the rate, because the mean
+        # draw is a half.
         earliest_ms = self._last_ms + within_ms
         self._promise(max(earliest_ms, now_ms + int(draw * within_ms)), now_ms + within_ms)
 
@@ -202,9 +211,12 @@ class Reporter:
             self.next_ms = min(self.next_ms, self._promised_ms)
 
     def due(self, now_ms: int, known: int, draw: float) -> bool:
-        """Whether to report now; if so, the report counts as sent. ``known`` is the expected number
-        of listeners (:meth:`Roster.expected`), including this one. ``draw`` is a new random number,
-        uniform in 0..1. The final report on leaving may be sent without this check."""
+        """True if the listener must report now; the report then counts as sent.
+
+        ``known`` is the expected number of listeners (:meth:`Roster.expected`), including this
+        listener. ``draw`` is a new random number, uniform in 0..1. The final report on leaving may
+        be sent without this check.
+        """
         if now_ms < self.next_ms:
             return False
         promised_ms = self._promised_ms
@@ -225,9 +237,12 @@ class Reporter:
 
 
 class _KnownListener:
-    """A roster entry. ``interval_ms`` is the mean interval at the time of its latest report,
-    ``mean_ms`` the current one. Silence is judged by the longer of the two, so a listener does not
-    turn silent early when the roster shrinks or grows."""
+    """A roster entry.
+
+    ``interval_ms`` is the mean interval at the time of the listener's latest report, and
+    ``mean_ms`` is the current mean interval. Silence is judged by the longer of the two, so a
+    listener does not turn silent early when the roster shrinks or grows.
+    """
 
     __slots__ = (
         "behind",
@@ -283,19 +298,22 @@ class _Lowest:
         if holder.is_required:
             return -1
         if 0 not in by_lease and self.newest_lease < holder.lease:
-            return -1  # these may all be predecessors
+            return -1  # all reports may be from the holder's predecessors
         # The holder has no listener of its own, runs an older version, or was paused before it
         # could report its lease.
         return self.of_all
 
 
 class AppliedSlots:
-    """The slots that members have applied, according to ``reports`` and those heard later. It
-    forgets nobody, so replace it about once a second (:meth:`Roster.applied`).
+    """The slots that members have applied, according to ``reports`` and any reports heard later.
 
-    Several listeners may have a member's name. If some report its lease, only they count. Otherwise
-    any of them may be the member's, so all count, even silent ones: a paused process goes on later
-    with its old state."""
+    Silent listeners are never forgotten, so replace this object about once a second
+    (:meth:`Roster.applied`).
+
+    Several listeners may have a member's name. If some of them report the member's lease, only
+    those listeners count. Otherwise any of them may be the member's, so all count, even silent
+    listeners: a paused process goes on later with its old state.
+    """
 
     def __init__(self, reports: Iterable[ListenerReport]) -> None:
         self._reports: dict[str, dict[int, ListenerReport]] = {}
@@ -305,8 +323,11 @@ class AppliedSlots:
         self._lowest: dict[str, _Lowest] = {}
 
     def heard(self, report: ListenerReport) -> None:
-        """Record a :func:`sane` report. If very many listeners have its name, it may have no
-        effect, so that the cost of a report stays bounded."""
+        """Record a :func:`sane` report.
+
+        If very many listeners share the name, the report may have no effect, so that the cost of a
+        report stays bounded.
+        """
         instances = self._reports.setdefault(report.name, {})
         if report.leaving:
             instances.pop(report.instance, None)
@@ -316,7 +337,7 @@ class AppliedSlots:
             self._lowest.pop(report.name, None)
 
     def of(self, name: str, holder: LeaseHolder) -> int:
-        """The slot that the member ``name`` has applied; -1 if no report counts for it."""
+        """The slot that the member ``name`` has applied; -1 if no report counts for the member."""
         lowest = self._lowest.get(name)
         if lowest is None:
             instances = self._reports.get(name)
@@ -327,8 +348,11 @@ class AppliedSlots:
 
 
 class Roster:
-    """The listeners whose reports were received. It does not include its owner automatically: a
-    listener must add its own report, or count itself."""
+    """The listeners whose reports were received.
+
+    A listener that keeps a roster is not included automatically, and must add its own report, or
+    count itself.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[tuple[str, int], _KnownListener] = {}
@@ -348,8 +372,10 @@ class Roster:
         """When a report was last ignored because the roster was full."""
 
     def heard(self, report: ListenerReport, now_ms: int) -> bool:
-        """Record a :func:`sane` report. Returns False if it was ignored because the roster is
-        full."""
+        """Record a :func:`sane` report.
+
+        Returns False if the report was ignored because the roster is full.
+        """
         report = incoming(report)
         key = (report.name, report.instance)
         entry = self._remove(key) if key in self._entries else None
@@ -415,7 +441,9 @@ class Roster:
         return SILENT_INTERVALS * self._mean_ms(now_ms)
 
     def leaves_out(self, now_ms: int) -> bool:
-        """Whether a listener that found the roster full may still run, and not be in it."""
+        """True if a listener that found the roster full may still be running, and missing from the
+        roster.
+        """
         return self._ignored_ms is not None and now_ms - self._ignored_ms <= LEFT_OUT_MS
 
     def levels(self, now_ms: int) -> tuple[tuple[int, int], ...]:
@@ -449,7 +477,10 @@ class Roster:
 
     def differing(self, now_ms: int) -> list[tuple[str, int]]:
         """The names of the running listeners that differ from the voters, sorted, each with the
-        slot since which it does. If two share a name, the later report wins."""
+        slot at which the difference began.
+
+        If two listeners share a name, the later report wins.
+        """
         running = self.running(now_ms)
         return sorted((each.name, each.differs_since) for each in running if each.differs_since > 0)
 
@@ -490,7 +521,7 @@ class Roster:
                     left -= entry.row_bytes
                     rows.append(entry.seen(now_ms))
                 elif rows:
-                    break  # it comes first in the next digest, which may have more space
+                    break  # this entry is first in the next digest, which may have more space
                 turns.append(entry)
             turns.popleft()
         known, expected = len(self._entries), self._expected(now_ms)

@@ -21,7 +21,7 @@ LEADER_TIP_MS: Final = 80
 VOTER_TIP_MS: Final = 900
 """Interval between the tips of any other voter (guaranteed: 1000)."""
 CHANGE_TIP_MS: Final = 100
-"""A voter whose role has changed sends a tip at once, but no sooner than this after its last."""
+"""A voter whose role has changed sends a tip at once, but at least this long after the last tip."""
 LEADER_PAUSE_MS_MAX: Final = 960
 """The longest pause between two tips that the leader sends to all listeners."""
 FOLLOWER_PAUSE_MS_MAX: Final = 16 * VOTER_TIP_MS
@@ -29,8 +29,10 @@ FOLLOWER_PAUSE_MS_MAX: Final = 16 * VOTER_TIP_MS
 
 
 class Standing(NamedTuple):
-    """What all listeners must learn of a voter as soon as it changes. ``leader`` is the ballot
-    under which the voter leads or follows; NO_BALLOT during an election."""
+    """The facts about a voter whose changes all listeners must learn at once.
+
+    ``leader`` is the ballot under which the voter leads or follows; NO_BALLOT during an election.
+    """
 
     is_leading: bool
     leader: Ballot
@@ -60,8 +62,11 @@ class TipSchedule:
         self.due_ms, self._told = 0, None
 
     def take(self, now_ms: int, standing: Standing, *, is_quiet: bool) -> bool:
-        """Record a tip that is sent now. Returns True if the tip is for all listeners, and False if
-        it is a detail. ``is_quiet`` says whether the cluster has reached QUIET_LEVEL."""
+        """Record a tip that is sent now.
+
+        Returns True if the tip is for all listeners, and False if the tip is a detail (only for
+        monitors). ``is_quiet`` is True if the cluster has reached QUIET_LEVEL.
+        """
         interval_ms = LEADER_TIP_MS if standing.is_leading else VOTER_TIP_MS
         self._last_ms, self.due_ms = now_ms, now_ms + interval_ms
         if not is_quiet:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 
 class TokenBucket:
-    """A bucket that gains ``per_s`` tokens a second, up to ``capacity``. It is full at ``now_s``.
+    """A bucket that gains ``per_s`` tokens a second, up to ``capacity``. The bucket is full at
+    ``now_s``.
 
-    To drop what exceeds the rate, call :meth:`take`. To delay it, or if the cost is known only
-    afterwards, call :meth:`refill` and then :meth:`spend`, which may leave a debt.
+    To drop what exceeds the rate, call :meth:`take`. To delay the excess, or if the cost is known
+    only afterwards, call :meth:`refill` and then :meth:`spend`, which may leave a debt.
     """
 
     __slots__ = ("_capacity", "_per_s", "_refilled_s", "_tokens")

@@ -10,15 +10,18 @@ from __future__ import annotations
 from typing import Final
 
 TURNS_PER_S: Final = 100
-"""Listeners that get their turn at one archive in a second: half of the handshakes that it starts.
-Up to this many listeners for each voter are no crowd, and do not wait."""
+"""Listeners that get their turn at one archive in a second: half of the handshakes that an archive
+starts in that time. Up to this many listeners for each voter are no crowd, and do not wait.
+"""
 OVERRUN_MS: Final = 1_000
 """A request that fails after this many milliseconds suggests that the archive is overrun. Listeners
 that start together do not know their number yet, and have only such signs."""
 QUEUED_MS: Final = 500
-"""An answer that takes this long suggests the same: a full queue of handshakes takes longer."""
+"""An answer that takes this many milliseconds also suggests that the archive is overrun: a full
+queue of handshakes takes longer.
+"""
 OVERRUN_TURNS_MS: Final = 24_000
-"""The longest time over which they then spread their turns."""
+"""The longest time over which starting listeners spread their turns after signs of an overrun."""
 
 
 def turns_ms(listeners: int, voters: int) -> int:
