@@ -1,6 +1,6 @@
 """The actions of a node's background work, and their outcomes.
 
-Each action says what its outcome is. Any action may have the outcome :class:`Failed` instead.
+Each action names its outcome. Any action may have the outcome :class:`Failed` instead.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.view import NodeRing
 
 Pairs: TypeAlias = tuple[tuple[int, int], ...]
-"""The pairs of a ``TokenRanges``."""
+"""Token ranges as plain pairs of numbers, as a ``TokenRanges`` yields them."""
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Nothing is to be done until the ring or the process changes, ``ms`` have passed (None: no
-    limit), or the view reaches ``slot`` (0: none). It has no outcome. ``why`` is for people."""
+    """Do nothing until the ring or the process changes, or a time or a slot is reached.
+
+    The wait ends after ``ms`` (None: no limit), or when the view reaches ``slot`` (0: none). This
+    action has no outcome. ``why`` is an explanation for people.
+    """
 
     ms: int | None = None
     slot: int = 0
@@ -27,7 +30,10 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send ``txn`` to the voters. Outcome: :class:`Sent`. If it holds, log ``event``, if any."""
+    """Send ``txn`` to the voters.
+
+    Outcome: :class:`Sent`. If the transaction's comparisons hold, log ``event``, if any.
+    """
 
     txn: Txn
     event: str = ""
@@ -35,35 +41,45 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """A transaction ran in ``slot``. It ``held`` if its comparisons did."""
+    """A transaction ran in ``slot``. ``held`` is True if the transaction's comparisons held."""
 
     slot: int
     held: bool
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """Grant a lease, and renew it from now on in place of any earlier one. Outcome: its id."""
+    """Grant a lease, and from now on renew that lease in place of any earlier lease.
+
+    Outcome: the id of the new lease.
+    """
 
 
 class AskVoters(msgspec.Struct, frozen=True):
-    """Wait until the view has all that was committed before. Outcome: None."""
+    """Wait until the view has all that was committed before this action. Outcome: None."""
 
 
 class ReadRing(msgspec.Struct, frozen=True):
-    """Read the ring from the voters, without the listener. Outcome: that view."""
+    """Read the ring from the voters, without the listener.
+
+    Outcome: the voters' view of the ring.
+    """
 
 
 class AskApplied(msgspec.Struct, frozen=True):
-    """Ask a voter whether ``members`` have applied ``slot``, and give them about a second. Outcome:
-    the names of those that have not."""
+    """Ask a voter whether ``members`` have applied ``slot``, and give them about a second.
+
+    Outcome: the names of the members that have not applied the slot.
+    """
 
     slot: int
     members: tuple[Member, ...]
 
 
 class SourceCopy(msgspec.Struct, frozen=True, array_like=True):
-    """A copy of ``ranges`` from the node ``source`` while it is on ``lease``. The request carries
-    ``stamp``, unless that is empty."""
+    """A request to copy ``ranges`` from the node ``source``, which must be on ``lease``.
+
+    The request carries ``stamp``, unless the stamp is empty.
+    """
 
     source: str
     lease: int
@@ -78,46 +94,58 @@ class Copy(msgspec.Struct, frozen=True):
 
 
 class Copied(msgspec.Struct, frozen=True):
-    """By source: the stamp of the answer to each copy that is stored ("" if it had none), and the
-    error of each that has failed. A copy that was given up is in neither."""
+    """The outcome of :class:`Copy`, by the name of each source.
+
+    ``answers`` has the stamp of the answer for each copy that is stored ("" if the answer had no
+    stamp). ``errors`` has the error of each copy that has failed. A copy that was given up is in
+    neither.
+    """
 
     answers: dict[str, str]
     errors: dict[str, str]
 
 
 class AskPeer(msgspec.Struct, frozen=True):
-    """Have the program make the copy ``question``. Outcome, only after the call's real end: the
-    stamp of the answer."""
+    """Have the program make the copy ``question``, in order to learn a peer's stamp.
+
+    Outcome, only after the program's call has really ended: the stamp of the answer.
+    """
 
     question: SourceCopy
 
 
 class Delete(msgspec.Struct, frozen=True):
-    """Have the program delete ``ranges``. Outcome, only after its real end: None."""
+    """Have the program delete ``ranges``.
+
+    Outcome, only after the deletion has really ended: None.
+    """
 
     ranges: TokenRanges
 
 
 class LoadLabel(msgspec.Struct, frozen=True):
-    """Have the program read the label from its data. Outcome: the text; "" if there is none."""
+    """Have the program read the label stored with the data. Outcome: the label; "" if missing."""
 
 
 class SaveLabel(msgspec.Struct, frozen=True):
-    """Have the program store the label ``text`` with its data. Outcome: None."""
+    """Have the program store the label ``text`` with the data. Outcome: None."""
 
     text: str
 
 
 class Refuse(msgspec.Struct, frozen=True):
-    """This process cannot be the node. ``reason`` is one of ``Reason``. At its start it ends with
-    that error. Later, the outcome is :class:`Failed`, and it tries again."""
+    """This process cannot be the node. ``reason`` is one of ``Reason``.
+
+    A process that is starting ends with that error. Later, the outcome is :class:`Failed`, and the
+    process tries again.
+    """
 
     reason: str
     why: str
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """An action has failed, or its outcome is unknown."""
+    """An action has failed, or the action's outcome is unknown."""
 
     why: str
 

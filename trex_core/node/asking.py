@@ -1,7 +1,8 @@
-"""An idle node without the stream asks a peer for its stamp (rule 16).
+"""An idle node without the stream asks a peer for the peer's stamp (rule 16).
 
-Only the program can reach a peer, and ``copy`` is the only such function that TRex may call at any
-time. So the question is a copy of a single token, which in practice no key has.
+Only the user's program can reach a peer, and ``copy`` is the only such function of the program that
+TRex may call at any time. So the question is a request to copy a single token, which in practice no
+key has.
 """
 
 from __future__ import annotations
@@ -16,12 +17,17 @@ from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.stamps import StampedRequest, StampError, answer_in, request_text
 
 ONE_TOKEN: Final[Pairs] = ((0, 0),)
-"""Not empty: a program that sends a request for each range would send none."""
+"""The range of a question.
+
+With no range, a program that sends a request for each range would send nothing.
+"""
 IDLE_MS_MIN: Final = 5000
 
 
 class Asking(Part):
-    """Asks after each idle lease of ``ttl_ms``, and after ``IDLE_MS_MIN`` at the earliest."""
+    """The part that asks a peer whenever the node has been idle for one lease time (``ttl_ms``),
+    but at least for ``IDLE_MS_MIN``.
+    """
 
     ttl_ms: int
     asked: int = 0
@@ -48,8 +54,11 @@ class Asking(Part):
 
 
 def question_to_peer(me: NodeProcess, view: NodeRing, turn: int) -> SourceCopy | None:
-    """The question number ``turn``; None if no peer can answer. The peers take turns. Other zones
-    come first, since a whole zone may be cut off. Each node has its own order."""
+    """The copy request for question number ``turn``; None if no peer can answer.
+
+    The peers take turns. Other zones come first, since a whole zone may be cut off. Each node asks
+    the peers in a different order.
+    """
     zone = view.members[me.name].zone
     peers = [each for each in view.nodes if each.id != me.name and view.carries_stamps(each)]
     if not peers:

@@ -1,4 +1,4 @@
-"""The calls that one write or read makes to the owners of its key: its actions, and their state."""
+"""The calls that one write or read makes to the owners of the key, with actions and state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from trex_paxos.core.node.stamps import (
 )
 
 RETRY_MS_MIN: Final = 20
-"""The pause before an owner is called again after a failure. Each further one is twice as long."""
+"""The pause before an owner is called again after a failure.
+
+Each further pause is twice as long.
+"""
 RETRY_MS_MAX: Final = 1000
 
 Mark: TypeAlias = tuple[int, ...]
@@ -29,8 +32,10 @@ Mark: TypeAlias = tuple[int, ...]
 
 
 class Call(msgspec.Struct, frozen=True):
-    """Have the program send a request of ``kind`` to ``member``, with ``stamp`` unless that is
-    empty. Its outcome is given under the number ``id``."""
+    """Have the program send a request of ``kind`` to ``member``, with ``stamp`` if not empty.
+
+    The outcome must be reported under the number ``id``.
+    """
 
     id: int
     kind: Kind
@@ -39,8 +44,11 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class Barrier(msgspec.Struct, frozen=True):
-    """Wait until the view has all that the voters have committed. Its outcome is given as that of a
-    call, and the view of the next step must be taken after that."""
+    """Wait until the view has all that the voters have committed.
+
+    The outcome is reported like the outcome of a :class:`Call`. The view for the next step must be
+    taken after the wait has ended.
+    """
 
     id: int
 
@@ -60,8 +68,11 @@ class Sleep(msgspec.Struct, frozen=True):
 
 
 class Succeeded(msgspec.Struct, frozen=True):
-    """The write may be acknowledged, and ``members`` have it. Or the read may return the result of
-    the call ``id``."""
+    """The write or read has succeeded.
+
+    A write may be acknowledged, and ``members`` have stored the write. A read may return the result
+    of the call ``id``.
+    """
 
     members: tuple[Member, ...]
     id: int = 0
@@ -74,7 +85,7 @@ class TimedOut(msgspec.Struct, frozen=True):
 
 
 CallAction: TypeAlias = Call | Barrier | Abandon | Sleep | Succeeded | TimedOut
-"""The last action of each step is one of the last three, and no other is."""
+"""Each step ends with a ``Sleep``, ``Succeeded`` or ``TimedOut``. These occur nowhere else."""
 
 
 class Attempt(msgspec.Struct, omit_defaults=True):
@@ -84,7 +95,7 @@ class Attempt(msgspec.Struct, omit_defaults=True):
     id: int = 0
     """The number of the last call."""
     stamp: str = ""
-    """The text that it carries."""
+    """The stamp that the last call carries."""
     called_ms: int = 0
     took_ms: int = 0
     is_running: bool = False
@@ -95,12 +106,15 @@ class Attempt(msgspec.Struct, omit_defaults=True):
     again_ms: int = 0
     error: str = ""
     waited_ms: int = 0
-    """For how long a write has waited for it, although enough others had answered."""
+    """How long a write has waited for this owner while suspecting that the owner fails."""
 
 
 class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """A request for ``key`` in ``cluster``, until ``ends_ms``. ``id`` is 16 random hexadecimal
-    digits. ``sender`` names the node or the gateway. Times are by any one clock."""
+    """The state of one write or read of ``key`` in ``cluster``, with the deadline ``ends_ms``.
+
+    ``id`` is 16 random hexadecimal digits. ``sender`` names the node or the gateway. All times must
+    be from the same clock, which may be any clock.
+    """
 
     cluster: bytes
     sender: str
@@ -111,18 +125,18 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
     owners: dict[str, Attempt] = {}
     voters: Attempt = msgspec.field(default_factory=Attempt)
     count: int = 0
-    """How many calls it has made."""
+    """How many calls this write or read has made."""
     heard: int = 0
     """The newest stamp in any answer."""
     version: str = ""
-    """That of a write. It never changes once it is given: an owner may have stored it."""
+    """The version of a write. Once set, the version never changes: an owner may have stored it."""
 
     def answered(self, call: int, stamp: str, now_ms: int, version: str = "") -> None:
-        """Take the answer to a call: its ``stamp``, and the ``version`` that the owner has."""
+        """Record the answer to a call: the answer's ``stamp``, and the owner's ``version``."""
         attempt = self._running(call)
         if attempt is None:
             return
-        attempt.is_sure = True  # an owner without stamps has checked its read itself
+        attempt.is_sure = True  # an owner without stamps has checked the read itself
         if attempt.stamp:
             try:
                 answer = answer_in(stamp, attempt.stamp)
@@ -134,7 +148,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         attempt.took_ms = now_ms - attempt.called_ms
 
     def failed(self, call: int, error: str, now_ms: int) -> None:
-        """Take the failure of a call."""
+        """Record the failure of a call."""
         attempt = self._running(call)
         if attempt is None:
             return
@@ -148,7 +162,10 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         return next((each for each in attempts if each.is_running and each.id == call), None)
 
     def _align(self, marks: Mapping[str, Mark]) -> list[CallAction]:
-        """Keep what is known of the owners that still have their ``marks``."""
+        """Keep the attempts of the owners whose mark is unchanged in ``marks``.
+
+        Abandon the running calls to all other owners.
+        """
         before, self.owners = self.owners, {}
         for name, mark in marks.items():
             is_same = name in before and before[name].mark == mark
@@ -156,7 +173,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         return [Abandon(each.id) for each in before.values() if each.is_running]
 
     def _is_due(self, attempt: Attempt, now_ms: int) -> bool:
-        """Whether to call now. Each owner gets its first call even if the deadline is short."""
+        """True if a call is due now. Each owner gets a first call even if the deadline is short."""
         if attempt.is_running or attempt.is_answered:
             return False
         return not attempt.failures or attempt.again_ms <= now_ms < self.ends_ms
@@ -196,7 +213,10 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
     def _waiting(
         self, view: NodeRing, actions: list[CallAction], why: str, now_ms: int, wake_ms: int
     ) -> list[CallAction]:
-        """``actions``, then a sleep until ``wake_ms`` at most, or the end because of ``why``."""
+        """``actions``, followed by a sleep until ``wake_ms`` at the latest.
+
+        After the deadline, ``TimedOut(why)`` takes the place of the sleep.
+        """
         if now_ms >= self.ends_ms and all(isinstance(each, Abandon) for each in actions):
             return [*actions, TimedOut(why)]
         retries = [each.again_ms for each in (*self.owners.values(), self.voters)]
@@ -205,7 +225,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         return [*actions, Sleep(sleep_ms, self.heard if self.heard > view.slot else 0)]
 
     def _why_behind(self, view: NodeRing) -> str:
-        """Why ``view`` is too old to judge the answers (rule 11); "" if it is not."""
+        """Why ``view`` is too old to judge the answers (rule 11); "" if the view is new enough."""
         if self.heard <= view.slot:
             return ""
         return (

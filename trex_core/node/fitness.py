@@ -1,4 +1,4 @@
-"""A node takes itself out of the writes: when it is reported, gives up, or is stuck (rule 14)."""
+"""A node steps down from the writes if it is reported, gives up, or is stuck (rule 14)."""
 
 from __future__ import annotations
 
@@ -17,31 +17,41 @@ from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 
 STUCK_MS_MIN: Final = 5000
-"""A view is stuck after one lease without the stream, and after this time at the earliest."""
+"""A view is stuck after one lease time without the stream, but never sooner than this."""
 STUCK: Final = "its listener does not follow the log, although it reaches the voters"
 STALL_TIMES: Final = 5
-"""A reported node that gives a copy gets this many times ``report_after_ms`` to end the copy."""
+"""A reported node that is the source of a copy gets this many times ``report_after_ms`` to end the
+copy.
+"""
 _EVENT: Final = "node.stepped.down"
 
 
 class Fitness(Part):
-    """Steps down, and ends the probation that follows. ``ttl_ms`` is the time of its leases."""
+    """The part that makes the node step down, and ends the probation that follows.
+
+    ``ttl_ms`` is the time to live of the node's leases.
+    """
 
     ttl_ms: int
     unsettled: Txn | None = None
-    """A step down whose outcome is not known. Only the same step can tell it."""
+    """A step-down transaction with an unknown outcome.
+
+    Only sending the same transaction again can settle the outcome.
+    """
     unsettled_lease: int = 0
     settled_slot: int = 0
-    """A slot after which none of its steps can be taken any more."""
+    """A slot after which none of this part's earlier transactions can take effect any more."""
     watched: tuple[int, int] = (0, 0)
-    """The slot of the report that stands while the node is current, and since when it has."""
+    """The slot of the report that stands while the node is current, and the time since which this
+    part has watched that report.
+    """
     read: NodeRing | None = None
-    """The ring as the voters have just shown it."""
+    """The ring as just read from the voters."""
 
     def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         """As :meth:`Part.next`."""
         if self._is_stuck(me):
-            self.needs_slot = 0  # its view would never get there
+            self.needs_slot = 0  # a stuck view would never reach that slot
         return super().next(me, view, now_ms)
 
     def _is_stuck(self, me: NodeProcess) -> bool:
@@ -72,9 +82,12 @@ class Fitness(Part):
     def _while_reported(
         self, me: NodeProcess, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int
     ) -> Action:
-        """Step down only for a fault that still lasts. Each step down causes copies, and a copy may
-        stall its source, which must not step down in turn."""
-        if fault.why == STUCK:  # its view was stuck, and follows again
+        """Step down only for a fault that still lasts.
+
+        Each step down causes copies, and a copy may stall the source node, which must not step down
+        in turn.
+        """
+        if fault.why == STUCK:  # the view was stuck, and follows the log again
             return Send(_deleting(view, row))
         if me.stored >= fault.slot:
             return _lapse(view, row, replace(fault, credit=words.CREDIT))
@@ -88,7 +101,7 @@ class Fitness(Part):
             return Wait(LOOK_MS)
         if is_new or is_giving:
             return self._obey(me, view, row, fault)
-        return _lapse(view, row, fault)  # if the fault still lasts, a writer reports it again
+        return _lapse(view, row, fault)  # a writer reports a lasting fault again
 
     def _obey(self, me: NodeProcess, view: NodeRing, row: Member, fault: faults.Fault) -> Send:
         return self._step_down(me, faults.taking_out(view, row), faults.in_words(me.name, fault))
@@ -100,15 +113,18 @@ class Fitness(Part):
         return now_ms - self.watched[1]
 
     def _live_row(self, me: NodeProcess, view: NodeRing) -> Member | None:
-        """The node's row, if ``view`` shows that it has not stepped down."""
+        """The node's row, if ``view`` shows that the node has not stepped down; otherwise None."""
         row = me.row_in(view) if view.slot >= self.settled_slot else None
         if row is not None:
             me.is_stepping_down = False
         return row
 
     def _while_stuck(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """If all listeners are stuck, the store must still serve. So a node that is needed stays,
-        unless copies wait for it."""
+        """The next action of a node whose listener is stuck.
+
+        If all listeners are stuck, the store must still serve. So a node that is needed stays,
+        unless copies wait for that node.
+        """
         row = self._live_row(me, view)
         if row is None:
             return self._look_again(now_ms)
@@ -133,12 +149,12 @@ class Fitness(Part):
         return self._step_down(me, faults.giving_up(view, row, report), me.fault)
 
     def _step_down(self, me: NodeProcess, txn: Txn, why: str) -> Send:
-        me.is_stepping_down = True  # first: once the step is taken, writes go on without it
+        me.is_stepping_down = True  # set first: after the step, writes go on without this node
         self.unsettled, self.unsettled_lease = txn, me.lease
         return Send(txn, _EVENT, why)
 
     def _outlive(self, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int) -> Action:
-        """Delete a report once the node has been current for long enough without another."""
+        """Delete a report once the node has been current for long enough without a new report."""
         if status_of(row) != "current":
             return Wait()
         slot = max(fault.slot, state_of_node(row).since_slot)
@@ -159,6 +175,9 @@ def _deleting(view: NodeRing, row: Member) -> Txn:
 
 
 def _lapse(view: NodeRing, row: Member, report: faults.Fault) -> Send:
-    """Turn ``report`` into one writer's word, so that a fault which comes and goes stays shown."""
+    """Turn ``report`` into a *word*, a complaint that is only shown.
+
+    So a fault that comes and goes stays visible to operators.
+    """
     deleting, showing = _deleting(view, row), words.showing(view, row, report, row.lease)
     return Send(Txn(deleting.compare, (*deleting.then, *showing.then)))

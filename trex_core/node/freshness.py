@@ -1,7 +1,7 @@
-"""Whether a node knows that its view is stale (rule 16).
+"""How a node finds out that its view is stale (rule 16).
 
-A node without the stream cannot tell whether all voters are away, or only this node is cut off. Its
-peers can: while the voters are away, no peer gets a newer stamp.
+A node without the stream cannot tell whether all voters are away, or only this node is cut off. The
+peers can tell: while the voters are away, no peer gets a newer stamp.
 """
 
 from __future__ import annotations
@@ -11,21 +11,24 @@ from typing import Final
 import msgspec
 
 CATCH_UP_MS: Final = 2000
-"""A view is stale if it still lacks a peer's stamp after this long without the stream."""
+"""A view is stale if a peer's stamp is still ahead after this long without the stream."""
 
 
 class Freshness(msgspec.Struct):
-    """What peers have told a node about its view. ``slot`` is always the slot of that view."""
+    """What peers have told a node about the node's view.
+
+    In each method, ``slot`` is the slot of that view.
+    """
 
     lacked: int = 0
     """The stamp of a peer that the view lacked when the stamp arrived."""
     behind_ms: int = 0
-    """For how long the node has been without the stream since then."""
+    """For how long the node has been without the stream since ``lacked`` arrived."""
     idle_ms: int = 0
     """For how long the node has had neither the stream nor a stamp from a peer."""
 
     def hear(self, stamp: int, slot: int) -> None:
-        """Take the ``stamp`` of a request or an answer."""
+        """Record the ``stamp`` of a peer's request or answer."""
         self.idle_ms = 0
         if self.lacked <= slot < stamp:
             self.lacked, self.behind_ms = stamp, 0

@@ -1,8 +1,8 @@
-"""A node's lease and its disk: it joins, and each new lease begins a return.
+"""The part that holds a node's lease and checks the disk. Each new lease begins a return.
 
 An attempt catches up with the voters, reads the disk's label, grants a lease, and sends the *hold*:
-the transaction that puts the node on that lease. A node that is held stores a new label if its disk
-needs one, and then keeps looking at the label. When the lease is lost, the next attempt begins.
+the transaction that puts the node on that lease. A node that is held stores a new label if the disk
+needs one, and then checks the label regularly. When the lease is lost, the next attempt begins.
 
 ``holding_states`` has the states, their diagram and the tables of transitions. This module chooses
 the action for each state, and turns views and outcomes into events.
@@ -63,12 +63,15 @@ from trex_paxos.core.node.part import Part, spread
 from trex_paxos.core.node.process import DATA_GONE, OTHER_LABEL, NodeProcess
 
 LABEL_MS: Final = 2000
-"""The interval at which an idle node looks whether its label is still there."""
+"""The interval at which an idle node checks that the disk's label is still there."""
 
 
 class Holding(Part):
-    """Keeps the node of ``hold`` on a lease. The lease in ``hold`` is not used. With labels, its
-    ``has_data`` is False for a disk that was put back from a copy."""
+    """The part that keeps the node of ``hold`` on a lease.
+
+    The lease in ``hold`` is not used. For a program with labels, ``hold.has_data`` is False if the
+    disk was put back from a copy.
+    """
 
     hold: NodeHold
     phase: Phase = Phase.NEW
@@ -79,9 +82,12 @@ class Holding(Part):
     own_leases: tuple[int, ...] = ()
     """The leases of this process that the node may be on."""
     predecessor: Member | None = None
-    """The node on the lease of another process, while this one waits for its end."""
+    """The node's row while the node is on the lease of another process.
+
+    This process waits until that lease ends.
+    """
     began_ms: int = 0
-    """When the process began to wait for its next lease."""
+    """When the process began to wait for the next lease."""
     label: str | None = None
     """The label that the process has found in this attempt."""
     sent: NodeHold | None = None
@@ -110,7 +116,7 @@ class Holding(Part):
 
     @property
     def has_owned(self) -> bool:
-        """True if the node was seen to own ranges. Then only a plan can have removed it."""
+        """True if the node was seen to own ranges. Then only a plan can have removed the node."""
         return self.ownership is Ownership.OWNER
 
     def _change_phase(self, event: Event) -> None:
@@ -153,7 +159,10 @@ class Holding(Part):
         return Wait(LABEL_MS - since_ms) if 0 <= since_ms < LABEL_MS else LoadLabel()
 
     def _label_disk(self, me: NodeProcess, view: NodeRing) -> Action:
-        """Taking a lease may last long, and another disk may have been mounted meanwhile."""
+        """Read the disk's label again, and then store a new label.
+
+        Taking a lease may last long, and another disk may have been mounted meanwhile.
+        """
         assert self.sent is not None
         if self.phase is Phase.HELD:
             return LoadLabel()
@@ -166,7 +175,7 @@ class Holding(Part):
 
     def _attempt(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         own = view.members.get(me.name)
-        if me.is_removed or me.is_deleting:  # a deletion would take writes of the new epoch along
+        if me.is_removed or me.is_deleting:  # a deletion could erase writes of the new epoch
             return Wait()
         if self.phase is Phase.CATCHING_UP:
             return AskVoters()
@@ -196,13 +205,16 @@ class Holding(Part):
         return self._put_on_lease(me, view, disk)
 
     def _was_removed(self, me: NodeProcess, view: NodeRing) -> bool:
-        """True if a plan has removed the node, which is no member. Else it was only joining."""
+        """True if a plan has removed the node, which is not a member in ``view``.
+
+        False if the node was only joining.
+        """
         if me.carries_stamps:
             return self.has_joined and not view.disk_of(me.name)
         return self.has_owned
 
     def _known_disk(self, me: NodeProcess, view: NodeRing) -> str | None:
-        """The id of the disk that has its data (rule 15); None if it has none."""
+        """The id of the disk that has the node's data (rule 15); None if the node has no data."""
         if me.carries_stamps:
             disk = labelled_disk(view, me.cluster, me.name, self.label) if self.label else None
         else:
@@ -213,14 +225,16 @@ class Holding(Part):
         return disk if self.hold.has_data and not me.has_lost_data else None
 
     def _wait_after_fault(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Wait | None:
-        """The pause of a node that was taken out of the writes (rule 14), if it is not over."""
+        """The remaining pause of a node that was taken out of the writes (rule 14);
+        None if over.
+        """
         fault = faults.fault_of(view, me.name)
         if fault is None:
             return None
         if fault.is_held:
             return Wait(why=faults.in_words(me.name, fault))
         began_ms = self.began_ms = min(self.began_ms, now_ms)  # the clock may have been set back
-        if not self.has_joined:  # its predecessor has begun the pause
+        if not self.has_joined:  # an earlier process has begun the pause
             own = view.members.get(me.name)
             began_ms = min(began_ms, max(fault.time_ms, state_of_node(own).since_ms if own else 0))
         pause_ms = spread(faults.pause_ms(view, me.name, fault), me.salt)
@@ -233,7 +247,7 @@ class Holding(Part):
     def _put_on_lease(self, me: NodeProcess, view: NodeRing, disk: str | None) -> Send:
         own = view.members.get(me.name)
         if disk is None:
-            # By this id a process finds out, after a pause, that another has been the node.
+            # After a pause, this id shows a process that another process has been the node.
             new_disk = self.hold.disk or f"{me.salt}-{self.lease}"
             hold = replace(self.hold, lease=self.lease, has_data=False, disk=new_disk)
             self.hold = replace(self.hold, has_data=False)
@@ -241,7 +255,7 @@ class Holding(Part):
             hold = replace(self.hold, lease=self.lease, has_data=True, disk=disk)
             if self.label and not is_outdated(view, me.name, self.label):
                 me.label = self.label
-        if self.has_joined and own is not None:  # its attributes may be newer
+        if self.has_joined and own is not None:  # the attributes in the log may be newer
             hold = replace(hold, attributes=None)
         self.sent = hold
         me.lease, me.fault, me.has_lost_data = self.lease, "", False
@@ -287,12 +301,12 @@ class Holding(Part):
         self.standing = after(STANDINGS, self.standing, Event.HOLD_APPLIED)
         self.own_leases = (self.lease,)
         self.held_slot, self.needs_slot = outcome.slot, 0
-        if not me.carries_stamps:  # from now on it keeps its data
+        if not me.carries_stamps:  # from now on the node keeps its data
             self.hold = replace(self.hold, has_data=True, disk=self.sent.disk)
 
 
 def hold_step(view: NodeRing, hold: NodeHold, *, carries_stamps: bool) -> Txn:
-    """The step that puts a node on a lease, and takes it off the one that it has in ``view``."""
+    """The transaction that puts a node on a lease, and takes the node off any lease in ``view``."""
     own = view.members.get(hold.id)
     compare: list[Compare] = [faults.unchanged(view, hold.id)]
     then: list[Operation] = [hold]

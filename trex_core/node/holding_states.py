@@ -1,6 +1,6 @@
 """The states of the part ``holding``, and the tables of their transitions.
 
-``Holding`` is three small machines. It turns views and outcomes into events, and changes a state
+``Holding`` is three small machines. Views and outcomes become events, and a state changes
 only by :func:`after`. An event that has no row for the present state is a bug, and raises.
 
 :class:`Phase` is the way to a lease. A node goes round once for each return::
@@ -22,7 +22,7 @@ only by :func:`after`. An event that has no row for the present state is a bug, 
         |  +---- SAVE_BEGAN --------+                               |
         +------- DISK_CONFIRMED --> MAY_LABEL ------- LEASE_LOST ---+
 
-The other two remember what the process has been, across its leases. They never go back::
+The other two machines remember what the process has been, across leases. They never go back::
 
     Standing:   STARTING -- FAULT_FOUND --> KEPT_OUT -- HOLD_APPLIED --> JOINED
                     +------------------- HOLD_APPLIED ---------------------^
@@ -43,11 +43,11 @@ from trex_paxos.core.errors import BaseTrexError
 
 
 class TransitionError(BaseTrexError):
-    """An event has come in a state that has no transition for it. This is a bug in TRex."""
+    """An event has come in a state without a transition for that event. This is a bug in TRex."""
 
 
 class Phase(Enum):
-    """How far the process is on its way to a lease."""
+    """How far the process is on the way to a lease."""
 
     NEW = auto()
     """The process has decided nothing yet."""
@@ -61,7 +61,7 @@ class Phase(Enum):
     HELD = auto()
     """The log has put the node on the lease."""
     MAY_LABEL = auto()
-    """The node is held, and has just seen that its disk is still the one that the hold names."""
+    """The node is held, and has just seen that the disk is still the disk that the hold names."""
 
 
 class Standing(Enum):
@@ -76,7 +76,7 @@ class Standing(Enum):
 
 
 class Ownership(Enum):
-    """Whether a view has shown the node as an owner of ranges, on a lease of this process."""
+    """Records whether a view has shown the node as an owner of ranges, on this process's lease."""
 
     UNSEEN = auto()
     OWNER = auto()
@@ -86,16 +86,16 @@ class Event(Enum):
     """What ``Holding`` has seen or decided."""
 
     STARTED = auto()
-    """The part is asked for its first action."""
+    """The part is asked for the first action."""
     CAUGHT_UP = auto()
     """The view has all that the voters had committed when the attempt began."""
     WAIT_BEGAN = auto()
     WAIT_ENDED = auto()
     HOLD_APPLIED = auto()
     HOLD_FAILED = auto()
-    """The comparisons of the hold have failed, or its outcome is unknown."""
+    """The comparisons of the hold have failed, or the hold's outcome is unknown."""
     DISK_CONFIRMED = auto()
-    """The disk needs a new label, and has the one that the process expects until then."""
+    """The disk needs a new label, and still has the old label that the process expects."""
     SAVE_BEGAN = auto()
     """The program is asked to store the new label."""
     LEASE_LOST = auto()
@@ -112,16 +112,17 @@ PHASES: Final[Table[Phase]] = {
     # Rules 14 and 15: an old view may lack a report, or the disk on which the node ran last.
     (Phase.NEW, Event.STARTED): Phase.CATCHING_UP,
     (Phase.CATCHING_UP, Event.CAUGHT_UP): Phase.TRYING,
-    # Rule 15: another disk may be mounted during a wait, so the label is read again after it.
+    # Rule 15: another disk may be mounted during a wait, so the label is read again afterwards.
     (Phase.TRYING, Event.WAIT_BEGAN): Phase.WAITING,
     (Phase.WAITING, Event.WAIT_ENDED): Phase.TRYING,
-    # Rule 4: a hold begins an epoch. One without an answer may have, too: only a new view tells.
+    # Rule 4: a hold begins an epoch. An unanswered hold may have begun an epoch too, which only a
+    # new view can show.
     (Phase.TRYING, Event.HOLD_APPLIED): Phase.HELD,
     (Phase.TRYING, Event.HOLD_FAILED): Phase.CATCHING_UP,
-    # Rule 15: one look at the disk allows one try to store its label.
+    # Rule 15: one look at the disk allows one try to store the label.
     (Phase.HELD, Event.DISK_CONFIRMED): Phase.MAY_LABEL,
     (Phase.MAY_LABEL, Event.SAVE_BEGAN): Phase.HELD,
-    # Rule 1: a node without a lease is down but keeps its ranges, so it begins a return.
+    # Rule 1: a node without a lease is down but keeps its ranges, and so begins a return.
     (Phase.HELD, Event.LEASE_LOST): Phase.CATCHING_UP,
     (Phase.MAY_LABEL, Event.LEASE_LOST): Phase.CATCHING_UP,
 }
@@ -131,7 +132,7 @@ STANDINGS: Final[Table[Standing]] = {
     (Standing.STARTING, Event.FAULT_FOUND): Standing.KEPT_OUT,
     (Standing.KEPT_OUT, Event.FAULT_FOUND): Standing.KEPT_OUT,
     (Standing.JOINED, Event.FAULT_FOUND): Standing.JOINED,
-    # Rule 15: from its first hold on, the process knows which disk the log has for the node.
+    # Rule 15: from the first hold on, the process knows which disk the log has for the node.
     (Standing.STARTING, Event.HOLD_APPLIED): Standing.JOINED,
     (Standing.KEPT_OUT, Event.HOLD_APPLIED): Standing.JOINED,
     (Standing.JOINED, Event.HOLD_APPLIED): Standing.JOINED,

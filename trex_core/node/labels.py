@@ -1,7 +1,7 @@
-"""The label of a node's disk, and which data a ring takes in (rule 15).
+"""The label of a node's disk, and which data a ring accepts (rule 15).
 
-A label is written when the log has recorded its disk, and never changes while its node answers. So
-a label that is missing or different always means that the data is.
+A label is written when the log has recorded the disk, and never changes while the node answers
+requests. So a missing or different label always means that the data is missing or different.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _LOST_VOTERS: Final = (
 
 
 class UnknownDataError(ValueError, BaseTrexError):
-    """A node has data that its ring does not know. The message says whose, and what to do."""
+    """A node has data that the ring does not know. The message says whose data, and what to do."""
 
 
 class Label(NamedTuple):
@@ -40,7 +40,7 @@ class Label(NamedTuple):
 
     @property
     def text(self) -> str:
-        """As the program stores it: one line of ASCII."""
+        """The label as the program stores it: one line of ASCII."""
         return (
             f"trex:cluster={self.cluster}:ring={self.ring}:node={quote(self.node)}"
             f":disk={self.disk}:slot={self.slot}"
@@ -48,7 +48,7 @@ class Label(NamedTuple):
 
 
 def label_in(text: str) -> Label | None:
-    """The label that ``text`` stands for; None if TRex has not made it."""
+    """The label that ``text`` stands for; None if the text is not a label from TRex."""
     found = _LABEL.fullmatch(text)
     if found is None:
         return None
@@ -57,9 +57,11 @@ def label_in(text: str) -> Label | None:
 
 
 def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
-    """The id of the disk with the label ``text``, which is to be that of the node ``name``. Any
-    other text counts as the ``disk`` of a program without labels. Raises
-    :class:`UnknownDataError`."""
+    """The id of the disk with the label ``text``, on which the node ``name`` is to run.
+
+    A text that is not a label from TRex counts as the ``disk`` of a program without labels. Raises
+    :class:`UnknownDataError`.
+    """
     label = label_in(text)
     disk = text if label is None else label.disk
     own = view.members.get(name)
@@ -75,7 +77,7 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
                 f"{RENAMED_TOKENS_MAX} tokens"
             )
         return disk
-    if view.disk_of(name) == disk:  # its join was cut short
+    if view.disk_of(name) == disk:  # the node's join was cut short
         return disk
     if why := _why_unknown(view, cluster, name, label):
         raise UnknownDataError(why)
@@ -83,8 +85,11 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
 
 
 def is_outdated(view: NodeRing, name: str, text: str) -> bool:
-    """Whether the known label ``text`` must be written again, with the same disk. After a renaming
-    or a second attempt to join, it could later be taken for the label of a removed node."""
+    """True if the known label ``text`` must be written again, with the same disk.
+
+    After a renaming or a second attempt to join, the old label could later be mistaken for the
+    label of a removed node.
+    """
     label, own = label_in(text), view.members.get(name)
     return label is not None and (label.node != name or own is None or own.state == "joining")
 
@@ -119,7 +124,7 @@ def _why_unknown(view: NodeRing, cluster: bytes, name: str, label: Label | None)
 
 def check_claimed_data(view: NodeRing, name: str, disk: str) -> None:
     """Raise :class:`UnknownDataError` unless the ring may know the data that a program without
-    labels claims to have as the node ``name``. ``disk`` is empty if it names none."""
+    labels claims to have as the node ``name``. ``disk`` is empty if the program names no disk."""
     own = view.members.get(name)
     if own is not None and disk in ("", state_of_node(own).disk):
         return
@@ -143,7 +148,7 @@ def _other_node_with(view: NodeRing, name: str, disk: str) -> Member | None:
 
 
 def _is_renamed(view: NodeRing, holder: Member, name: str) -> bool:
-    """Whether an operator has asked that the new node ``name`` takes the place of ``holder``."""
+    """True if an operator has asked that the new node ``name`` takes the place of ``holder``."""
     own = view.members.get(name)
     if status_of(holder) != "down" or (own is not None and own.state != "joining"):
         return False

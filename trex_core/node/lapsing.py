@@ -1,4 +1,7 @@
-"""How one writer's word ends: the node stores writes, or no writer repeats the word (rule 14)."""
+"""Ending a *word*: one writer's complaint, which is shown but takes no node out (rule 14).
+
+A word ends when the accused node stores writes, or when no writer repeats the word.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from trex_paxos.core.node.part import Part
 from trex_paxos.core.node.process import NodeProcess
 
 LOOK_MS: Final = 200
-"""The interval at which an accused node looks whether it has stored a write."""
+"""The interval at which an accused node checks whether it has stored a write."""
 QUIET_TIMES: Final = 3
 """A word against a node that stores writes ends after this many times ``report_after_ms``."""
 UNANSWERED_TIMES: Final = 30
@@ -23,11 +26,13 @@ UNANSWERED_TIMES: Final = 30
 
 
 class Lapsing(Part):
-    """Answers and deletes words. A node of 0.4.0 does neither, so each node also deletes the words
-    that it has passed on."""
+    """The part that answers and deletes words.
+
+    A node of version 0.4.0 does neither, so each node also deletes the words that it has passed on.
+    """
 
     watched: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """For each node with a word: the slot of that word, and the time of the first look at it."""
+    """For each node with a word: the slot of that word, and when this part first saw the word."""
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         row = me.row_in(view)

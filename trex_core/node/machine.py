@@ -1,4 +1,4 @@
-"""The machine of one node: its process, and the parts of its background work."""
+"""The machine of one node: the state of the process, and the parts of the background work."""
 
 from __future__ import annotations
 
@@ -21,11 +21,13 @@ from trex_paxos.core.node.transfers import Transfers
 
 
 class NodeMachine:
-    """The process ``me`` as the node of ``hold``, on leases of ``ttl_ms``. If its program
-    ``deletes``, it is told what belongs to other nodes.
+    """The process ``me`` as the node of ``hold``, on leases of ``ttl_ms``.
+
+    With ``deletes``, the program is told to delete the ranges that belong to other nodes.
 
     Any thread may call ``next`` of :attr:`reporting` and :attr:`runner`, which can take seconds in
-    a large ring. That of the other parts changes ``me``, and is quick after :meth:`prepare`."""
+    a large ring. ``next`` of the other parts changes ``me``, and is quick after :meth:`prepare`.
+    """
 
     def __init__(self, me: NodeProcess, hold: NodeHold, ttl_ms: int, *, deletes: bool) -> None:
         self.me: Final = me
@@ -53,18 +55,20 @@ class NodeMachine:
         )
 
     def is_woken(self, before: NodeRing, view: NodeRing) -> bool:
-        """Whether a part that waits must look at ``view``, which follows ``before``. In a large
-        ring most changes are of other nodes, and a node at rest has no part in them."""
+        """True if a waiting part must look at ``view``, which follows ``before``.
+
+        In a large ring, most changes concern other nodes, and a node at rest can ignore them.
+        """
         return not self._is_at_rest(view) or self._own(view) != self._own(before)
 
     def _is_at_rest(self, view: NodeRing) -> bool:
-        """Whether nothing that a part may be waiting for depends on other nodes."""
+        """True if nothing that a part may be waiting for depends on other nodes."""
         me = self.me
         if me.row_in(view) is None or view.runner == me.name:
             return False
-        if faults.fault_key(me.name) in view.config:  # it steps down once others can stand in
+        if faults.fault_key(me.name) in view.config:  # a reported node waits until it can be spared
             return False
-        if self.transfers.progress.task != (0, 0):  # it may lack a source
+        if self.transfers.progress.task != (0, 0):  # a copy may be waiting for a source
             return False
         # A deletion waits for returns, but also for the end of a plan.
         return not self.transfers.deletes or me.tidied is view.layout or view.started is not None
@@ -80,15 +84,20 @@ class NodeMachine:
         return view.layout, view.plans, view.members.get(name), entries
 
     def preparation(self, view: NodeRing) -> object:
-        """All that :meth:`prepare` depends on. While this is equal, it need not be repeated."""
+        """All that :meth:`prepare` depends on.
+
+        While this value stays equal, :meth:`prepare` need not be called again.
+        """
         row = self.me.row_in(view)
         plan_slot = 0 if view.started is None else view.started.slot
         return view.layout, plan_slot, row and row.state, self._needs_own_ranges(view)
 
     def prepare(self, view: NodeRing) -> bool:
-        """Let the layout of ``view`` compute and keep the ranges that the parts will ask for. That
-        takes up to a second, and any thread may do it. Returns whether the started plan waits until
-        this node has reported its slot (rule 9)."""
+        """Let the layout of ``view`` compute and cache the ranges that the parts will ask for.
+
+        The work takes up to a second, and may run in any thread. Returns True if the started plan
+        waits until this node has reported its applied slot (rule 9).
+        """
         name = self.me.name
         if (row := view.members.get(name)) is not None and row.node and row.lease:
             copying.task_of(view, name)

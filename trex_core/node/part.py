@@ -12,13 +12,15 @@ from trex_paxos.core.node.actions import Action, Failed, Outcome, Sent, Wait
 from trex_paxos.core.node.process import NodeProcess
 
 PAUSE_MS_MIN: Final = 100
-"""The pause after a first failure. Each further one is twice as long."""
+"""The pause after a first failure. Each further pause is twice as long."""
 PAUSE_MS_MAX: Final = 5000
 
 
 def spread(pause_ms: int, salt: str) -> int:
-    """Between three quarters of ``pause_ms`` and all of it, by the random text ``salt``. So those
-    who have failed together do not try again together."""
+    """``pause_ms`` with jitter: up to a quarter shorter, depending on the random text ``salt``.
+
+    So processes that have failed together do not try again together.
+    """
     return pause_ms - zlib.crc32(salt.encode()) % (pause_ms // 4 + 1)
 
 
@@ -29,18 +31,24 @@ def growing_pause_ms(failures: int, least_ms: int, most_ms: int, salt: str) -> i
 
 
 class Part(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """One part of the work of the process ``me``. Call :meth:`next`, carry out the action, give its
-    outcome to :meth:`done`, and repeat. Times are in milliseconds since 1970."""
+    """One part of the background work of the process ``me``.
+
+    Call :meth:`next`, carry out the action, give the outcome to :meth:`done`, and repeat. Times are
+    in milliseconds since 1970.
+    """
 
     needs_slot: int = 0
-    """The slot of its last transaction. An older view would lead to the same one again."""
+    """The slot of this part's last transaction.
+
+    An older view would lead to the same transaction again.
+    """
     failures: int = 0
-    """How many actions have failed since it last had nothing to do."""
+    """How many actions have failed since this part last had nothing to do."""
     paused_at_ms: int = 0
     pause_ms: int = 0
 
     def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """What to do now."""
+        """The action to carry out now."""
         if view.slot < self.needs_slot:
             return Wait(slot=self.needs_slot)
         paused_ms = now_ms - self.paused_at_ms
@@ -52,7 +60,7 @@ class Part(msgspec.Struct, kw_only=True, omit_defaults=True):
         return action
 
     def done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
-        """Take the ``outcome`` of the last ``action``."""
+        """Record the ``outcome`` of the last ``action``."""
         if isinstance(outcome, Failed):
             self._back_off(me, now_ms)
         elif isinstance(outcome, Sent):
@@ -70,4 +78,4 @@ class Part(msgspec.Struct, kw_only=True, omit_defaults=True):
         raise NotImplementedError  # pragma: no cover - each part has its own
 
     def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
-        """What this part remembers of an outcome."""
+        """A hook with which a part remembers an outcome."""

@@ -1,8 +1,8 @@
-"""What one process knows of itself as a node, and how it answers requests.
+"""What one process knows about itself as a node, and how the process answers requests.
 
-``sure_lease`` is always the lease that the process surely holds by its own clock, or 0. Whoever
-calls must look at that clock after taking the view: while the lease is held, the others wait for
-this node, so nothing that matters had happened which the view does not show.
+``sure_lease`` is always the lease that the process surely holds by its own clock, or 0. The caller
+must read that clock after taking the view. While the lease is held, the other nodes wait for this
+node, so the view then lacks nothing that matters.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ class RefusalError(BaseTrexError):
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True):
-    """A ``request`` with the stamp ``text`` that is being answered, and what held at its start."""
+    """A ``request`` with the stamp ``text`` that is being answered.
+
+    ``is_sure`` and ``deletions`` record the state when the answer began.
+    """
 
     request: StampedRequest
     text: str
@@ -47,8 +50,11 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BegunRead(msgspec.Struct, frozen=True):
-    """A read without a stamp, and what held at its start. If it ``asks_voters``, the process must
-    wait until its view has all that they have committed, and then begin it once more."""
+    """A read without a stamp, with the node's ``lease`` and ``deletions`` when the read began.
+
+    With ``asks_voters``, the process must wait until the view has all that the voters have
+    committed, and then begin the read once more.
+    """
 
     lease: int
     deletions: int
@@ -56,9 +62,12 @@ class BegunRead(msgspec.Struct, frozen=True):
 
 
 class NodeProcess(msgspec.Struct):
-    """The process that is the node ``name`` in ``cluster``. Its program ``carries_stamps`` and
-    keeps a label, or does neither. With ``confirms_reads``, no read of it relies on a clock.
-    ``salt`` is a random text. One thread at a time may change it."""
+    """The process that is the node ``name`` in ``cluster``.
+
+    With ``carries_stamps``, the user's program carries stamps and keeps a label; otherwise the
+    program does neither. With ``confirms_reads``, no read at this node relies on a clock. ``salt``
+    is a random text. Only one thread at a time may change this object.
+    """
 
     name: str
     cluster: bytes
@@ -66,51 +75,59 @@ class NodeProcess(msgspec.Struct):
     carries_stamps: bool = False
     confirms_reads: bool = False
     lease: int = 0
-    """The lease on which it is the node, or is about to be; 0 between two."""
+    """The lease on which this process is the node, or is about to be; 0 between two leases."""
     label: str = ""
-    """The label of its disk; "" until that is stored, and for a program without labels."""
+    """The label of the node's disk; "" until the label is stored, and for a program
+    without labels.
+    """
     heard: int = 0
-    """The newest stamp that a request has told it (rule 10)."""
+    """The newest stamp in any request to this process (rule 10)."""
     fault: str = ""
-    """Why it has given up :attr:`lease`, on which it answers nothing any more."""
+    """Why the process has given up :attr:`lease`, and answers nothing more on that lease; "" if the
+    lease is not given up.
+    """
     has_lost_data: bool = False
-    """Whether its program has said so since it last took a lease."""
+    """True if the program has reported a loss of data since the process last took a lease."""
     is_stepping_down: bool = False
-    """Whether it has asked to be taken off its lease, so that others may not wait for it."""
+    """True if the node has asked to be taken off the lease, so other nodes may no longer wait for
+    this node.
+    """
     is_removed: bool = False
     stuck_ms: int = 0
-    """For how long its listener has not followed the log, although its lease was renewed."""
+    """For how long the node's listener has not followed the log, although the lease was renewed."""
     complaints: dict[str, Complaint] = {}
-    """What writers have told it, and it has not passed on yet; by node."""
+    """Complaints from writers that this process has not passed on yet, by the accused node."""
     accused: set[str] = set()
     """The nodes of which writers have ever complained to this process."""
     stored: int = 0
-    """The newest stamp of a write that its program has stored."""
+    """The newest stamp of a write that the program has stored."""
     giving: str = ""
-    """The id of the last request for a copy, until its program has answered that request."""
+    """The id of the last request for a copy, until the program has answered that request."""
     deletions: int = 0
-    """How often its program has begun to delete ranges."""
+    """How often the program has begun to delete ranges."""
     is_deleting: bool = False
     copies: int = 0
-    """How many calls of its program's ``copy`` have not ended, also those that were given up."""
+    """How many calls of the program's ``copy`` have not ended, including calls that
+    were given up.
+    """
     layout: tuple[RingLayout, int] | None = None
-    """The ring's layout, and the slot at which it first saw that."""
+    """The ring's layout, and the slot at which this process first saw that layout."""
     tidied: RingLayout | None = None
-    """The layout for which it has nothing more to delete."""
+    """The layout for which the node has nothing more to delete."""
     freshness: Freshness = msgspec.field(default_factory=Freshness)
 
     @property
     def is_working(self) -> bool:
-        """Whether it answers requests, and copies, on :attr:`lease`."""
+        """True if the process answers requests and makes copies on :attr:`lease`."""
         return bool(self.lease and not self.fault and (self.label or not self.carries_stamps))
 
     def row_in(self, view: NodeRing) -> Member | None:
-        """Its row in ``view``, if that is on :attr:`lease`."""
+        """The node's row in ``view``, if the row is on :attr:`lease`; otherwise None."""
         row = view.members.get(self.name)
         return row if row is not None and self.lease and row.lease == self.lease else None
 
     def is_awaited(self, view: NodeRing, sure_lease: int) -> bool:
-        """Whether the log surely still has it as live."""
+        """True if the log surely still lists this node as live, so that other nodes wait for it."""
         if self.is_stepping_down or not self.is_working:
             return False
         row = self.row_in(view)
@@ -131,18 +148,23 @@ class NodeProcess(msgspec.Struct):
         self.fault = self.fault or why
 
     def lose_data(self) -> None:
-        """Take note that the data is gone. The node returns with a new disk (rule 15)."""
+        """Record that the data is gone. The node returns with a new disk (rule 15)."""
         self.has_lost_data = True
         self.give_up(DATA_GONE)
 
     def show_label(self, text: str, lease: int) -> None:
-        """Take the label that the program has just found with its data, in work on ``lease``."""
+        """Check the label ``text`` that the program has just found with the data, in work on
+        ``lease``. If the label has changed, the node gives up the lease.
+        """
         if lease == self.lease and self.is_working and text != self.label:
             self.give_up(OTHER_LABEL if text else DATA_GONE)
 
     def note_stream(self, passed_ms: int, *, is_following: bool, sure_lease: int) -> None:
-        """Take note whether the listener follows the log, ``passed_ms`` after the last time.
-        Without a lease the voters may be away, and then nobody can follow."""
+        """Record whether the listener follows the log, ``passed_ms`` after the last call.
+
+        A node without a lease does not count as stuck: the voters may be away, and then no listener
+        can follow.
+        """
         is_stuck = bool(sure_lease) and not is_following
         self.stuck_ms = self.stuck_ms + passed_ms if is_stuck else 0
         self.freshness.note_stream(passed_ms, has_stream=bool(sure_lease) and is_following)
@@ -150,8 +172,9 @@ class NodeProcess(msgspec.Struct):
     # --- requests with a stamp --------------------------------------------------------------
 
     def begin(self, view: NodeRing, text: str, sure_lease: int) -> Begun:
-        """Begin to answer the request with the stamp ``text``, before the program touches its
-        data (rules 10 and 12). Raises :class:`RefusalError`."""
+        """Begin to answer the request with the stamp ``text``, before the program touches the data
+        (rules 10 and 12). Raises :class:`RefusalError`.
+        """
         try:
             request = request_in(text, self.cluster)
         except StampError as error:
@@ -172,8 +195,11 @@ class NodeProcess(msgspec.Struct):
         return Begun(request, text, is_sure, self.deletions)
 
     def end(self, view: NodeRing, begun: Begun, label: str) -> str:
-        """The stamp of the answer. The program has stored or read, and has then found ``label``
-        with its data. Raises :class:`RefusalError`."""
+        """End a request, and return the stamp of the answer.
+
+        The program has stored or read, and has then found ``label`` with the data. Raises
+        :class:`RefusalError`.
+        """
         self.show_label(label, begun.request.lease)
         self._check_meant(begun.request)
         if begun.request.kind == "write":
@@ -200,8 +226,10 @@ class NodeProcess(msgspec.Struct):
         return BegunRead(self.lease, self.deletions, self._must_confirm(view, token))
 
     def end_reading(self, begun: BegunRead, label: str) -> None:
-        """Raise :class:`RefusalError` unless what the program has read may be answered. It has then
-        found ``label`` with its data."""
+        """Raise :class:`RefusalError` unless the result of the program's read may be returned.
+
+        ``label`` is what the program found with the data after reading.
+        """
         self.show_label(label, begun.lease)
         if begun.deletions != self.deletions:
             raise RefusalError(
@@ -211,7 +239,9 @@ class NodeProcess(msgspec.Struct):
             raise RefusalError(f"{self.name} has gone down during this read. Ask another owner")
 
     def _why_no_read(self, view: NodeRing, token: int, sure_lease: int) -> str:
-        """Why it may lack a write of the key with ``token`` (rule 3); "" if it has all."""
+        """Why this node may lack a write of the key with ``token`` (rule 3); "" if none can be
+        missing.
+        """
         if not self.is_awaited(view, sure_lease):
             return f"{self.name} does not answer: {self.fault or NO_LEASE}"
         if self.name not in view.layout.ring.replicas_at(token) or not view.is_current(self.name):
@@ -219,22 +249,30 @@ class NodeProcess(msgspec.Struct):
         return ""
 
     def _must_confirm(self, view: NodeRing, token: int) -> bool:
-        """Whether its lease is not enough for a read, because writes may have stopped coming to it
-        unnoticed: by a plan (rule 9), after a fault (rule 14), or while its clock stood still."""
+        """True if the lease is not enough for a read, so that the answer must be confirmed.
+
+        Writes may have stopped coming to this node unnoticed: because of a plan (rule 9), after a
+        fault (rule 14), or while the node's clock stood still.
+        """
         if self.confirms_reads or view.is_losing(self.name, token):
             return True
         return is_on_probation(view, view.members[self.name])
 
     def must_ask_voters(self, view: NodeRing) -> bool:
-        """Whether its lease is not enough to acknowledge a write without stamps, because copies
-        may not wait for it (rules 4 and 9)."""
+        """True if the voters must confirm a write without stamps.
+
+        The lease is then not enough, because nodes that copy may not wait for this node (rules 4
+        and 9).
+        """
         return self.carries_stamps or view.is_leaving(self.name)
 
     def why_no_acknowledgment(
         self, view: NodeRing, key: str | bytes, written: Iterable[Member], sure_lease: int
     ) -> str:
-        """Why a write without stamps, which the members ``written`` have, is not safe yet (rule
-        2); "" if it is."""
+        """Why a write without stamps is not safe to acknowledge yet (rule 2); "" if safe.
+
+        ``written`` are the members that have stored the write.
+        """
         if not self.is_awaited(view, sure_lease):
             return NO_LEASE
         missing = [each.id for each in view.missing(key, written)]

@@ -10,7 +10,7 @@ import msgspec
 from trex_paxos.core.node.calls import Attempt
 
 PATIENCE_MS_MIN: Final = 100
-"""A read waits this long for an owner before it also asks the next one (rule 17)."""
+"""A read waits at least this long for an owner before also asking the next owner (rule 17)."""
 PATIENCE_MS_MAX: Final = 2000
 SLOWER: Final = 3
 """An owner also gets this many times as long as answers usually take. Otherwise a store that is
@@ -20,7 +20,10 @@ SILENT_MS: Final = 10_000
 
 
 class ReadPace(msgspec.Struct):
-    """Several threads may use this at once. A lost update only changes who is asked, and when."""
+    """The response times and silences of owners, as the reads of one process have seen them.
+
+    Several threads may use this object at once. A lost update only changes who is asked, and when.
+    """
 
     usual_ms: int = 0
     """A moving average of the time of the answers that reads have returned."""
@@ -28,8 +31,10 @@ class ReadPace(msgspec.Struct):
     """By owner: the last time that a read has waited for the owner in vain."""
 
     def patience_ms(self, deadline_ms: int, owners: int) -> int:
-        """How long a read waits for each of its ``owners``. All are asked in the first half of the
-        read's deadline."""
+        """How long a read waits for each of ``owners`` owners.
+
+        All owners are asked in the first half of the read's deadline.
+        """
         wanted_ms = min(max(PATIENCE_MS_MIN, SLOWER * self.usual_ms), PATIENCE_MS_MAX)
         return max(1, min(wanted_ms, deadline_ms // (2 * owners)))
 
@@ -47,6 +52,6 @@ class ReadPace(msgspec.Struct):
                 self.silent_at_ms[owner] = now_ms
 
     def note_result(self, owner: str, took_ms: int) -> None:
-        """Take note that a read returns the answer of ``owner``, which has taken ``took_ms``."""
+        """Record that a read returns the answer of ``owner``, which has taken ``took_ms``."""
         self.silent_at_ms.pop(owner, None)
         self.usual_ms = (7 * self.usual_ms + min(took_ms, PATIENCE_MS_MAX)) // 8

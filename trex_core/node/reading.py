@@ -1,4 +1,4 @@
-"""One read: it asks one current owner, and has the answer confirmed unless that owner is sure."""
+"""One read, which asks a current owner, and has the answer confirmed unless that owner is sure."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from trex_paxos.core.node.read_pace import ReadPace
 
 
 class Read(Calls):
-    """Call :meth:`step`, carry out its actions, give their outcomes, and repeat. One that
-    ``confirms`` trusts no owner's lease, and so no clock."""
+    """The state machine of one read.
+
+    Call :meth:`step`, carry out the actions, report their outcomes, and repeat. With ``confirms``,
+    the read trusts no owner's lease, and so no clock.
+    """
 
     confirms: bool = False
     began_ms: int | None = None
@@ -30,7 +33,8 @@ class Read(Calls):
         readers = self._in_order(view, now_ms, pace)
         others = [each for each in view.writers(self.key) if each not in readers]
         members = [*readers, *filter(view.carries_stamps, others if self.carries_stamps else ())]
-        # An answer counts as a value only from an owner that is current from before it until now.
+        # An answer counts as a value only if the owner has been current from before the call until
+        # now.
         marks = {
             each.id: (each.lease, state_of_node(each).epoch, int(each in readers))
             for each in members
@@ -53,7 +57,9 @@ class Read(Calls):
         return Succeeded((), self.owners[owner].id)
 
     def _in_order(self, view: NodeRing, now_ms: int, pace: ReadPace) -> list[Member]:
-        """The current owners: the sender first, and those that were reported or silent last."""
+        """The current owners in the order of asking: the sender first, reported or silent owners
+        last.
+        """
 
         def rank(owner: Member) -> tuple[bool, bool, bool]:
             is_reported = faults.fault_key(owner.id) in view.config
@@ -69,7 +75,10 @@ class Read(Calls):
     def _ask_in_turn(
         self, view: NodeRing, readers: Sequence[Member], now_ms: int, patience_ms: int
     ) -> list[CallAction]:
-        """Rule 17. Earlier calls run on, and the first answer counts."""
+        """Ask the next owner when due (rule 17).
+
+        Earlier calls run on, and the first answer counts.
+        """
         due = [each for each in readers if self._is_due(self.owners[each.id], now_ms)]
         if not due or now_ms < self._next_turn_ms(patience_ms):
             return []
@@ -86,7 +95,10 @@ class Read(Calls):
         late_ms: int,
         pace: ReadPace,
     ) -> list[CallAction]:
-        """Rule 11. From ``late_ms`` on, the voters may confirm in place of a silent owner."""
+        """Ask all owners, so that they confirm the answer (rule 11).
+
+        From ``late_ms`` on, the voters may confirm in place of a silent owner.
+        """
         is_held_up = now_ms >= late_ms or any(each.failures for each in self.owners.values())
         due = [each for each in members if self._is_due(self.owners[each.id], now_ms)]
         actions += [self._call(view, each, "read", now_ms) for each in due]
@@ -104,7 +116,10 @@ class Read(Calls):
         return self._waiting(view, actions, why, now_ms, late_ms)
 
     def _why_owners_cannot_confirm(self, view: NodeRing) -> str:
-        """Rule 11. With fewer current owners, a newer view may have none in common with these."""
+        """Why the owners' answers cannot confirm a read (rule 11); "" if they can.
+
+        With too few current owners, a newer view may have no owner in common with this view.
+        """
         if not all(map(view.carries_stamps, view.writers(self.key))):
             return "an owner carries no stamps, and the voters have not answered"
         return view.why_too_few(self.key)

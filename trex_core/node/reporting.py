@@ -13,8 +13,11 @@ from trex_paxos.core.node.stamps import Complaint
 
 
 class Reporting(Part):
-    """Sends each complaint once. A writer repeats it for as long as it is true, so one that has
-    failed is not kept: the node may work again by the time that the voters are back."""
+    """The part that sends each complaint to the voters once.
+
+    A writer repeats a complaint for as long as the fault lasts. So a complaint that could not be
+    sent is not kept: the accused node may work again by the time that the voters are back.
+    """
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         while me.complaints:
@@ -37,7 +40,7 @@ def step_for(view: NodeRing, complaint: Complaint, own_lease: int, now_ms: int) 
     known = words.word_of(view, member.id)
     credit = 0 if known is None else known.credit
     if known is not None and not credit and not complaint.lone_lease:
-        return _report(view, member, complaint, now_ms)  # the node stores no write of anybody
+        return _report(view, member, complaint, now_ms)  # the node stores nobody's writes
     by, why = faults.shortened(complaint.by), faults.shortened(complaint.why)
     word = faults.Fault(by, why, lease, time_ms=now_ms, is_word=True, credit=max(credit - 1, 0))
     event = "node.peer.reported" if known is None else ""
@@ -49,7 +52,7 @@ def step_for(view: NodeRing, complaint: Complaint, own_lease: int, now_ms: int) 
 def _report(view: NodeRing, member: Member, complaint: Complaint, now_ms: int) -> Send | None:
     report = faults.report_on(view, member, complaint.by, complaint.why, now_ms)
     why = faults.in_words(member.id, report)
-    # Only the node itself knows whether it stalls because it gives a copy.
+    # Only the accused node knows whether it stalls because it is the source of a copy.
     decides_itself = _may_be_source(view, member) or faults.may_rely_on_lease(view, member)
     if not decides_itself and faults.can_be_spared(view, member):
         return Send(faults.taking_out(view, member, report), "node.peer.taken_out", why)
@@ -60,8 +63,11 @@ def _report(view: NodeRing, member: Member, complaint: Complaint, now_ms: int) -
 
 
 def _may_be_source(view: NodeRing, member: Member) -> bool:
-    """A returning node may be a source too, if it was among the last to be current (rule 5). A
-    node over HTTP does not count, since it does not remember the copies that it gives."""
+    """True if ``member`` may be the source of a copy now.
+
+    A returning node may be a source too, if that node was among the last to be current (rule 5). A
+    node over HTTP does not count, since such a node does not remember the copies that it gives.
+    """
     if not faults.has_copies(view) or not state_of_node(member).listens:
         return False
     ranges = view.layout.ranges_of(member.id)

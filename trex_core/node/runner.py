@@ -18,8 +18,9 @@ from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
 
 REMOVAL_MS: Final = 1000
-"""The runner looks at the times at this interval: of a started plan, and of the nodes that are down
-if the ring removes them by itself."""
+"""The interval at which the runner checks deadlines: of a started plan, and of the nodes that are
+down if the ring removes such nodes automatically.
+"""
 
 
 class Informed(msgspec.Struct, omit_defaults=True):
@@ -29,8 +30,11 @@ class Informed(msgspec.Struct, omit_defaults=True):
     names: set[str] = set()
 
     def question(self, slot: int, members: Iterable[Member], own: str) -> AskApplied | None:
-        """What to ask until all ``members`` have applied ``slot``; None if they have. The node
-        ``own`` has, and so has each whose lease is newer."""
+        """The question to ask until all ``members`` have applied ``slot``; None if all have.
+
+        The node ``own`` is known to have applied the slot, and so is each member whose lease is
+        newer than the slot.
+        """
         if slot != self.slot:
             self.slot, self.names = slot, set()
         unknown = {
@@ -44,13 +48,15 @@ class Informed(msgspec.Struct, omit_defaults=True):
         return AskApplied(slot, tuple(unknown.values())[:APPLIED_NAMES_MAX]) if unknown else None
 
     def take(self, question: AskApplied, behind: tuple[str, ...]) -> None:
-        """Take the answer to the last :meth:`question`."""
+        """Record the answer to the last :meth:`question`."""
         self.names |= {each.id for each in question.members}.difference(behind)
 
 
 class Runner(Part):
-    """Takes the steps while its node is the ring's runner. One that ``is_operator`` belongs to a
-    client, and always takes them."""
+    """The part that takes the steps of plans while this node is the ring's runner.
+
+    With ``is_operator``, the part belongs to a client, and always takes the steps.
+    """
 
     is_operator: bool = False
     informed: Informed = msgspec.field(default_factory=Informed)

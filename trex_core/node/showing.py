@@ -1,6 +1,8 @@
-"""What a node shows operators: that it works, whom it waits for, and a zone that is not its own.
+"""The notes that a node writes for operators.
 
-``metadata.nodes.notes`` has the keys. Nothing else that a node does waits for this part.
+The notes show that the node works, whom the node waits for, and whether the node was started in
+another zone than the ring records. ``metadata.nodes.notes`` has the keys. Nothing else that a node
+does waits for this part.
 """
 
 from __future__ import annotations
@@ -16,23 +18,28 @@ from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.transfers import Transfers
 
 LONG_MS: Final = 3000
-"""A wait is shown when it has lasted this long. So a usual return costs the voters no note."""
+"""A wait is shown after lasting this long. So a usual return costs the voters no note."""
 LOOK_MS: Final = 1000
-"""While a node has ranges to copy, it looks at this interval whom it waits for."""
+"""The interval at which a node with ranges to copy checks whom it waits for."""
 
 
 class Showing(Part):
-    """Writes the notes of a node that has these ``transfers``, and was started in ``zone``. With
-    ``shows_copies_at_once`` it does not wait until a copy is long, since it does not run then."""
+    """The part that writes the notes of a node that has ``transfers``, and was started in ``zone``.
+
+    With ``shows_copies_at_once``, a copy is shown from the start. A node over HTTP needs that,
+    because this part does not run during that node's copy.
+    """
 
     transfers: Transfers
     zone: str | None = None
     shows_copies_at_once: bool = False
     lease: int = 0
     asked: int = 0
-    """The slot of the question for which it has last asked for the label."""
+    """The slot of the last request to show that the node works (``notes.asked_key``), for which
+    this part had the label read.
+    """
     checked: int = 0
-    """The slot of the last question after which its program has answered."""
+    """The slot of the last such request after which the program has answered."""
     is_zone_shown: bool = False
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:

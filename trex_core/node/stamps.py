@@ -1,9 +1,9 @@
 """The texts that a program carries with each request between nodes, and with each answer.
 
-A *stamp* is a slot: that of the newest change of the nodes that its sender knows of (rule 10). To
-the program, the whole text is the stamp. It is MessagePack and a checksum, in hexadecimal. The
-checksum of a request begins with the cluster's id, and that of an answer with its request. So a
-text of another cluster or another request is refused like a damaged one.
+A *stamp* is the slot of the newest change of the nodes that the sender knows of (rule 10). To the
+program, the whole text is the stamp. The text is MessagePack and a checksum, in hexadecimal. The
+checksum of a request also covers the cluster's id, and the checksum of an answer also covers the
+request. So a text of another cluster or another request is refused like a damaged text.
 """
 
 from __future__ import annotations
@@ -27,12 +27,15 @@ class StampError(ValueError, BaseTrexError):
 
 
 class Complaint(msgspec.Struct, frozen=True, array_like=True):
-    """The writer ``by`` cannot get a write to ``node`` on ``lease`` (rule 14). It tells the owners
-    that do answer, because a gateway cannot write to the voters.
+    """A complaint that the writer ``by`` cannot get a write to ``node`` on ``lease`` (rule 14).
+
+    The writer tells the owners that do answer, because a gateway cannot write to the voters.
 
     If too few owners have answered, the lease is in ``lone_lease`` and ``lease`` is 0, so that
-    nodes of 0.4.0 drop the complaint. ``word_slot`` is that of the word which the writer has seen
-    (0: none), or None if the complaint is more than one writer's word."""
+    nodes of 0.4.0 drop the complaint. Such a complaint, and any from a gateway, is only one
+    writer's *word* (``metadata.nodes.words``). ``word_slot`` is then the slot of the earlier word
+    that the writer has seen (0: none). For any other complaint, ``word_slot`` is None.
+    """
 
     node: str
     lease: int
@@ -43,8 +46,11 @@ class Complaint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StampedRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A request for the process that is the node ``to`` on ``lease``. No two have the same ``id``.
-    ``token`` is that of the key, and ``version`` that of a write."""
+    """A request for the process that is the node ``to`` on ``lease``.
+
+    No two requests have the same ``id``. ``token`` is the key's token, and ``version`` is the
+    version of a write.
+    """
 
     kind: Kind
     to: str
@@ -57,7 +63,10 @@ class StampedRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StampedAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """An answer. That to a read ``is_sure`` if it needs no confirmation (rule 3)."""
+    """An answer to a request.
+
+    ``is_sure`` is True for a read that needs no confirmation (rule 3).
+    """
 
     stamp: int
     is_sure: bool = False

@@ -1,7 +1,7 @@
-"""A node's ranges: it copies those that it lacks, and deletes those that belong to others.
+"""The part that copies the ranges that a node lacks, and deletes ranges of other nodes.
 
-Both are in one part, so a copy never begins before a deletion has ended. A deletion also waits for
-the copies that were given up, and are still running.
+Both tasks are in one part, so a copy never begins before a deletion has ended. A deletion also
+waits for the copies that were given up, and are still running.
 """
 
 from __future__ import annotations
@@ -41,39 +41,47 @@ from trex_paxos.core.node.stamps import StampedRequest, StampError, answer_in, r
 
 
 class Progress(msgspec.Struct, omit_defaults=True):
-    """How far a node has come with the task that has the ``CopyTask.ticket`` ``task``."""
+    """How far a node has come with a copy task. ``task`` is that task's ``CopyTask.ticket``."""
 
     task: tuple[int, int] = (0, 0)
     informed: Informed = msgspec.field(default_factory=Informed)
-    """The nodes that have applied the epoch of that task."""
+    """The nodes that have applied the slot at which the task's epoch began."""
     made: tuple[SourceCopy, ...] = ()
-    """Copies without stamps. They count once their sources are known to have outlived them."""
+    """Finished copies without stamps.
+
+    A copy counts once the source is known to have outlived it.
+    """
     probe_slot: int = 0
-    """A slot after the end of those copies; 0 if none is written, or it is deleted again."""
+    """The slot of the probe, a key written after the copies in ``made`` ended; 0 if the probe is
+    not written yet, or is deleted again.
+    """
     outlived: Informed = msgspec.field(default_factory=Informed)
     have: Pairs = ()
-    """The ranges that count."""
+    """The ranges whose copies count as complete."""
     failures: dict[str, int] = {}
     """How many copies from each source have failed."""
 
 
 class Transfers(Part):
-    """Copies, reports, and if the program ``deletes``, has it delete. The part also remembers
-    whom the node waits for, which ``showing`` tells operators."""
+    """The part that copies ranges, reports finished copies to the voters, and deletes ranges.
+
+    The program is told to delete only with ``deletes``. The part also remembers whom the node waits
+    for, which ``showing`` tells operators.
+    """
 
     deletes: bool = True
     lease: int = 0
     progress: Progress = msgspec.field(default_factory=Progress)
     plan_slot: int = 0
-    """The plan for which it is beginning an epoch."""
+    """The slot of the plan for which the node is beginning an epoch."""
     requests: int = 0
     deleted: bytes = b""
-    """A digest of what it has deleted, unless it may have got writes for that since."""
+    """A digest of the ranges deleted last; empty if the node may have got writes for them since."""
     is_label_checked: bool = False
     error: str = ""
-    """Why the last copy or deletion has failed; "" if it has not."""
+    """Why the last copy or deletion has failed; "" if there was no failure."""
     awaited: WaitNote | None = None
-    """The nodes that this one waits for, and why."""
+    """The nodes that this node waits for, and why."""
     awaited_since_ms: int = 0
     is_copying: bool = False
     """True if :attr:`awaited` is about a copy."""
@@ -96,7 +104,7 @@ class Transfers(Part):
             self.awaited, self.awaited_since_ms = note, now_ms
 
     def wants(self, me: NodeProcess, view: NodeRing, copy: SourceCopy) -> bool:
-        """Whether ``copy``, of the last action, is still worth beginning or waiting for."""
+        """True if ``copy``, of the last action, is still worth beginning or waiting for."""
         row, source = me.row_in(view), view.members.get(copy.source)
         if row is None or source is None or source.lease != copy.lease:
             return False
@@ -109,7 +117,7 @@ class Transfers(Part):
         if me.row_in(view) is None or not me.is_working:
             return Wait()
         if view.started is not None or self.lease != me.lease:
-            # A plan that is cancelled leaves writes behind, and it may have missed one.
+            # A cancelled plan leaves writes behind, and the node may have missed such a plan.
             self.lease, self.deleted, me.tidied, me.layout = me.lease, b"", None, None
         task = copying.task_of(view, me.name)
         if task is None:
@@ -120,7 +128,7 @@ class Transfers(Part):
             return action
         if task.ticket != self.progress.task:
             if task.plan is not None:
-                # It may have deleted these very ranges, with writes that are still under way.
+                # The node may have deleted these very ranges, with writes that are still under way.
                 self.plan_slot = task.plan.slot
                 return Send(copying.new_epoch(task.member))
             self.progress = Progress(task.ticket)
@@ -137,7 +145,7 @@ class Transfers(Part):
         have = TokenRanges(progress.have)
         copies, obstacle = copying.copies_of(view, task, have, progress.failures)
         sources = [view.members[name] for name in copies]
-        # Rule 4. A request without a stamp cannot tell its source of the epoch (rule 12).
+        # Rule 4. A request without a stamp cannot tell the source of the epoch (rule 12).
         awaited = view.without_stamps if me.carries_stamps else [*view.without_stamps, *sources]
         if question := progress.informed.question(task.ticket[0], awaited, me.name):
             return question
@@ -146,7 +154,7 @@ class Transfers(Part):
         if obstacle is not None:
             return Wait(why=obstacle.why)
         if me.carries_stamps and not is_label_checked:
-            return LoadLabel()  # if the copies are gone again, their sources must not delete theirs
+            return LoadLabel()  # if the copies are lost, the sources must not delete the data
         self.error = ""
         return Send(copying.report_of(task), "node.ranges.copied")
 
@@ -162,9 +170,12 @@ class Transfers(Part):
         return SourceCopy(source.id, source.lease, tuple(ranges), stamp)
 
     def _prove(self, me: NodeProcess, view: NodeRing) -> Action | None:
-        """Count the copies without stamps whose sources have outlived them. Else a process that was
-        just started with an empty disk could have answered at the address of one. A source that
-        listens shows it by applying a probe. Any other has compared the lease in the request."""
+        """Count the copies without stamps whose sources have outlived them.
+
+        Without this check, a process that was just started with an empty disk could have answered
+        at a source's address. A source with a listener proves that it still runs by applying a
+        probe. Any other source has compared the lease in the request.
+        """
         progress, key = self.progress, probe_key(me.name)
         made = _of_live(view, progress.made)
         sources = [view.members[each.source] for each in made]
@@ -180,7 +191,7 @@ class Transfers(Part):
         return None
 
     def _take_copies(self, copies: Iterable[SourceCopy], outcome: Copied) -> str:
-        """Returns the first error; "" if there is none."""
+        """Record the ``outcome`` of ``copies``. Returns the first error; "" if there is none."""
         progress, errors = self.progress, dict(outcome.errors)
         for copy in copies:
             if copy.source not in outcome.answers:
@@ -257,7 +268,7 @@ class Transfers(Part):
 
 
 def _of_live(view: NodeRing, copies: Iterable[SourceCopy]) -> list[SourceCopy]:
-    """Those of ``copies`` whose sources are still on the same lease."""
+    """The ``copies`` whose sources are still on the same lease."""
     rows = ((each, view.members.get(each.source)) for each in copies)
     return [each for each, row in rows if row is not None and row.lease == each.lease]
 

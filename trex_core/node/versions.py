@@ -1,8 +1,8 @@
 """The versions of writes (rule 13).
 
 A version is a text of fixed length, and the greater text is the newer version, in any language and
-any database. Its parts, in hexadecimal: an era, the stamp of the writer's view, a counter, and the
-random id of the write.
+any database. A version's parts are, in hexadecimal: an era, the stamp of the writer's view, a
+counter, and the random id of the write.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ _VERSION: Final = re.compile(r"v([0-9a-f]{4})-([0-9a-f]{16})-([0-9a-f]{12})-[0-9
 
 
 def is_version(text: str) -> bool:
-    """Whether TRex has given ``text`` as a version."""
+    """True if ``text`` has the form of a version from TRex."""
     return _VERSION.fullmatch(text) is not None
 
 
 def is_ahead(version: str, stamp: int) -> bool:
-    """Whether ``version`` ("": none) was given in a view that is newer than ``stamp``."""
+    """True if ``version`` ("": none) was given in a view that is newer than ``stamp``."""
     found = _VERSION.fullmatch(version)
     return found is not None and int(found[2], 16) > stamp
 

@@ -1,4 +1,4 @@
-"""One write: it gets its version, goes to all live owners, and reports one that fails."""
+"""One write, which gets a version, goes to all live owners, and reports any owner that fails."""
 
 from __future__ import annotations
 
@@ -19,14 +19,17 @@ from trex_paxos.core.node.stamps import Complaint, Kind
 from trex_paxos.core.node.versions import is_ahead, version_after
 
 TICK_MS: Final = 100
-"""The interval of a write's steps while it waits for an owner that may be failing."""
+"""The interval of a write's steps while the write waits for an owner that may be failing."""
 TICK_MS_MAX: Final = 500
-"""Of a longer interval only this counts, because the writer itself may have stood still."""
+"""The most that one interval between steps adds to a wait.
+
+During a longer interval, the writer itself may have stood still.
+"""
 SLOWER: Final = 3
 """An owner also gets this many times as long as the others took, so that a store that is slow
 everywhere reports nobody."""
 PROBATION_SHARE: Final = 8
-"""An owner on probation that fails again gets only this fraction of the ring's time."""
+"""An owner on probation that fails again gets only ``report_after_ms`` divided by this number."""
 NO_ANSWER: Final = "it does not answer"
 COMPLAIN_MS: Final = 500
 """The interval at which a complaint is repeated."""
@@ -41,12 +44,16 @@ class Lag(NamedTuple):
 
 
 Lags: TypeAlias = dict[tuple[str, Kind, bool], Lag]
-"""What the writes of one process share, by node, kind of call, and whether enough others have
-answered. So a node is also reported if each single write gives up earlier."""
+"""The waits that the writes of one process share, by node, kind of call, and whether enough other
+owners have answered. So a node is also reported if each single write gives up earlier.
+"""
 
 
 class Write(Calls):
-    """Call :meth:`step`, carry out its actions, give their outcomes, and repeat."""
+    """The state machine of one write.
+
+    Call :meth:`step`, carry out the actions, report their outcomes, and repeat.
+    """
 
     watched_ms: int | None = None
     """The time of the last step, if some owner was suspected by then."""
@@ -54,7 +61,7 @@ class Write(Calls):
     """For each suspected owner, what must stay the same for the wait so far to count."""
     complained_ms: int | None = None
     ahead: str = ""
-    """The version from a newer view, because of which it has asked all owners again."""
+    """The stored version from a newer view that has made this write ask all owners again."""
 
     @property
     def _kind(self) -> Kind:
@@ -68,7 +75,7 @@ class Write(Calls):
         me: NodeProcess | None = None,
         sure_lease: int = 0,
     ) -> list[CallAction]:
-        """The next actions. Only a write without stamps needs ``me`` and its ``sure_lease``."""
+        """The next actions. Only a write without stamps needs ``me`` and ``sure_lease``."""
         members = view.writers(self.key)
         actions = self._align(self._marks(view, members))
         why = view.why_too_few(self.key)
@@ -96,9 +103,13 @@ class Write(Calls):
         return actions + self.step(view, now_ms, lags)
 
     def _take_version(self, view: NodeRing) -> None:
-        """Take a version, unless all owners must be asked again. A copy may have brought a version
-        to an owner that has not heard of its stamp. Its source has, and says so the next time.
-        Only if nobody does has the data outlived its voters."""
+        """Choose the write's version, unless all owners must be asked again.
+
+        A stored version can be newer than every stamp heard, because a copy may have brought the
+        version to an owner that has not heard of that stamp. The source of the copy knows the
+        stamp, and reports it when asked again. Only if no owner reports the stamp has the data
+        outlived the voters, whose log has then started again.
+        """
         stored = [each.version for each in self.owners.values()]
         stamp, newest = max(view.stamp, self.heard), max(stored)
         if is_ahead(newest, stamp) and newest != self.ahead:
@@ -107,9 +118,12 @@ class Write(Calls):
             self.version = version_after(stored, stamp, self.id)
 
     def _marks(self, view: NodeRing, members: Sequence[Member]) -> dict[str, Mark]:
-        """An owner in a new epoch needs the write again, since it may have lost it (rule 2). For a
-        version, all must have been asked under the same owners and plan (rule 13): each then knows
-        a stamp that stops the writers who would leave one of the others out."""
+        """For each owner, what must stay the same for the owner's answer to count.
+
+        An owner in a new epoch may have lost the write, and so needs the write again (rule 2). For
+        a version, all owners must have been asked under the same owners and plan (rule 13): each
+        owner then knows a stamp that stops any writer who would leave out one of the other owners.
+        """
         epochs = {each.id: (each.lease, state_of_node(each).epoch) for each in members}
         if self._kind == "write":
             return dict(epochs)
@@ -139,8 +153,11 @@ class Write(Calls):
     def _complaints(
         self, view: NodeRing, members: Sequence[Member], now_ms: int, lags: Lags
     ) -> list[CallAction]:
-        """Tell the owners that answer of those that do not. That enough have answered proves that
-        the fault is not the writer's own. Without that proof, a complaint is only shown."""
+        """Tell the owners that answer about the owners that do not.
+
+        If enough owners have answered, that proves that the fault is not the writer's own. Without
+        that proof, a complaint is only shown to operators.
+        """
         answered = [each for each in members if self.owners[each.id].is_answered]
         for each, is_proven in product(answered, (False, True)):
             lags.pop((each.id, self._kind, is_proven), None)
@@ -181,7 +198,7 @@ class Write(Calls):
         ]
 
     def _word_slot(self, view: NodeRing, member: Member, *, is_proven: bool) -> int | None:
-        """``Complaint.word_slot`` for a complaint of ``member``."""
+        """``Complaint.word_slot`` for a complaint about ``member``."""
         is_word = not is_proven or self.sender not in view.members
         return words.slot_of(view, member.id) if is_word else None
 
@@ -195,9 +212,12 @@ class Write(Calls):
         *,
         is_proven: bool,
     ) -> int:
-        """Count the wait for ``member``. Returns that of this write, or of all if it is longer.
-        The count begins again whenever the report or the word changes. So each complaint shows
-        that the fault has lasted since."""
+        """Count the wait for ``member``.
+
+        Returns the wait of this write, or the shared wait of all writes of the process if that is
+        longer. The count begins again whenever the report or the word changes. So each complaint
+        shows that the fault has lasted since that change.
+        """
         report_slot = faults.unchanged(view, member.id).slot or 0
         word_slot = self._word_slot(view, member, is_proven=is_proven) or 0
         mark = member.lease, report_slot, word_slot, int(is_proven)
@@ -214,9 +234,13 @@ class Write(Calls):
         return max(attempt.waited_ms, shared_ms)
 
     def _patience_ms(self, view: NodeRing, member: Member, *, is_proven: bool) -> int:
-        """A node on probation that is only slow may be busy copying. So it gets the whole time,
-        unless it was reported for just that. Once its pauses are at their longest, it gets that
-        time again: else a store that always stalls while it copies could never return."""
+        """How long a write waits for ``member`` before complaining.
+
+        A node on probation that is only slow may be busy copying. So the node gets the whole
+        ``report_after_ms``, unless the earlier report was for slowness too. Once the node's pauses
+        are at their longest, the node gets the whole time again: otherwise a store that always
+        stalls while copying could never return.
+        """
         patience_ms = report_after_ms_of(view.config, view.name)
         word = words.word_of(view, member.id)
         if not is_proven:  # a writer with proof must get its turn before the word is repeated
@@ -247,7 +271,9 @@ def _counted_ms(passed_ms: int) -> int:
 
 
 def _is_settled(view: NodeRing, member: Member) -> bool:
-    """Whether ``member`` is reported, and only it or the end of its lease can do more."""
+    """True if ``member`` is already reported, and only that node itself or the end of the lease can
+    take the node out.
+    """
     fault = faults.fault_of(view, member.id)
     is_reported = fault is not None and fault.lease == member.lease
     return is_reported and faults.may_rely_on_lease(view, member)
