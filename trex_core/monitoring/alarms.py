@@ -1,6 +1,6 @@
 """The texts of the alarms about a replica's state, shared by logs, readiness checks and tools.
 
-Each ``*_words`` continues "voter 3 …" or "listener web …".
+Each ``*_words`` text continues a sentence that begins with "voter 3 …" or "listener web …".
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ _CUT: Final = "…"
 
 
 def one_line(text: str, bytes_max: int) -> str:
-    """``text`` without characters that steer a terminal. It ends with "…" if it had to be cut."""
+    """``text`` with non-printable characters escaped, in at most ``bytes_max`` bytes.
+
+    A text that had to be cut ends with "…".
+    """
     data = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text).encode()
     if len(data) <= bytes_max:
         return data.decode()
@@ -65,7 +68,7 @@ def one_line(text: str, bytes_max: int) -> str:
 
 
 def overload_words(found: Overload) -> str:
-    """That a voter is overloaded, and by whom."""
+    """The text which says that a voter is overloaded, and by whom."""
     source = one_line(found.source, _NAME_BYTES_MAX)
     return (
         f"is overloaded by too many {one_line(found.kind, _NAME_BYTES_MAX)}, most of them of the "
@@ -88,7 +91,7 @@ def overload_advice(found: Overload) -> str:
 
 
 def divergence_words(found: Divergence) -> str:
-    """From which voters a voter differs, and since when."""
+    """The text which says from which voters a voter differs, and since when."""
     *others, last = map(str, found.voters)
     voters = f"voters {', '.join(others)} and {last}" if others else f"voter {last}"
     if found.only_bytes:
@@ -147,5 +150,5 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
 
 
 def listener_words(since: int) -> str:
-    """That a listener differs from the voters, and since when."""
+    """The text which says that a listener differs from the voters, and since when."""
     return f"has diverged from the voters: results or states differ since slot {since:,}"

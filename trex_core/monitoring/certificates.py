@@ -1,8 +1,9 @@
-"""Which certificates are in use and end soon. Pure: callers pass the wall clock.
+"""Which certificates are in use and expire soon. Pure: callers pass the wall clock.
 
-Only certificates within CERTIFICATE_WARN_S of their end are recorded, so for most of the year the
-record is empty. Several programs may share a name, and be renewed at different times. So a renewal
-only cancels the *earlier* uses of the old certificate: one further use brings the warning back.
+Only certificates within CERTIFICATE_WARN_S of their expiry are recorded, so for most of the year
+the record is empty. Several programs may share a name, and be renewed at different times. So a
+renewal only cancels the *earlier* uses of the old certificate: one further use brings the warning
+back.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ warn."""
 UNUSED_MS: Final = 25 * 3_600_000
 """A certificate is forgotten after this time without a use. A daily job stays known."""
 UNUSED_RENEWED_MS: Final = 2 * 3_600_000
-"""The same, once a newer certificate of that name was seen. An hourly job stays known."""
+"""Replaces UNUSED_MS once a newer certificate of that name was seen. An hourly job stays known."""
 NAMES_MAX: Final = 256
-"""Maximum number of recorded names. Those whose certificates end first are kept."""
+"""Maximum number of recorded names. The names whose certificates expire first are kept."""
 PER_NAME_MAX: Final = 4
 """Maximum number of recorded certificates of one name. The most recently used are kept."""
 NAMED_MAX: Final = 8
@@ -32,12 +33,14 @@ SHORT_NAME_BYTES: Final = 64
 
 
 def is_ending(until_s: int, now_ms: int) -> bool:
-    """Whether a certificate that is valid until ``until_s`` (0: unknown) is due for renewal."""
+    """True if a certificate that is valid until ``until_s`` (0: unknown) is due for renewal."""
     return 0 < until_s < now_ms // 1000 + CERTIFICATE_WARN_S
 
 
 def first_to_end(found: Iterable[EndingCertificate]) -> tuple[EndingCertificate, ...]:
-    """The NAMED_MAX holders whose certificates end first, in that order, and each holder once."""
+    """The NAMED_MAX holders whose certificates expire first, in that order, and each
+    holder once.
+    """
     first: dict[tuple[str, str], EndingCertificate] = {}
     for each in sorted(found, key=lambda each: (each.until_s, each.unused_s, each.name)):
         first.setdefault((each.kind, each.name), each)
@@ -66,12 +69,14 @@ class CertificateUses:
 
     def __init__(self) -> None:
         self._uses: dict[str, dict[int, CertificateUse]] = {}
-        """By the name in the certificate, and then by the certificate's end."""
+        """The uses by the name in the certificate, and then by the certificate's expiry."""
         self._turn = 0
 
     def used(self, name: str, until_s: int, now_ms: int, *, replaces_s: int = 0) -> None:
-        """Record that a program uses the certificate of ``name`` that ends at ``until_s``.
-        ``replaces_s`` is the end of the certificate that the same program had before, if known."""
+        """Record that a program uses the certificate of ``name`` that expires at ``until_s``.
+
+        ``replaces_s`` is the expiry of the certificate that the same program had before, if known.
+        """
         for old in tuple(self._uses.get(name, {}).values()):
             is_first_sight = until_s > max(old.until_s, old.newest_until_s)
             if is_first_sight or old.until_s == replaces_s != until_s:
@@ -105,7 +110,10 @@ class CertificateUses:
                 self._uses.setdefault(each.name, {})[each.until_s] = each
 
     def ending(self, kind: str, now_ms: int) -> tuple[EndingCertificate, ...]:
-        """The certificates in use that end first. ``kind`` is as in :class:`EndingCertificate`."""
+        """The certificates in use that expire first.
+
+        ``kind`` is as in :class:`EndingCertificate`.
+        """
         return first_to_end(
             EndingCertificate(kind, each.name, each.until_s, max(0, now_ms - each.used_ms) // 1000)
             for each in self._all()

@@ -1,13 +1,16 @@
-"""Comparing the hashes of replicas (``fingerprints``) where their slots are equal.
+"""Comparing the hashes of replicas (``fingerprints``) at equal slots.
 
-A difference lasts until there is proof that it is gone: equal states at that slot or a later one.
-If results differed, the newest ones must be equal too, unless one of the two has restarted since.
-Voters repeat their findings to each other, so one that restarts learns again that it differs.
+A difference counts until equal states at that slot or a later slot prove that the difference is
+gone. If results differed, the newest results must be equal too, unless one of the two replicas has
+restarted since. Voters repeat their findings to each other, so a voter that restarts learns again
+that it differs.
 
-A restore can lose the same data at every voter, so a majority that agrees may be wrong. It outvotes
-a voter only if one of its members is a *witness*: its own restore is known not to be the cause.
+A restore can lose the same data at every voter, so a majority that agrees may be wrong. A majority
+outvotes a voter only if the majority includes a *witness*: a voter whose own restore is known not
+to be the cause.
 
-:class:`VoterComparison` is a voter's part, and :class:`ListenerComparison` a listener's.
+:class:`VoterComparison` does the comparing for a voter, and :class:`ListenerComparison` for a
+listener.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ _Range: TypeAlias = tuple[int, int] | None
 
 
 class _Series:
-    """One kind of hash, of this replica (``own``) and of another."""
+    """One kind of hash, of this replica (``own``) and of another replica (``other``)."""
 
     def __init__(self, own: Hashes, is_same: Callable[[int, int], bool]) -> None:
         self.own: Final = own
@@ -36,7 +39,9 @@ class _Series:
         """The first and the last slot with a difference that is not known to be gone."""
         self.equal = 0
         self.unequal = 0
-        """The newest slots that were compared with either outcome since both replicas started."""
+        """The newest slots that were found ``equal`` and ``unequal`` since both
+        replicas started.
+        """
 
     def hear(self, hashes: tuple[tuple[int, int], ...]) -> None:
         for slot, value in hashes[-HASHES_SENT:]:
@@ -50,7 +55,10 @@ class _Series:
             self.record(slot, is_equal=self.shares(slot))
 
     def shares(self, slot: int) -> bool:
-        """Whether the other has the same hash as this replica, which has one, at ``slot``."""
+        """True if the other replica has the same hash at ``slot`` as this replica.
+
+        This replica must have a hash there.
+        """
         return slot in self.other and self._is_same(self.own[slot], self.other[slot])
 
     def record(self, slot: int, *, is_equal: bool) -> None:
@@ -78,7 +86,7 @@ class _Series:
 
 
 class _Pair:
-    """This replica and one other."""
+    """The comparison between this replica and one other replica."""
 
     def __init__(self, own: OwnHashes) -> None:
         self._own = own
@@ -87,11 +95,11 @@ class _Pair:
         self.is_same_machine = True
         self.is_loose = False
         self._shape = own.shape
-        """That of ``states.other``. The shape of either replica may change with any new hash."""
+        """The shape of ``states.other``. Either replica's shape may change with any new hash."""
         self._recent: tuple[Recent, ...] = ()
-        """The other's hashes of its newest results, until they have been compared."""
+        """The other replica's hashes of its newest results, until they have been compared."""
         self.recent_equal: Recent | None = None
-        """The one that was compared last, if it was equal."""
+        """The hash of recent results that was compared last; None unless that hash was equal."""
 
     @property
     def is_same_shape(self) -> bool:
@@ -99,7 +107,7 @@ class _Pair:
 
     @property
     def is_apart(self) -> bool:
-        """Whether it is known that the states of the two cannot be compared."""
+        """True if the states of the two replicas are known not to be comparable."""
         are_hashed = bool(self.states.own and self.states.other)
         return not self.is_same_machine or (are_hashed and not self.is_same_shape)
 
@@ -115,7 +123,10 @@ class _Pair:
             self.states.hear(heard.states)
 
     def _compare_recent(self) -> None:
-        """Compare the longest range that both have: a shorter one may leave a difference out."""
+        """Compare the longest range of slots that both replicas have hashed.
+
+        A shorter range may leave a difference out.
+        """
         for first, last, value in self._recent:
             if (own := self._own.results_of(first, last)) is not None:
                 self.results.record(last, is_equal=own == value)
@@ -136,32 +147,40 @@ class _Pair:
             results.differs = None
 
     def since(self, *, states: bool = True) -> int:
-        """The first slot at which results, or else ``states``, were seen to differ; 0: none."""
+        """The first slot at which results differed, or with ``states`` results or
+        states; 0: none.
+        """
         ranges = (self.results.differs, self.states.differs if states else None)
         return min((each[0] for each in ranges if each), default=0)
 
 
 class _Peer(_Pair):
-    """This voter and one disk of another."""
+    """The comparison between this voter and one disk of another voter."""
 
     def __init__(self, own: OwnHashes) -> None:
         super().__init__(own)
         self.boot = 0
         self.compared: tuple[Compared, ...] = ()
-        """What that voter found by its own comparisons."""
+        """What the other voter found by its own comparisons."""
         self.restored: int | None = None
-        """The slot since which that voter has run without a restore; None: unknown."""
+        """The slot since which the other voter has run without a restore; None: unknown."""
         self._cleared = 0
-        """The slot of this voter's newest restore that lost nothing which that voter has."""
+        """The slot of this voter's newest restore that lost nothing which the other voter has."""
 
     @property
     def is_witness(self) -> bool:
-        """Whether this voter's newest restore, if any, is no cause of a difference between them."""
+        """True if this voter's newest restore, if any, cannot be the cause of a difference from the
+        other voter.
+        """
         return self._cleared == self._own.restored
 
     def clear_restore(self, *, hides_state: bool) -> None:
-        """Equal states after the restores of both clear this voter's. If the machine
-        ``hides_state`` from its hash, a voter that has run for longer may still hold more."""
+        """Rule out this voter's restore as a cause, if the states were equal after both voters'
+        restores.
+
+        If the machine ``hides_state`` from the hash, a voter that has run for longer may still hold
+        more.
+        """
         own, other = self._own.restored, self.restored
         if other is None or self.since() or (hides_state and other < own):
             return
@@ -170,13 +189,16 @@ class _Peer(_Pair):
 
 
 Disk: TypeAlias = tuple[int, int]
-"""A voter's id and the incarnation of its journal."""
+"""A voter's id and the incarnation of the voter's journal."""
 
 
 class VoterComparison:
-    """What the voter ``me`` knows about its differences from the others. ``states_count`` is false
-    for a ``Machine`` of the user's, whose snapshots may differ although its states are equal.
-    ``hides_state`` is true for all users' code, whose objects may hold more than a snapshot."""
+    """What the voter ``me`` knows about its differences from the other voters.
+
+    ``states_count`` is false for a user's ``Machine``, whose snapshots may differ although the
+    states are equal. ``hides_state`` is true for all users' code, whose objects may hold more than
+    a snapshot.
+    """
 
     def __init__(self, me: Disk, own: OwnHashes, *, states_count: bool, hides_state: bool) -> None:
         self._me = me
@@ -188,13 +210,16 @@ class VoterComparison:
 
     @property
     def _states_count(self) -> bool:
-        """Whether different hashes prove that states differ. A voter that has just started does not
-        know yet that its hashes are loose, but the others do."""
+        """True if different hashes prove that states differ.
+
+        A voter that has just started does not know yet that hashes are loose, but the other voters
+        already report that.
+        """
         is_loose = self._own.basis.is_loose or any(peer.is_loose for peer in self._peers.values())
         return self._may_states_count and not is_loose
 
     def use_voters(self, disks: Collection[Disk]) -> None:
-        """Compare with these voters from now on. Differences from all others end."""
+        """Compare with these voters from now on. Differences from any other voter are forgotten."""
         self._majority = len(disks) // 2 + 1
         others = sorted(set(disks) - {self._me}) if self._me in disks else []
         self._peers = {disk: self._peers.get(disk) or _Peer(self._own) for disk in others}
@@ -225,11 +250,11 @@ class VoterComparison:
             peer.clear_restore(hides_state=self._hides_state)
 
     def fingerprints(self) -> Fingerprints:
-        """This voter's newest hashes, for the others."""
+        """This voter's newest hashes, to send to the other voters."""
         return self._own.fingerprints(peer.restored or 0 for peer in self._peers.values())
 
     def so_far(self) -> ComparedSoFar | None:
-        """How far this voter has been compared; None if there is no other."""
+        """How far this voter has been compared; None if there is no other voter."""
         peers, basis = self._peers, self._own.basis
         if not peers:
             return None
@@ -243,12 +268,18 @@ class VoterComparison:
         )
 
     def _with_majority(self, slots: Iterable[int]) -> int:
-        """The newest of the others' ``slots`` that enough have reached for a majority."""
+        """The newest slot that enough of the other voters' ``slots`` have reached to form a
+        majority with this voter.
+        """
         return min(sorted(slots, reverse=True)[: self._majority - 1])
 
     def compared(self) -> tuple[Compared, ...]:
-        """This voter's findings, for the others. A voter of an older version gives way to any
-        majority that reports equal hashes, so only a witness against it reports them."""
+        """This voter's findings, to send to the other voters.
+
+        A voter of an older version gives way to any majority that reports equal hashes. So while
+        this voter differs from such a voter, equal hashes are reported only if this voter is a
+        witness.
+        """
         peers = self._peers
         is_mute = any(p.restored is None and p.since() and not p.is_witness for p in peers.values())
         return tuple(
@@ -264,7 +295,7 @@ class VoterComparison:
         )
 
     def divergence(self) -> Divergence | None:
-        """How this voter differs from the others; None if it is not known to."""
+        """How this voter differs from the other voters; None if no difference is known."""
         for states in (self._states_count, True):
             found = {disk: peer.since(states=states) for disk, peer in self._peers.items()}
             if voters := tuple(voter for (voter, _), since in found.items() if since):
@@ -276,8 +307,9 @@ class VoterComparison:
         return None
 
     def outvoted_by(self) -> tuple[int, ...]:
-        """A majority of voters that agree with each other, differ from this one and include a
-        witness, or nothing."""
+        """A majority of voters that agree with each other, differ from this voter and include a
+        witness. Empty if there is no such majority.
+        """
         differing = [
             disk for disk, peer in self._peers.items() if peer.since(states=self._states_count)
         ]
@@ -293,7 +325,9 @@ class VoterComparison:
         return any(each.witness for each in compared if (each.voter, each.incarnation) == self._me)
 
     def _agree(self, one: Disk, other: Disk) -> bool:
-        """Whether ``one`` has found ``other`` equal where this voter differs from it, or later."""
+        """True if ``one`` has found ``other`` equal at or after the slot at which this voter began
+        to differ from ``one``.
+        """
         peer = self._peers[one]
         for each in peer.compared:
             if (each.voter, each.incarnation) == other:
@@ -333,16 +367,17 @@ class VoterComparison:
 
 
 class ListenerComparison:
-    """Whether a listener differs from the hashes on which a majority of the voters agrees.
+    """Finds out whether a listener differs from the hashes on which a majority of the voters
+    agrees.
 
-    Create it with the ``hashes`` of the listener's ``MachineReplica``, which hashes its results by
-    itself. Pass ``digest.agreed`` of every verified heartbeat to :meth:`hear`, and report
-    :attr:`differs_since`. If the voters run another machine than the listener, such as a service
-    whose class it lacks, nothing is compared.
+    Create the comparison with the ``hashes`` of the listener's ``MachineReplica``, which hashes
+    results automatically. Pass ``digest.agreed`` of every verified heartbeat to :meth:`hear`, and
+    report :attr:`differs_since`. If the voters run another machine than the listener, such as a
+    service whose class the listener lacks, nothing is compared.
 
     Comparing states is optional, but only equal states end a difference. If :meth:`wants_state` is
-    true, call ``capture()``, read a ``StateHash`` of it in any thread, and pass its value and
-    basis to ``hashes.add_state``. Use the comparison itself in one thread only.
+    true, call ``capture()``, read a ``StateHash`` of the capture in any thread, and pass the hash's
+    value and basis to ``hashes.add_state``. Use the comparison itself in one thread only.
     """
 
     def __init__(self, own: OwnHashes) -> None:
@@ -356,19 +391,19 @@ class ListenerComparison:
             self._voters.compare()
 
     def wants_state(self, applied: int) -> bool:
-        """Whether the voters have hashed their state at slot ``applied``, and this listener has
+        """True if the voters have hashed their state at slot ``applied``, and this listener has
         not. That happens when the cluster is quiet."""
         states = self._voters.states
         return applied in states.other and applied not in states.own
 
     @property
     def is_apart(self) -> bool:
-        """Whether it is known that this listener's state cannot be compared with the voters'."""
+        """True if this listener's state is known not to be comparable with the voters'."""
         voters, basis = self._voters, self._own.basis
         return voters.is_apart or voters.is_loose or basis.is_loose or bool(basis.why_not)
 
     @property
     def differs_since(self) -> int:
-        """The slot at which this listener was first seen to differ; 0 if it does not differ."""
+        """The slot at which this listener was first seen to differ; 0 if there is no difference."""
         self._voters.compare()
         return self._voters.since(states=not self._own.basis.is_loose)

@@ -1,10 +1,11 @@
-"""Hashes of a replica's results and of its state, by which replicas notice that they differ.
+"""Hashes of a replica's results and state, by which replicas notice that they differ.
 
-The hash chain proves that replicas have the same log. These hashes show whether they made the same
-of it. They leave out all that may differ between correct replicas. ``comparison`` compares them.
+The hash chain proves that replicas have the same log. These hashes show whether applying the log
+had the same effect everywhere. They leave out all that may differ between correct replicas.
+``comparison`` compares them.
 
-Equal states need not have equal bytes. A machine says so among the chunks of its snapshot, with a
-:class:`BasisChunk`, because it may find that out only while it writes them.
+Equal states need not have equal bytes. A machine declares that with a :class:`BasisChunk` among the
+chunks of the snapshot, because the machine may only find out while writing the chunks.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ HASHES_SENT: Final = 4
 Hashes: TypeAlias = dict[int, int]
 """Hashes by slot."""
 Recent: TypeAlias = tuple[int, int, int]
-"""The first and the last of some slots, and the hash of their results."""
+"""The first and the last slot of a range, and the hash of the results in that range."""
 Comparable: TypeAlias = Callable[[bytes, bytes], bytes]
 """(command, result) -> the part of the result that must be equal at all replicas."""
 
 _FAILED: Final = OutcomeStatus.FAILED
 _CRC_MASK: Final = (1 << 32) - 1
-"""``crc32`` ignores the higher bits of its start, but since Python 3.15 it warns of them."""
+"""``crc32`` ignores the higher bits of the start value, but warns of them since Python 3.15."""
 _HALF_BITS: Final = 31
 _HALF: Final = (1 << _HALF_BITS) - 1
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -46,17 +47,22 @@ class StateBasis(NamedTuple):
     """The terms on which the hash of one state can be compared with another."""
 
     versions: tuple[str, ...] = ()
-    """What its bytes depend on, such as "Python 3.12". The other must have the same."""
+    """The versions that the state's bytes depend on, such as "Python 3.12".
+
+    Only states with the same versions are compared.
+    """
     why_not: str = ""
-    """Why it cannot be compared at all, and what to do, in sentences; "" if it can."""
+    """Why the state cannot be compared at all, and what to do, in sentences; "" if comparable."""
     is_loose: bool = False
-    """Whether equal states may have different hashes, so that a difference proves nothing."""
+    """True if equal states may have different hashes, so that a difference proves nothing."""
     has_content: bool = False
-    """Whether it has two halves: one of the bytes, and one of what they mean. States are equal if
-    either half is."""
+    """True if the hash has two halves: a hash of the bytes, and a hash of their meaning.
+
+    States are equal if either half is equal.
+    """
 
     def joined(self, other: StateBasis) -> StateBasis:
-        """The basis of a state that has a part with each of the two."""
+        """The basis of a state that has one part with this basis and one part with ``other``."""
         return StateBasis(
             tuple(sorted({*self.versions, *other.versions})),
             self.why_not or other.why_not,
@@ -70,8 +76,10 @@ EXACT: Final = StateBasis()
 
 
 class BasisChunk(bytes):
-    """An empty chunk of a snapshot, which adds to the :class:`StateBasis` of its hash. With
-    ``content``, that is what the chunks up to the next ``BasisChunk`` mean."""
+    """An empty chunk of a snapshot, which adds to the :class:`StateBasis` of the state's hash.
+
+    ``content``, if given, stands for the meaning of the chunks up to the next ``BasisChunk``.
+    """
 
     basis: StateBasis
     content: bytes | None
@@ -84,7 +92,7 @@ class BasisChunk(bytes):
         is_loose: bool = False,
         content: bytes | None = None,
     ) -> Self:
-        """The arguments are those of the basis."""
+        """The arguments other than ``content`` are fields of :class:`StateBasis`."""
         chunk = super().__new__(cls)
         chunk.basis = StateBasis(tuple(versions), why_not, is_loose, content is not None)
         chunk.content = content
@@ -98,15 +106,17 @@ class LazyChunks(bytes):
     compute: Callable[[int], Iterable[bytes]]
 
     def __new__(cls, compute: Callable[[int], Iterable[bytes]]) -> Self:
-        """``compute`` gets the size of the earlier chunks that have a ``content``. So it can bound
-        the work for a whole state that has many such parts."""
+        """``compute`` gets the size of the earlier chunks that have a ``content``.
+
+        With that size, ``compute`` can bound the work for a whole state that has many such parts.
+        """
         chunk = super().__new__(cls)
         chunk.compute = compute
         return chunk
 
 
 class WorkChunk(bytes):
-    """An empty chunk of a snapshot, which says how long other processes have worked for it."""
+    """An empty chunk, which says how long other processes have worked for the snapshot."""
 
     worked_s: float
 
@@ -130,8 +140,11 @@ def newest(hashes: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
 
 
 class OwnHashes:
-    """The hashes of one replica of the machine called ``machine``. States are comparable only
-    between replicas of equal ``shape``. Without ``comparable``, results count whole."""
+    """The hashes of one replica of the machine called ``machine``.
+
+    States are comparable only between replicas of equal ``shape``. Without ``comparable``, each
+    result is hashed in full.
+    """
 
     def __init__(
         self, machine: str, shape: object = "", comparable: Comparable | None = None
@@ -139,14 +152,18 @@ class OwnHashes:
         self.machine: Final = crc32(machine.encode())
         self._class_shape: Final = crc32(repr(shape).encode())
         self.shape = self._class_shape
-        """It covers ``basis`` too, so that older versions compare no states that have one."""
+        """A hash of the shape and of ``basis``, so that older versions, which know no basis, do not
+        compare states that have one.
+        """
         self.basis = EXACT
-        """That of all ``states``."""
+        """The basis that all hashes in ``states`` share."""
         self.results: Final[Hashes] = {}
-        """For each span that this replica has applied from start to end, by its last slot."""
+        """The hash of the results of each span that this replica has applied from start to end, by
+        the span's last slot.
+        """
         self.states: Final[Hashes] = {}
         self.restored = 0
-        """The slot since which the replica has run without a restore; 0: it never had one."""
+        """The slot since which the replica has run without a restore; 0: never restored."""
         self.span_slots = CHAIN_CHECK_SLOTS
         self._comparable = comparable
         self._first = self._next = self._hash = self._last = 0
@@ -154,10 +171,11 @@ class OwnHashes:
         """A hash for each slot up to ``_last``. The older half is for replicas that are behind."""
 
     def applied(self, slot: int, command: bytes, delivered: Delivered | None) -> None:
-        """Add the outcome of ``slot``. This runs for every commit, so it uses a CRC.
+        """Add the outcome of ``slot``. This runs for every commit, so the hash is a CRC.
 
-        The answer to a repeated command is left out: it was hashed in its first slot, and whether
-        its session still holds it depends on the length of texts."""
+        The answer to a repeated command is left out: the result was hashed in the command's first
+        slot, and whether the session still holds that result depends on the length of texts.
+        """
         if slot != self._next:  # a new span, or the replica was restored
             self._first, self._hash = slot, 0
             if slot != self._last + 1:
@@ -165,7 +183,7 @@ class OwnHashes:
         self._last, self._next, outcome = slot, slot + 1, 0
         if delivered is not None and delivered.slot == slot and delivered.status <= _FAILED:
             body = delivered.body
-            if delivered.status:  # the message of the exception follows its class name
+            if delivered.status:  # the exception's message follows the class name
                 body = body.partition(b"\n")[0]
             elif self._comparable is not None:
                 body = self._comparable(command, body)
@@ -180,7 +198,7 @@ class OwnHashes:
 
     def results_of(self, first: int, last: int) -> int | None:
         """The hash of the results of these slots. None unless this replica has applied them all
-        lately, and since its last restore."""
+        lately, and since the last restore."""
         oldest = self._last + 1 - len(self._outcomes)
         if not max(oldest, self.restored + 1) <= first <= last <= self._last:
             return None
@@ -188,8 +206,11 @@ class OwnHashes:
         return crc32(_encoder.encode(outcomes))
 
     def recent(self, others_restored: Iterable[int] = ()) -> tuple[Recent, ...]:
-        """The hash of the newest results, of at most a span, and a shorter one for each replica
-        that was restored meanwhile. The longest comes first."""
+        """Hashes of the newest results, the longest range first.
+
+        One hash covers at most a span. For each other replica that was restored within that range,
+        a further hash covers only the slots after the restore.
+        """
         after = max(self.restored, self._last - self.span_slots)
         firsts = sorted({max(after, each) + 1 for each in (after, *others_restored)})
         hashes = ((first, self.results_of(first, self._last)) for first in firsts)
@@ -209,7 +230,7 @@ class OwnHashes:
             keep(self.states, slot, value)
 
     def is_same_state(self, one: int, other: int) -> bool:
-        """Whether two hashes with this replica's ``shape`` are those of equal states."""
+        """True if two hashes with this replica's ``shape`` stand for equal states."""
         if not self.basis.has_content:
             return one == other
         return one >> _HALF_BITS == other >> _HALF_BITS or one & _HALF == other & _HALF
@@ -228,8 +249,11 @@ class OwnHashes:
 
 
 class StateHash:
-    """The hash of a captured state. It is not the digest of the snapshot file, because the results
-    that sessions hold are left out: they may contain the texts of exceptions."""
+    """The hash of a captured state.
+
+    This hash differs from the digest of the snapshot file, because the results that sessions hold
+    are left out: they may contain the texts of exceptions.
+    """
 
     def __init__(self, sessions: Sessions, machine: Iterable[bytes]) -> None:
         self._sessions = sessions
@@ -240,11 +264,11 @@ class StateHash:
         self._is_replaced = False
         self._replaced_bytes = 0
         self.basis = EXACT
-        """What the chunks that have been read say about comparing."""
+        """The terms of comparison that the chunks read so far have declared."""
         self.size_bytes = 0
         """The size of the chunks that have been read."""
         self.others_s = 0.0
-        """How long other processes have worked for them."""
+        """The seconds that other processes have worked for the chunks read so far."""
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the machine's chunks, and hash them on the way. Any one thread may read them."""
@@ -291,6 +315,6 @@ class StateHash:
         return (content & _HALF) << _HALF_BITS | value & _HALF
 
     def read(self) -> Self:
-        """Read all chunks at once. It takes about as long as encoding a snapshot."""
+        """Read all chunks at once. This takes about as long as encoding a snapshot."""
         deque(self.chunks(), 0)
         return self

@@ -27,9 +27,11 @@ Value: TypeAlias = float | Durations | Labelled | None
 
 
 class Metric(NamedTuple):
-    """The definition of one metric. ``of`` computes its value from the vitals and the current
-    monotonic time. The name of a counter ends with ``_total``. Commas separate several labels in
-    ``label``, and their values."""
+    """The definition of one metric.
+
+    ``of`` computes the metric's value from the vitals and the current monotonic time. The name of a
+    counter ends with ``_total``. Commas separate several labels in ``label``, and their values.
+    """
 
     name: str
     kind: Literal["gauge", "counter", "histogram"]
@@ -576,7 +578,7 @@ RINGS: Final = (
         "ring",
     ),
 )
-"""The further metrics of a listener whose cluster has nodes, computed from its ``RingVitals``."""
+"""The further metrics of a listener whose cluster has nodes, computed from ``RingVitals``."""
 
 ETCD: Final = (
     Metric(
@@ -645,4 +647,4 @@ ETCD: Final = (
         lambda v, _: v.port_certificate_until_s or None,
     ),
 )
-"""The further metrics of a listener with an etcd endpoint, computed from its ``EtcdVitals``."""
+"""The further metrics of a listener with an etcd endpoint, computed from ``EtcdVitals``."""

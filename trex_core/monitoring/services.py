@@ -1,4 +1,4 @@
-"""The buckets in a service's figures: what a group does with each, packed into two bits."""
+"""The state of each bucket of a sharded service at one group, packed into two bits per bucket."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ _CODES: Final = {"serving": 1, "frozen": 2}
 
 
 def pack_buckets(statuses: Sequence[str], arriving: Iterable[int]) -> bytes:
-    """Pack the ``BucketPlace.status`` of each bucket, and the buckets of which parts have come."""
+    """Pack each bucket's ``BucketPlace.status``.
+
+    ``arriving`` are the buckets of which parts have been received.
+    """
     number = sum(_CODES[it] << 2 * at for at, it in enumerate(statuses) if it in _CODES)
     number |= sum(3 << 2 * at for at in arriving)
     return number.to_bytes(len(statuses) // 4, "little")

@@ -1,7 +1,7 @@
 """Health reports (*vitals*) of voters and listeners, and the readiness checks based on them.
 
-A node sends its vitals to the process that serves its metrics and health endpoints. Durations in a
-report are measured when the report is made, so the checks add the report's age.
+A node sends vitals to the process that serves the node's metrics and health endpoints. Durations in
+a report are measured when the report is made, so the checks add the report's age.
 """
 
 from __future__ import annotations
@@ -18,24 +18,30 @@ from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
 from trex_paxos.core.wire.messages import ServiceFigures, Status
 
 VITALS: Final = b"="
-"""The prefix of a report among the lines sent to a child process. Older versions ignore it."""
+"""The prefix of a report among the lines sent to a child process.
+
+Older versions ignore such lines.
+"""
 REPORT_S: Final = 0.25
 """Interval between the reports of a voter or a busy listener, in seconds."""
 SILENT_MS: Final = 1_000
 """A voter that has not reported for longer than this is stopped or overloaded."""
 LISTENER_SILENT_MS: Final = 2_000
-"""The same for a listener. At rest it reports only when a tip wakes it, about once a second."""
+"""A listener that has not reported for longer than this is stopped or overloaded.
+
+At rest, a listener reports only when woken by a tip, about once a second.
+"""
 DEAD_MS: Final = 30_000
 """A node that has not reported for longer than this will not recover and needs a restart."""
 QUORUM_MS: Final = 2_000
-"""A voter has a quorum if a majority has answered its leader within this time. This is longer than
+"""A voter has a quorum if a majority has answered the leader within this time. This is longer than
 a typical election."""
 STALL_MS: Final = 2_000
 """A commit, a sync or a vote that has been waited for longer than this is stalled. Even on a busy
 cluster they take far less."""
 BEHIND_SLOTS: Final = 1_000
 """A voter or listener that lacks more slots than this is behind. Such a voter cannot step in when
-another one fails."""
+another voter fails."""
 BEHIND_MS: Final = 5_000
 """A listener that has been behind for longer than this is not ready."""
 HEARD_MS: Final = 10_000
@@ -65,8 +71,11 @@ DURATIONS_US: Final = (
 
 
 class Durations(msgspec.Struct, frozen=True):
-    """A histogram of durations: the count in each bucket of DURATIONS_US, then the count of longer
-    ones; and their sum."""
+    """A histogram of durations.
+
+    ``counts`` has the count in each bucket of DURATIONS_US, and then the count of longer durations.
+    ``sum_us`` is the sum of all durations.
+    """
 
     counts: tuple[int, ...]
     sum_us: int
@@ -94,9 +103,9 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     """A voter's health report, measured at ``at_s`` on the machine's monotonic clock.
 
     ``quorum_age_ms`` is the time since a majority answered the leader, as far as this voter knows
-    (-1: never). ``listeners`` is the number of listeners that report. ``votes`` is false if its
-    disk has no seat. ``lacks`` is the number of fixed slots that it knows of but does not have.
-    ``revoked`` is true if its certificate has been revoked.
+    (-1: never). ``listeners`` is the number of listeners that report. ``votes`` is false if the
+    voter's disk has no seat. ``lacks`` is the number of committed slots that the voter knows of but
+    does not have. ``revoked`` is true if the voter's certificate has been revoked.
     """
 
     at_s: float
@@ -121,11 +130,13 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     service: ServiceFigures | None = None
     read_replicas: int = 0
     port_certificate_until_s: int = 0
-    """When the certificate that its HTTP port presents expires; 0: it has none."""
+    """When the certificate of the voter's HTTP port expires; 0: the port has no certificate."""
 
 
 class EtcdState(enum.IntEnum):
-    """How a listener's etcd endpoint is. Listeners' reports carry these numbers."""
+    """The state of a listener's etcd endpoint or HTTP service, as a number for
+    listeners' reports.
+    """
 
     SERVES = 1
     ONLY_READS = 2
@@ -175,11 +186,13 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
         "Run `trex doctor` on its machine: the voters' client ports must be open to it.",
     ),
 }
-"""For each state in which a listener's child is not ready: what follows "it", and what to do."""
+"""For each state in which a listener's child process is not ready: the rest of a sentence whose
+subject is that process, and what to do.
+"""
 
 
 class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
-    """An etcd endpoint's report to its listener. ``at_s`` is as in :class:`VoterVitals`."""
+    """An etcd endpoint's report to the listener. ``at_s`` is as in :class:`VoterVitals`."""
 
     at_s: float
     state: EtcdState = EtcdState.STARTS
@@ -195,22 +208,24 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     history_changes: int = 0
     history_bytes: int = 0
     certificate_until_s: int = 0
-    """When the certificate with which it writes expires; 0: it has none."""
+    """When the certificate with which the endpoint writes expires; 0: no certificate."""
     port_certificate_until_s: int = 0
-    """When the certificate that its own port presents expires; 0: it has none."""
+    """When the certificate of the endpoint's port expires; 0: the port has no certificate."""
     first_caller: tuple[int, str] = (0, "")
-    """The end and the name of its callers' certificate that is due for renewal first, if any."""
+    """The expiry and the name of the callers' certificate that is due for renewal first, if any."""
     address: str = ""
     group: int = 0
-    """With ``address``, for the member lists of the others: see ``ListenerReport``."""
+    """``address`` and ``group`` are for the member lists of other endpoints: see
+    ``ListenerReport``.
+    """
 
     def state_at(self, now_s: float) -> EtcdState:
-        """Its state at monotonic time ``now_s``, if this is its newest report."""
+        """The endpoint's state at monotonic time ``now_s``, if this is the newest report."""
         return EtcdState.SILENT if 1000 * (now_s - self.at_s) > ETCD_SILENT_MS else self.state
 
 
 class NodeVitals(msgspec.Struct, frozen=True):
-    """A node of a store, which has had its ``status`` from ``since_ms`` after 1970."""
+    """A node of a store, which has had ``status`` since ``since_ms`` (milliseconds since 1970)."""
 
     id: str
     status: str
@@ -218,34 +233,36 @@ class NodeVitals(msgspec.Struct, frozen=True):
 
 
 class RingVitals(msgspec.Struct, frozen=True, kw_only=True):
-    """A ring of nodes, as a listener sees it."""
+    """A listener's view of a ring of nodes."""
 
     name: str
     nodes: dict[str, int]
-    """How many have each status."""
+    """The number of nodes with each status."""
     short: dict[str, float]
     """The shares of the ring that are degraded, unwritable and unreadable."""
     zone_loss: dict[str, float]
-    """The highest that each of these would be if one zone failed; empty without zones."""
+    """The highest that each share in ``short`` would be if one zone failed; empty without zones."""
     plans: int
     stuck_plans: int
     stuck_nodes: int
     not_current: tuple[NodeVitals, ...]
-    """Some of the nodes that are not current. Those that have been down longest are first."""
+    """Some of the nodes that are not current. The nodes that have been down longest are first."""
     waits: tuple[tuple[str, str], ...]
     """Some pairs of a plan's member, and a node that the plan waits for."""
 
 
 class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
-    """A group of workers, as a listener sees it."""
+    """A listener's view of a group of workers."""
 
     name: str
     partitions: dict[str, int]
-    """How many are in each state."""
+    """The number of partitions in each state."""
     unowned_since_ms: int | None
-    """Since when the oldest of the "unowned" ones has had no owner; None if there is none."""
+    """Since when the oldest "unowned" partition has had no owner; None if no partition
+    is unowned.
+    """
     workers: int
-    """How many run."""
+    """The number of running workers."""
     failing: int
     overdue: int
     stalled: int = 0
@@ -256,23 +273,26 @@ class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreVitals(msgspec.Struct, frozen=True, kw_only=True):
-    """A listener's store, and the disk that it is on."""
+    """Figures about a listener's store and the store's disk."""
 
     size_bytes: int
     free_bytes: int | None
-    """None if the disk does not tell."""
+    """The free space on the disk; None if unknown."""
     reserve_bytes: int | None
     """How many of the free bytes the store leaves to others."""
     oldest_slot: int
     missing_slots: int
-    """The slots in the gaps of its history."""
+    """The number of slots in the gaps of the store's history."""
 
 
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
-    """A listener's health report. ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored``
-    is -1 without a store. ``heard_ms`` is the time since it last heard from a voter (-1: never).
-    ``behind_ms`` is how long it has lacked slots. ``store_error`` is the reason why it cannot store
-    now."""
+    """A listener's health report.
+
+    ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored`` is -1 without a store.
+    ``heard_ms`` is the time since the listener last heard from a voter (-1: never). ``behind_ms``
+    is how long the listener has lacked slots. ``store_error`` is the reason why the listener cannot
+    store now.
+    """
 
     at_s: float
     pid: int
@@ -292,23 +312,23 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     time_ms: int
     counters: dict[str, int]
     trouble: str | None = None
-    """Why it can follow no voter, and what to do."""
+    """Why the listener can follow no voter, and what to do."""
     machine: str = ""
-    """The name of the cluster's state machine; "" if it is not known."""
+    """The name of the cluster's state machine; "" if unknown."""
     differs_since: int = 0
-    """The slot at which it was first seen to differ from the voters; 0: it does not differ."""
+    """The slot at which the listener was first seen to differ from the voters; 0: no difference."""
     stuck_queries: int = 0
     """The number of SQL queries that were interrupted and still run."""
     etcd: EtcdVitals | None = None
-    """The newest report of its etcd endpoint, if it has one."""
+    """The newest report of the listener's etcd endpoint; None without an endpoint."""
     http: int = 0
-    """The :class:`EtcdState` of its HTTP service, which sets this; 0: it has none."""
+    """The :class:`EtcdState` of the listener's HTTP service, set by that service; 0: no service."""
     rings: tuple[RingVitals, ...] = ()
-    """Its rings that have nodes."""
+    """The rings that have nodes."""
     groups: tuple[GroupVitals, ...] = ()
     """Some of the groups of workers, those with problems first."""
     port_certificate_until_s: int = 0
-    """When the certificate that its HTTP port presents expires; 0: it has none."""
+    """When the certificate of the listener's HTTP port expires; 0: the port has no certificate."""
     store: StoreVitals | None = None
 
 
@@ -316,7 +336,10 @@ Vitals: TypeAlias = VoterVitals | ListenerVitals
 
 
 class Check(NamedTuple):
-    """One readiness condition. ``why`` explains to a person why it fails; "" if it holds."""
+    """One readiness condition.
+
+    ``why`` explains a failure to a person; "" if the condition holds.
+    """
 
     name: str
     why: str
@@ -335,12 +358,12 @@ def checks(vitals: Vitals | None, now_s: float) -> tuple[Check, ...]:
 
 
 def is_ready(vitals: Vitals | None, now_s: float) -> bool:
-    """Whether all :func:`checks` hold."""
+    """True if all :func:`checks` hold."""
     return not any(check.why for check in checks(vitals, now_s))
 
 
 def is_alive(vitals: Vitals | None, now_s: float) -> bool:
-    """Whether the node has reported within DEAD_MS, or has yet to send its first report."""
+    """True if the node has reported within DEAD_MS, or has not sent a first report yet."""
     return vitals is None or _since_ms(vitals, now_s) <= DEAD_MS
 
 
