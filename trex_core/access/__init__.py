@@ -1,10 +1,11 @@
 """Roles and permissions.
 
-A certificate names its holder and one role. A writer's certificate may also list the prefixes of
-the keys, member ids and locks that it may change, or give it the stream. A reader's or writer's may
-list the prefixes that it may read (``reading``). All of this is in one URI among the certificate's
-subject alternative names (:func:`uri_of`). The URI includes the cluster id, so a certificate for
-another cluster is rejected even if the same authority issued it::
+A certificate names the holder and one role. A writer's certificate may also list the prefixes of
+the keys, member ids and locks that the writer may change, or grant the stream. A reader's or
+writer's certificate may list the prefixes that the holder may read (``reading``). All of this is in
+one URI among the certificate's subject alternative names (:func:`uri_of`). The URI includes the
+cluster id, so a certificate for another cluster is rejected even if both clusters have the same
+authority::
 
     trex://713aebdd2d7f3b65187def30e59a5205/writer/billing?prefix=app%2Fbilling%2F&read=app%2F
 
@@ -23,7 +24,8 @@ voter      exchange messages with voters; all that a listener may; while it has 
 The queries of a service are reads, and its commands are commands. A certificate with prefixes may
 call neither, because TRex cannot know what a method reads or changes.
 
-This package is pure. TLS proves who holds a certificate, and callers check its validity period.
+This package is pure. TLS proves who holds a certificate, and callers check the validity period.
+Start reading with ``grants``, then ``roles``.
 """
 
 from trex_paxos.core.access.grants import (

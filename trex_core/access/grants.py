@@ -1,4 +1,4 @@
-"""Grants: what a certificate allows, how its URI says so, and the list of revoked ones."""
+"""Grants: what a certificate allows, the URI that encodes this, and the revocation list."""
 
 from __future__ import annotations
 
@@ -62,8 +62,11 @@ class Grant(msgspec.Struct, frozen=True):
 
     @property
     def readable(self) -> tuple[str, ...] | None:
-        """None without a limit on reading. Else the prefixes of all that the holder may read: its
-        read prefixes and those that it may write. They ascend, and none begins with another."""
+        """The prefixes of all that the holder may read; None without a limit on reading.
+
+        These are the read prefixes and the write prefixes, ascending. No prefix in the result
+        begins with another.
+        """
         if not self.read_prefixes:
             return None
         kept: list[str] = []
@@ -74,7 +77,7 @@ class Grant(msgspec.Struct, frozen=True):
 
     @property
     def has_stream(self) -> bool:
-        """Whether the holder may receive the stream and download missed slots."""
+        """True if the holder may receive the stream and download missed slots."""
         return self.follows or self.role in ("listener", "admin", "voter")
 
 
@@ -105,13 +108,15 @@ def _why_senseless(grant: Grant) -> str:
 
 
 def may_read(grant: Grant, name: str) -> bool:
-    """Whether ``grant`` may read the key, member, lock or election called ``name``."""
+    """True if ``grant`` may read the key, member, lock or election called ``name``."""
     return not grant.read_prefixes or name.startswith(grant.read_prefixes + grant.prefixes)
 
 
 def cut(grant: Grant, start: str, end: str) -> tuple[tuple[str, str], ...]:
-    """The readable parts of the names from ``start`` to before ``end``, ascending. Each is a start
-    and an end again, and is not empty. An end of "" means that the range has none."""
+    """The readable parts of the range of names from ``start`` to before ``end``, ascending.
+
+    Each part is a non-empty (start, end) range. An end of "" means no upper bound.
+    """
     return tuple(parts_within(grant.readable or ("",), start, end))
 
 
@@ -145,8 +150,9 @@ def issue_command(grant: Grant) -> str:
 
 
 def why_no_stream(grant: Grant) -> str:
-    """Why ``grant`` may neither receive the stream nor download the log, and what gives that
-    right; "" if it may."""
+    """Why ``grant`` may neither receive the stream nor download the log, and how to get that right;
+    "" if the grant has the right.
+    """
     if grant.has_stream:
         return ""
     if grant.read_prefixes:
@@ -174,7 +180,7 @@ def uri_of(grant: Grant, cluster_id: bytes) -> str:
 
 def grant_of(uris: Sequence[str], cluster_id: bytes) -> Grant:
     """Decode the grant in the URIs of a certificate. Raises :class:`ConfigError` unless there is
-    exactly one grant, and it is valid for this cluster."""
+    exactly one grant, and that grant is valid for this cluster."""
     ours = [uri for uri in uris if uri.startswith(f"{SCHEME}://")]
     if len(ours) != 1:
         raise ConfigError("the certificate names no role of a TRex cluster, or more than one")
@@ -201,8 +207,9 @@ def grant_of(uris: Sequence[str], cluster_id: bytes) -> Grant:
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """The content of a certificate: its ``grant``, its validity period in seconds since 1970, and
-    its ``serial`` number in hexadecimal, by which it can be revoked."""
+    """The content of a certificate: the ``grant``, the validity period in seconds since 1970, and
+    the ``serial`` number in hexadecimal, by which the certificate can be revoked.
+    """
 
     grant: Grant
     serial: str
@@ -222,7 +229,7 @@ _NO_CERTIFICATE: Final = (
 
 def holder_of(certificate: bytes, cluster_id: bytes) -> Holder:
     """Parse a certificate in PEM or DER. The signature is not checked here: TLS does that. Raises
-    :class:`ConfigError` if it is not a certificate of this cluster."""
+    :class:`ConfigError` if the bytes are not a certificate of this cluster."""
     try:
         if certificate.lstrip().startswith(b"-----BEGIN"):
             read = x509.load_pem_x509_certificate(certificate)
@@ -242,27 +249,28 @@ def holder_of(certificate: bytes, cluster_id: bytes) -> Holder:
 
 
 def voter_name(voter: int) -> str:
-    """The name of a voter in its certificate."""
+    """The name in the certificate of ``voter``."""
     return f"voter-{voter}"
 
 
 def why_not_voter(grant: Grant, voter: int) -> str:
-    """Why a certificate with ``grant`` does not prove that its holder is voter ``voter``; "" if it
-    does."""
+    """Why a certificate with ``grant`` does not prove that the holder is voter ``voter``; "" if the
+    certificate proves that.
+    """
     if grant.role == "voter" and grant.name == voter_name(voter):
         return ""
     return f"its certificate belongs to {grant.name!r} ({grant.role}), not to voter {voter}"
 
 
 def voter_of(grant: Grant) -> int:
-    """The id of the voter that ``grant`` belongs to, or 0 if it is not a voter's."""
+    """The id of the voter that ``grant`` belongs to, or 0 if the grant is not a voter's."""
     number = grant.name.removeprefix("voter-")
     good = grant.role == "voter" and number.isascii() and number.isdigit() and len(number) <= 5
     return int(number) if good else 0
 
 
 def revoked_serials(text: str) -> frozenset[str]:
-    """Parse the value of REVOKED_KEY. Raises :class:`ConfigError` if it is malformed."""
+    """Parse the value of REVOKED_KEY. Raises :class:`ConfigError` if the value is malformed."""
     try:
         return frozenset(msgspec.json.decode(text.encode(), type=list[str]))
     except (ValueError, UnicodeError) as error:
@@ -271,7 +279,7 @@ def revoked_serials(text: str) -> frozenset[str]:
 
 def revoked_in(entry: ConfigEntry | None) -> frozenset[str]:
     """The serials in the entry of REVOKED_KEY; none if the key is absent. Raises
-    :class:`ConfigError` if it is malformed."""
+    :class:`ConfigError` if the value is malformed."""
     return frozenset() if entry is None else revoked_serials(entry.value)
 
 

@@ -1,12 +1,13 @@
 """Limits on reading, at a voter: the requests and replies allowed to a grant with read prefixes.
 
-A named thing outside the limit is refused, the same whether it exists or not. A list or a range is
-cut to the limit. A claim is asked for by its number, so one outside the limit appears to be absent.
-A lease is a number and a time to live, and names nothing that is on it. A list of leases has only
-those that hold something readable, or it would count the members and locks of others.
+A request for a name outside the limit is refused, in the same way whether the name exists or not. A
+list or a range is cut to the limit. A claim is requested by number, so a claim outside the limit
+appears to be absent. A lease is only a number and a time to live, and does not reveal what is
+attached. A list of leases has only the leases that hold something readable; otherwise the list
+would reveal how many members and locks others have.
 
-:func:`limited` judges a request when it arrives, as does ``why_denied``. The other functions
-answer it from the state.
+:func:`limited` judges a request on arrival, as does ``why_denied``. The other functions answer the
+request from the state.
 """
 
 from __future__ import annotations
@@ -96,13 +97,15 @@ _TOO_LONG: Final = (
 
 
 class OutsideLimitError(Exception):
-    """A request would read what its grant may not. The message is the refusal."""
+    """A request would read something that the grant does not allow. The message is the refusal."""
 
 
 def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRequest:
-    """``request`` as it may be carried out for ``grant``, which has read prefixes: the ranges of a
-    transaction are cut. ``has_rows`` is False for a custom state machine. Raises
-    :class:`OutsideLimitError`, also for an unknown kind of request."""
+    """``request`` restricted to ``grant``, which has read prefixes.
+
+    The ranges of a transaction are cut to the limit. ``has_rows`` is False for a custom state
+    machine. Raises :class:`OutsideLimitError`, also for an unknown kind of request.
+    """
     match request:
         case Submit(kind=Kind.COMMAND):
             return replace(request, command=_command(grant, request.command))
@@ -230,7 +233,7 @@ class _Readable(Ordered[_Name]):
         self._starts: Sequence[_Name] = starts
 
     def since(self, item: _Name) -> Iterator[_Name]:
-        """The readable names from ``item`` on. It never visits the others."""
+        """The readable names from ``item`` on. Unreadable ranges are skipped without a scan."""
         for start in self._starts:
             for name in self._whole.since(max(start, item)):
                 if not _begins(name, start):
@@ -245,14 +248,17 @@ def _begins(name: _Name, start: _Name) -> bool:
 
 
 def may_read_ring(grant: Grant, state: MetadataState, name: str) -> bool:
-    """Whether ``grant`` may read all possible members of a ring. With a limit, that is false for
-    the default ring and for one that does not exist."""
+    """True if ``grant`` may read all possible members of a ring.
+
+    For a grant with a limit, the result is False for the default ring and for a ring that does not
+    exist.
+    """
     spec = state.rings.get(name)
     return may_read(grant, "" if spec is None else spec.prefix)
 
 
 def why_not_answer(grant: Grant, state: MetadataState, data: bytes) -> str:
-    """Why a question that :func:`limited` has let pass is refused in ``state``; "" if it is not."""
+    """Why a question that :func:`limited` has let pass is refused in ``state``; "" if allowed."""
     asked = decode_question(data)
     if isinstance(asked, NamedOwner | RingMembers) and not may_read_ring(grant, state, asked.ring):
         return why_unreadable(grant, f"a ring named {asked.ring[:200]!r}, if there is one")
@@ -288,7 +294,7 @@ def answer_within(
 
 
 def _holds_any(state: MetadataState, lease: int, prefixes: tuple[str, ...]) -> bool:
-    """Whether ``lease`` holds a key, member or claim that begins with one of ``prefixes``."""
+    """True if ``lease`` holds a key, member or claim that begins with one of ``prefixes``."""
     for name in chain(state.held.get(lease, ()), state.leased.get(lease, ())):
         if name.startswith(prefixes):
             return True
@@ -310,9 +316,13 @@ def _is_hidden(grant: Grant, state: MetadataState, number: int) -> bool:
 
 
 def status_within(grant: Grant, status: Status) -> Status:
-    """``status`` without the counts of rows, and without listeners of other names: a listener is
-    named as its member is. The reason for a failed snapshot may quote the state, and so may a
-    warning about a service. The names of certificates would tell of other applications."""
+    """``status`` without the details that a grant with read prefixes may not see.
+
+    The counts of rows are removed, and so are listeners with unreadable names: a listener has the
+    same name as its member. The reason for a failed snapshot and the warnings about a service are
+    hidden because they may quote the state. The names of certificates would reveal other
+    applications.
+    """
     if not grant.read_prefixes:
         return status
     differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
@@ -330,7 +340,7 @@ def status_within(grant: Grant, status: Status) -> Status:
 
 
 def levels_within(grant: Grant, levels: Levels) -> Levels:
-    """``levels`` without the listeners of other names."""
+    """``levels`` without the listeners whose names ``grant`` may not read."""
     if not grant.read_prefixes:
         return levels
     listeners = tuple(each for each in levels.listeners if may_read(grant, each.name))

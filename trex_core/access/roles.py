@@ -47,10 +47,12 @@ _ADMINS: Final = frozenset({"admin"})
 
 
 def why_denied(grant: Grant, request: object, names: Names, voters: Collection[int] = ()) -> str:
-    """Why ``grant`` does not allow a client's ``request``, or "" if it does. ``voters`` are the ids
-    of the voters that have a seat now. An unknown kind of request is denied."""
+    """Why ``grant`` does not allow a client's ``request``; "" if the request is allowed.
+
+    ``voters`` are the ids of the voters that have a seat now. An unknown kind of request is denied.
+    """
     if type(request) is Submit and grant.role == "admin":
-        if level_of(request.command) < TXN_LEVEL:  # it has no range, so it need not be decoded
+        if level_of(request.command) < TXN_LEVEL:  # no such command has a range: skip decoding
             return ""
         if is_service(request.command):
             return ""
@@ -88,8 +90,11 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
 
 
 def _no_writer(grant: Grant, voters: Collection[int]) -> str:
-    """Why ``grant`` allows no write. A voter with a seat may write, because as the leader it could
-    propose anything. One that was removed, or never added, has no such power, and gets none."""
+    """Why ``grant`` allows no write; "" if writes are allowed.
+
+    A voter with a seat may write, because as the leader that voter could propose anything. A voter
+    that was removed, or never added, has no such power, and so may not write.
+    """
     if voter := voter_of(grant):
         if voter in voters:
             return ""
@@ -111,17 +116,20 @@ def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
 
 
 def _is_call(data: bytes, names: Names) -> bool:
-    """Whether ``data`` is for a service. The bytes of a custom state machine may look like that."""
+    """True if ``data`` is for a service.
+
+    The bytes of a custom state machine may look the same, and do not count.
+    """
     return is_service(data) and names is not nothing_named
 
 
 def _no_caller(grant: Grant, request: bytes) -> str:
-    """Why ``grant`` does not allow this request of a service; "" if it does."""
+    """Why ``grant`` does not allow this request of a service; "" if the request is allowed."""
     return _lacks(grant, "move buckets", _ADMINS) if is_for_admins(request) else _limited(grant)
 
 
 def _limited(grant: Grant) -> str:
-    """Why the prefixes of ``grant`` forbid it to call a service; "" if it has none."""
+    """Why the prefixes of ``grant`` forbid calls of a service; "" if the grant has no prefixes."""
     if reach := ", ".join(map(repr, grant.readable or grant.prefixes)):
         return (
             f"{grant.name!r} is limited to what begins with {reach}, so it may not call the "
@@ -156,8 +164,10 @@ def _out_of_reach(grant: Grant, kind: str, name: str, end: str | None) -> str:
 
 
 def _tells_of_members(grant: Grant, kind: str, name: str, end: str | None) -> str:
-    """Why ``grant`` may not change a key that makes or deletes a ring. The outcome would tell it
-    whether there are members with a prefix of its choice."""
+    """Why ``grant`` may not change a key that makes or deletes a ring.
+
+    The outcome would reveal whether there are members with any prefix that the holder chooses.
+    """
     is_ring = _meets("ring/", name, end) and (end is not None or name.endswith("/prefix"))
     if grant.read_prefixes and kind == "config" and is_ring:
         return (
@@ -168,7 +178,9 @@ def _tells_of_members(grant: Grant, kind: str, name: str, end: str | None) -> st
 
 
 def _too_wide(kind: str, start: str, end: str | None) -> str:
-    """Why no role may delete this range of keys; "" if it is allowed, or is no range."""
+    """Why no role may delete this range of keys; "" if the deletion is allowed, or is not of a
+    range.
+    """
     if end is None or kind == "kv":  # etcd's ranges skip the cluster's keys
         return ""
     for prefix in GUARDED_PREFIXES:
@@ -183,14 +195,14 @@ def _too_wide(kind: str, start: str, end: str | None) -> str:
 
 
 def _meets(prefix: str, name: str, end: str | None) -> bool:
-    """Whether any name from ``name`` to before ``end`` begins with ``prefix``."""
+    """True if any name from ``name`` to before ``end`` begins with ``prefix``."""
     if end is None or name.startswith(prefix):
         return name.startswith(prefix)
     return name < prefix and (not end or end > prefix)
 
 
 def _holds(prefix: str, name: str, end: str | None) -> bool:
-    """Whether all names from ``name`` to before ``end`` begin with ``prefix``."""
+    """True if all names from ``name`` to before ``end`` begin with ``prefix``."""
     return name.startswith(prefix) and (
         end is None or end == prefix_end(prefix) or end.startswith(prefix)
     )

@@ -1,8 +1,9 @@
-"""Vouching: how a listener's port names the caller of a write, and why a voter believes it.
+"""Vouching: how a listener's port names the caller of a write, and why a voter believes the port.
 
-A port writes with the certificate of an ordinary writer. It shows that it is a listener with a hash
-under the stream key, which such a writer lacks. The hash covers both names, so it is of no use for
-another caller, or with another certificate. It travels only to voters, and is not in the log.
+A port writes with the certificate of an ordinary writer. To prove that the write comes from a
+listener, the port adds a hash keyed with the stream key, which an ordinary writer lacks. The hash
+covers the names of writer and caller, and so is useless for another caller, or with another
+certificate. The hash travels only to voters, and is not in the log.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ def vouched(stream: KeyRing | None, writer: Grant, caller: str) -> Vouched | Non
 
 
 def is_proven(stream: KeyRing | None, writer: Grant, caller: Vouched) -> bool:
-    """Whether a listener has named ``caller`` for a command that came with the certificate of
-    ``writer``. A writer that follows has the stream key itself, so that proves nothing."""
+    """True if a listener has named ``caller`` for a command that came with the certificate of
+    ``writer``. A writer that follows the stream has the stream key too, so a proof from such a
+    writer does not count.
+    """
     name = caller.name
     if stream is None or writer.follows or not 0 < len(name) <= NAME_CHARS_MAX:
         return False
