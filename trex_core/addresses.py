@@ -1,7 +1,7 @@
 """Host names and IP addresses: validation, normalisation and formatting.
 
-An IPv6 address is stored in its shortest form and without brackets, so that each address has one
-spelling. It gets brackets when a port follows it: ``[fd00::7]:7401``.
+An IPv6 address is stored in the shortest form and without brackets, so that each address has one
+spelling. Brackets are added when a port follows: ``[fd00::7]:7401``.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ def _address(text: str) -> Address | None:
 
 
 def is_address(text: str) -> bool:
-    """Whether ``text`` is an IPv4 or IPv6 address rather than a name."""
+    """True if ``text`` is an IPv4 or IPv6 address rather than a name."""
     return _address(text) is not None
 
 
 def is_ipv6(text: str) -> bool:
-    """Whether an address or network is IPv6."""
+    """True if an address or network is IPv6."""
     return ":" in text
 
 
 def is_loopback(text: str) -> bool:
-    """Whether ``text`` is a loopback address. False for any host name."""
+    """True if ``text`` is a loopback address. False for any host name."""
     address = _address(text)
     return address is not None and address.is_loopback
 
 
 def is_group(text: str) -> bool:
-    """Whether this is a multicast address that the stream can use."""
+    """True if ``text`` is a multicast address that the stream can use."""
     address = _address(text)
     if address is None or not address.is_multicast:
         return False
@@ -52,7 +52,7 @@ def is_group(text: str) -> bool:
 
 
 def is_network(text: str) -> bool:
-    """Whether this is an address with the length of its prefix, such as ``10.0.0.0/24``."""
+    """True if ``text`` is an address with a prefix length, such as ``10.0.0.0/24``."""
     address, _, bits = text.partition("/")
     most = 128 if is_ipv6(address) else 32
     return is_address(address) and bits in map(str, range(most + 1))
@@ -84,8 +84,10 @@ def split_port(text: str) -> tuple[str, int] | None:
 
 
 def why_no_host(host: str) -> str:
-    """What is wrong with ``host``, as the rest of a sentence that starts with it. "" if it is a
-    valid host name, or a normalised address that other machines can use."""
+    """What is wrong with ``host``, as the rest of a sentence whose subject is the host.
+
+    "" if ``host`` is a valid host name, or a normalised address that other machines can use.
+    """
     labels = host.removesuffix(".").split(".")
     if is_ipv6(host):
         return _why_no_ipv6(host)

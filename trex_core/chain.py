@@ -1,4 +1,4 @@
-"""Runs of fixed slots, and the hash chain over them that every replica computes."""
+"""Runs of committed slots, and the hash chain over them that every replica computes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def chain_run(before: bytes, first: int, values: tuple[bytes, ...]) -> tuple[byt
 
 
 class FixedRun(msgspec.Struct, frozen=True, gc=False):
-    """Newly fixed slots from ``first``, with the chain at each; to be applied in this order."""
+    """Newly committed slots from ``first``, with the chain at each; to be applied in this order."""
 
     first: int
     chain_before: bytes
@@ -54,8 +54,11 @@ class FixedRun(msgspec.Struct, frozen=True, gc=False):
 
 
 def genesis_of(values: tuple[bytes, ...], known: Genesis | None) -> Genesis | None:
-    """The genesis after ``values`` are fixed: ``known``, or else decoded from the first value if
-    that is the cluster's first (in slot 1, or right after the seed of a restored cluster)."""
+    """The genesis after ``values`` are committed.
+
+    That is ``known``, or else the content of the first value if that value is the cluster's first
+    (in slot 1, or right after the seed of a restored cluster).
+    """
     if known is None and values and value_kind(values[0]) == Kind.GENESIS:
         return msgspec.msgpack.decode(decode_value(values[0]).command, type=Genesis)
     return known

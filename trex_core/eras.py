@@ -1,16 +1,16 @@
 """Eras: which voters vote on which slots.
 
-The set of voters is stored in the log. A change that is fixed in slot *n* starts a new *era* in
+The set of voters is stored in the log. A change that is committed in slot *n* starts a new *era* in
 slot *n* + ERA_SLOTS. Until then the new voters only learn, and no leader proposes that far ahead.
-So every node that has fixed the slots up to *n* derives the same voters for the next ERA_SLOTS
+So every node that has committed the slots up to *n* derives the same voters for the next ERA_SLOTS
 slots.
 
 E1  An era has a number, a first slot and seats. A *seat* is one disk of one voter. Era 0 starts
-    with the first slot, and has the incarnations that its Genesis lists. A voter's *current* era
-    is that of its slot ``fixed + 1``.
+    with the first slot, and has the incarnations that Genesis lists. A voter's *current* era
+    is the era of the slot ``fixed + 1``.
 E2  A change takes effect if ``after`` is the slot of the last effective change, no era is coming,
-    and the seats have 1 to VOTERS_MAX distinct, ascending ids. Otherwise it is fixed without
-    effect. A change of only keys or addresses applies at once and starts no era.
+    and the seats have 1 to VOTERS_MAX distinct, ascending ids. Otherwise the change is committed
+    without effect. A change of only keys or addresses applies at once and starts no era.
 
 Source of the window: Lamport, "Paxos Made Simple" §3 (the state machine changes its servers).
 """
@@ -37,7 +37,10 @@ from trex_paxos.core.wire.messages import (
 )
 
 ERA_SLOTS: Final = 1024
-"""Slots between a change and the start of its era. Existing logs depend on it: never change it."""
+"""Slots between a change of the voters and the start of the new era.
+
+Existing logs depend on this number, so it must never change.
+"""
 
 assert WINDOW_SLOTS_MAX <= ERA_SLOTS, "a leader must know who votes on what it proposes"
 
@@ -60,20 +63,20 @@ def era_value(change: EraChange, value: Value) -> bytes:
 def eras_after(
     eras: Eras | None, genesis: Genesis | None, first: int, values: tuple[bytes, ...]
 ) -> Eras | None:
-    """The eras after ``values`` are fixed from slot ``first`` (E1, E2). None until Genesis is
-    fixed."""
+    """The eras after ``values`` are committed from slot ``first`` (E1, E2). None until Genesis is
+    committed."""
     if genesis is None:
         return None
     if eras is None:
         eras = first_eras(genesis)
     for slot, value in enumerate(values, first):
-        if value[1:2] == _ERA:  # ``value_kind``, inlined: this runs for every fixed value
+        if value[1:2] == _ERA:  # ``value_kind``, inlined: this runs for every commit
             eras = _changed(_entered(eras, slot), slot, value)
     return _entered(eras, first + len(values))
 
 
 def _entered(eras: Eras, slot: int) -> Eras:
-    """The eras when ``slot`` is the next to be fixed."""
+    """The eras when ``slot`` is the next to be committed."""
     if eras.coming is None or slot < eras.coming.first:
         return eras
     return Eras(eras.coming)
@@ -93,7 +96,7 @@ def _changed(eras: Eras, slot: int, value: bytes) -> Eras:
 
 
 def why_no_effect(eras: Eras, change: EraChange) -> str:
-    """Why ``change`` would be fixed without effect (E2); "" if it has one."""
+    """Why ``change`` would be committed without effect (E2); "" if the change takes effect."""
     ids = [seat.id for seat in change.seats]
     if eras.coming is not None:
         return f"Another change of the voters is under way, up to slot {eras.coming.first}"

@@ -1,7 +1,8 @@
-"""The root of the errors that TRex defines, and the quoting in their advice.
+"""The base class of TRex's errors, and shell quoting for the commands that error messages advise.
 
-An error that is also a built-in one names the root last, as in ``(ValueError, BaseTrexError)``.
-So it is still created and printed as the built-in one.
+An error class that also derives from a built-in exception lists the base class last, as in
+``(ValueError, BaseTrexError)``. So the error is still created and printed like the built-in
+exception.
 """
 
 
@@ -14,7 +15,9 @@ class BaseTrexError(Exception):
 
 
 def quoted(word: str) -> str:
-    """``word`` as one argument of a command that a message advises."""
+    """``word``, quoted for a shell if necessary, as one argument of a command that a message
+    advises.
+    """
     if word.isascii() and all(each.isalnum() or each in "/._-" for each in word):
         return word
     return "'" + word.replace("'", "'\\''") + "'"

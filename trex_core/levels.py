@@ -1,8 +1,8 @@
-"""The feature levels of a cluster, and what begins at each.
+"""The feature levels of a cluster, and the features that begin at each level.
 
 Voters of different versions apply the same log, and must get the same results. So a change that an
 older version would misread, or would apply differently, begins at a new level, and a cluster rises
-to that level only when all its nodes know it. A released level never changes.
+to that level only when all nodes know the level. A released level never changes.
 
 Level 1 has keys, members, the ring and leases. Each later feature has a name here, and code
 compares with that name. CONTRIBUTING.md has the steps for a new level. The level of a user's
@@ -20,7 +20,7 @@ TXN_LEVEL: Final = 2
 AWAIT_LEVEL: Final = 2
 """Every voter supports waiting for a change."""
 ADDRESSES_LEVEL: Final = 2
-"""The leader writes the addresses of the voters into the log, also if none has moved."""
+"""The leader writes the addresses of the voters into the log, even if no voter has moved."""
 
 BYTES_LEVEL: Final = 3
 """Values that are not text in UTF-8."""
@@ -33,7 +33,10 @@ LEASE_QUERY_LEVEL: Final = 4
 RINGS_LEVEL: Final = 5
 """Named rings."""
 REVOKE_PREFIXES_LEVEL: Final = 5
-"""A writer with prefixes may revoke a lease that holds its own members and locks, not only keys."""
+"""A writer with prefixes may revoke a lease that holds the writer's own members and locks.
+
+Below this level, the lease may hold only keys.
+"""
 
 NAMES_LEVEL: Final = 6
 """A value may name a caller, and listeners show who wrote."""
@@ -41,32 +44,41 @@ LARGE_DELETES_LEVEL: Final = 6
 """One request deletes a range of any size."""
 SERVICES_LEVEL: Final = 6
 """A service's arguments are decoded without running the user's hooks again, SQLite is rolled back
-after a command that raises, and an exception carries its listed base classes and all its fields."""
+after a command that raises, and an exception carries the listed base classes and all fields.
+"""
 
 NODES_LEVEL: Final = 7
 """Nodes of a store, their settings of a ring, and the spread ``balanced``."""
 MASKED_LEVEL: Final = 7
-"""A service's command may be ``is_masked``. An older voter would ignore that, and so keep another
-result."""
+"""A service's command may be ``is_masked``.
+
+An older voter would ignore the flag, and so keep a different result.
+"""
 OBJECTS_LEVEL: Final = 7
-"""A service's state may be kept as objects, and its typed form keeps zones and an ``int`` in a
-``float``."""
+"""A service's state may be kept as objects.
+
+The typed form of a state keeps time zones, and keeps an ``int`` that is stored in a ``float``
+field.
+"""
 STORED_FIELDS_LEVEL: Final = 7
 """The descriptor of an argument's field does not run at the voters."""
 KEPT_LEVEL: Final = 7
-"""A service's state that cannot be written is kept as an earlier one and the commands since."""
+"""A service's state that cannot be written is kept as an earlier state plus the later commands."""
 STABLE_SHAPE_LEVEL: Final = 7
 """The parts of a bucket need no longer have the shape that older voters compute."""
 BEGINS_AGAIN_LEVEL: Final = 7
-"""A service's SQLite connection gets a new transaction if SQL has ended the one that Python takes
-for granted. Below this level, such a command fails."""
+"""A service's SQLite connection gets a new transaction if SQL has ended the transaction that Python
+assumes to be open. Below this level, such a command fails.
+"""
 
 STAMPS_LEVEL: Final = 8
 """Nodes of a store that carry stamps, and the ring setting ``report_after_ms``."""
 PARTITIONS_LEVEL: Final = 8
 """A lease holds more keys, so that one worker can own all partitions of a group."""
 ORIGIN_LEVEL: Final = 8
-"""A service's snapshot names the versions and the commands of the program that wrote it."""
+"""A service's snapshot names the versions and the commands of the program that wrote
+the snapshot.
+"""
 
 QUIET_LEVEL: Final = 9
 """At rest, most listeners get about one tip a second. An older listener would take that silence for
@@ -74,6 +86,6 @@ a missing leader."""
 GROUP_GUARD_LEVEL: Final = 9
 """The voters refuse to delete a group of partitions by accident."""
 CODE_PRINTS_LEVEL: Final = 9
-"""A service's snapshot has fingerprints of the code that wrote it."""
+"""A service's snapshot has fingerprints of the code that wrote the snapshot."""
 ALWAYS_ASKED_LEVEL: Final = 9
 """A hook that is marked ``@migration(always=True)`` is also asked for a state of the typed form."""

@@ -1,8 +1,8 @@
-"""The interface of a replicated state machine, and a guard against its exceptions.
+"""The interface of a replicated state machine, and a guard against the machine's exceptions.
 
 :class:`Machine` is what a state machine must implement. :class:`GuardedMachine` turns an exception
-in it into an ordinary result and rolls the state back. Every replica does the same, so a failing
-command cannot stop the cluster.
+of the machine into an ordinary result and rolls the state back. Every replica does the same, so a
+failing command cannot stop the cluster.
 """
 
 from __future__ import annotations
@@ -14,22 +14,27 @@ from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import OutcomeStatus
 
 RESULT_BYTES_MAX: Final = 1 << 20
-"""Largest result of one command, in bytes; a larger one fails the command (ResultTooLarge)."""
+"""Largest result of one command, in bytes. A larger result fails the command (ResultTooLarge)."""
 UNDO_BYTES_MIN: Final = 1 << 20
 """Minimum bytes of commands before their size makes a guard take a new base snapshot."""
 UNDO_COMMANDS_MAX: Final = 16_384
-"""Maximum number of commands that a guard keeps since its base, and replays after a failure."""
+"""Maximum number of commands that a guard keeps after the base snapshot, to replay
+after a failure.
+"""
 MESSAGE_CHARS_MAX: Final = 4096
 """The message of a user's exception is cut to this length."""
 
 OnError: TypeAlias = Callable[[str, int, Exception], None]
-"""Callback for an exception of a user's code. Its arguments are the name of the method, the slot (0
-for a query) and the exception. It must not raise."""
+"""Callback for an exception of a user's code.
+
+The arguments are the name of the method, the slot (0 for a query) and the exception. The callback
+must not raise.
+"""
 
 METADATA: Final = "metadata"
-"""The name of the built-in machine. Nodes compare names; an older node gives the empty one."""
+"""The name of the built-in machine. Nodes compare names; an older node gives an empty name."""
 OWN_MACHINE: Final = "machine"
-"""The name of a :class:`Machine` of the user's, whatever its class."""
+"""The name of any :class:`Machine` that a user has written, regardless of the class."""
 SERVICE_PREFIX: Final = "service:"
 
 
@@ -39,11 +44,11 @@ def service_machine(name: str) -> str:
 
 
 class TooOld(BaseTrexError):  # noqa: N818 - an established name
-    """A fixed slot needs a higher feature level than this program supports.
+    """A committed slot needs a higher feature level than this program supports.
 
-    The replica must stop and be upgraded. If it rejected the command, it would diverge from newer
-    replicas. This is the only exception that ``apply`` of the built-in machine raises, and the
-    guard does not catch it.
+    The replica must stop and be upgraded. Rejecting the command would make the replica diverge from
+    newer replicas. This is the only exception that ``apply`` of the built-in machine raises, and
+    the guard lets it pass.
     """
 
     def __init__(self, what: str) -> None:
@@ -66,7 +71,7 @@ class StateUnwritable(ValueError, BaseTrexError):  # noqa: N818 - reports a fail
 
 
 class CaptureAgain(StateUnwritable):
-    """This capture of a state has failed, but the next one takes another way."""
+    """This capture of a state has failed, but the next capture will use another method."""
 
 
 class LocalChunk(bytes):
@@ -86,7 +91,7 @@ class Machine(Protocol):
     and the same snapshot bytes, regardless of host, time and hash seed.
 
     An exception in ``apply`` is undone, at the cost of restoring the whole state. A machine with
-    the attribute ``undo = False`` keeps what ``apply`` changed before it raised."""
+    the attribute ``undo = False`` keeps what ``apply`` changed before the exception."""
 
     def apply(self, slot: int, command: bytes) -> bytes:
         """Apply one command of at most COMMAND_BYTES_MAX bytes; return at most RESULT_BYTES_MAX
@@ -98,30 +103,38 @@ class Machine(Protocol):
         ...
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as chunks of bytes. A generator or other iterator is run at once. Any
-        other iterable must have captured the state: it is read later, in another thread while
-        ``apply`` continues, so each chunk should be quick to produce."""
+        """Return the state as chunks of bytes.
+
+        A generator or other iterator is run at once. Any other iterable must have captured the
+        state: the iterable is read later, in another thread while ``apply`` continues, so each
+        chunk should be quick to produce.
+        """
         ...
 
     def restore(self, data: bytes) -> None:
-        """Replace the state with a snapshot, given as its concatenated chunks."""
+        """Replace the state with a snapshot.
+
+        ``data`` is the concatenation of the snapshot's chunks.
+        """
         ...
 
 
 class GuardedMachine:
-    """A wrapper that catches exceptions in a machine's ``apply``. It returns (FAILED, class name)
-    and rolls the state back to before the command.
+    """A wrapper that catches exceptions in a machine's ``apply``.
 
-    For the rollback, the guard keeps a *base* snapshot and the commands applied since. It restores
-    the base and replays the commands. It takes a new base after a failure, and when the commands
-    become larger than the base, so the cost stays proportional to the work done. ``total=True``
-    declares that ``apply`` raises only :class:`TooOld`, as in the built-in machine. The guard then
-    keeps nothing. With ``undo=False`` it keeps nothing either: the state stays as the exception
-    left it, and a line break and the exception's message follow the class name.
+    After an exception, the guard returns (FAILED, class name) and rolls the state back to before
+    the command. For the rollback, the guard keeps a *base* snapshot and the commands applied since,
+    restores the base and replays the commands. A new base is taken after a failure, and when the
+    commands become larger than the base, so the cost stays proportional to the work done.
 
-    ``MemoryError`` is not caught. It depends on the host, not on the command, so a replica that
-    turned it into a result would diverge. Exceptions from ``restore`` are not caught either. If
-    ``snapshot`` raises when a new base is due, the old one stays.
+    ``total=True`` declares that ``apply`` raises only :class:`TooOld`, as in the built-in machine.
+    The guard then keeps nothing. With ``undo=False`` the guard keeps nothing either: the state
+    stays as it was at the exception, and a line break and the exception's message follow the class
+    name.
+
+    ``MemoryError`` is not caught. That error depends on the host, not on the command, so a replica
+    that turned it into a result would diverge. Exceptions from ``restore`` are not caught either.
+    If ``snapshot`` raises when a new base is due, the old base stays.
     """
 
     def __init__(self, machine: Machine, *, total: bool = False, undo: bool = True) -> None:
@@ -191,7 +204,7 @@ class GuardedMachine:
     def _rebase(self) -> None:
         try:
             self._renew(b"".join(self.machine.snapshot()))
-        except Exception:  # noqa: BLE001 - the writer of snapshots reports it
+        except Exception:  # noqa: BLE001 - the writer of snapshots reports the error
             self._tried, self._since_bytes = len(self._since), 0
 
     def _renew(self, base: bytes) -> None:
@@ -204,7 +217,7 @@ def message_of(error: BaseException) -> str:
     """The message of a user's exception, as text that can be sent."""
     try:
         return str(error)[:MESSAGE_CHARS_MAX].encode("utf-8", "replace").decode()
-    except Exception:  # noqa: BLE001 - its __str__ is the user's code too
+    except Exception:  # noqa: BLE001 - the exception's __str__ is the user's code too
         return ""
 
 

@@ -1,9 +1,9 @@
 """A persistent map: each edit returns a new map that shares the unchanged parts.
 
-``Map`` is the C implementation from ``immutables`` if that package is installed. Otherwise it is
-the equivalent Python class below, which is a few times slower. Its entries are in dicts, the leaves
-of a tree indexed by the bits of a key's hash. An edit copies one leaf and the nodes above it. Empty
-leaves are not removed.
+``Map`` is the C implementation from ``immutables`` if that package is installed. Otherwise ``Map``
+is the equivalent Python class below, which is a few times slower. That class keeps the entries in
+dicts, the leaves of a tree indexed by the bits of a key's hash. An edit copies one leaf and the
+nodes on the path to that leaf. Empty leaves are not removed.
 
 Iteration order depends on hashes and insertion order. Callers that need an order must sort.
 """
@@ -18,7 +18,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 LEAF_MAX: Final = 32
-"""Maximum number of entries in a leaf. One more splits it."""
+"""Maximum number of entries in a leaf. One more entry splits the leaf."""
 BITS: Final = 5
 """Hash bits used per tree level. With 5, a map of 200,000 entries is three levels deep."""
 MASK: Final = (1 << BITS) - 1
@@ -49,7 +49,7 @@ class Map(Mapping[K, V]):
         return self._edited(key, value)
 
     def delete(self, key: K) -> Map[K, V]:
-        """A copy without ``key``. Raises ``KeyError`` if it is absent."""
+        """A copy without ``key``. Raises ``KeyError`` if the key is absent."""
         return self._edited(key, _GONE)
 
     def update(self, entries: Mapping[K, V]) -> Map[K, V]:
@@ -101,7 +101,10 @@ class Map(Mapping[K, V]):
 
 
 def _split(leaf: dict[Any, Any], depth: int) -> Node:
-    """Split ``leaf`` into a node if it is too large. ``depth``: the hash bits used above it."""
+    """Split ``leaf`` into a node if the leaf is too large.
+
+    ``depth`` is the number of hash bits that the levels above have used.
+    """
     if len(leaf) <= LEAF_MAX or depth >= HASH_BITS:
         return leaf
     parts: list[dict[Any, Any]] = [{} for _ in range(MASK + 1)]
@@ -111,7 +114,7 @@ def _split(leaf: dict[Any, Any], depth: int) -> Node:
 
 
 def map_of(entries: Mapping[K, V]) -> Map[K, V]:
-    """``Map(entries)``. Other threads can run while a large one is built."""
+    """Build ``Map(entries)`` in steps, so that other threads can run while a large map is built."""
     if Map.__module__ == __name__:  # pragma: no cover - only without ``immutables``
         return Map(entries)
     built: Map[K, V] = Map()

@@ -22,9 +22,12 @@ class Tally(Enum):
 def tally(
     weights: Mapping[int, int], needed: int, yes: Collection[int], no: Collection[int]
 ) -> Tally:
-    """Count weighted votes. WIN if the yes votes weigh at least ``needed``; LOSE if they can no
-    longer reach it (which includes a finished, split vote); otherwise WAIT. Voters that are not in
-    ``weights`` count as 0."""
+    """Count weighted votes.
+
+    WIN if the yes votes weigh at least ``needed``; LOSE if they can no longer reach that weight
+    (which includes a finished, split vote); otherwise WAIT. Voters that are not in ``weights``
+    count as 0.
+    """
     for_it = undecided = 0
     for voter, weight in weights.items():
         if voter in yes:
@@ -56,11 +59,11 @@ class Weighted:
         self.accept_weight = accept_weight
 
     def promise(self, yes: Collection[int], no: Collection[int] = ()) -> Tally:
-        """Is ``yes`` a promise quorum?"""
+        """Tally the votes ``yes`` and ``no``: WIN if ``yes`` is a promise quorum."""
         return tally(self.weights, self.promise_weight, yes, no)
 
     def accept(self, yes: Collection[int], no: Collection[int] = ()) -> Tally:
-        """Is ``yes`` an accept quorum?"""
+        """Tally the votes ``yes`` and ``no``: WIN if ``yes`` is an accept quorum."""
         return tally(self.weights, self.accept_weight, yes, no)
 
 

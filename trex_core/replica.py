@@ -1,4 +1,4 @@
-"""Applying the log: client sessions and a state machine, advanced one fixed slot at a time.
+"""Applying the log: client sessions and a state machine, advanced one committed slot at a time.
 
 Voters, listeners and the backfill of a listener's history all apply the log with
 :class:`MachineReplica`. So they have the same state at the same slot, for any :class:`Machine`.
@@ -46,7 +46,7 @@ _M = TypeVar("_M", bound=Machine)
 @runtime_checkable
 class Leveled(Protocol):
     """The additional methods of a ``Machine`` that has feature levels, that is, commands which only
-    newer programs know. The voters raise the level once all of them know it."""
+    newer programs know. The voters raise the level once all of them know the new level."""
 
     @property
     def level_known(self) -> int:
@@ -54,11 +54,14 @@ class Leveled(Protocol):
 
     @property
     def level(self) -> int:
-        """The level that the state has reached, 1 at first. It is a part of the state."""
+        """The level that the state has reached, 1 at first. The level is a part of the state."""
 
     def level_command(self, level: int) -> bytes:
-        """The command that raises the state to ``level``, and does nothing if it is there already.
-        A program that does not know ``level`` must raise ``TooOld`` when it applies it."""
+        """The command that raises the state to ``level``, and does nothing if that level is
+        reached.
+
+        A program that does not know ``level`` must raise ``TooOld`` when applying the command.
+        """
 
 
 def name_of(machine: Machine) -> str:
@@ -77,7 +80,7 @@ def _hashes_of(machine: Machine) -> OwnHashes:
     return OwnHashes(name_of(machine))
 
 
-class LevelNotReached(BaseTrexError):  # noqa: N818 - its name is what the client gets
+class LevelNotReached(BaseTrexError):  # noqa: N818 - the client gets this name
     """A client's command needs a higher feature level than the cluster has."""
 
 
@@ -86,8 +89,8 @@ class _UserMachine:
     ``on_error``.
 
     If the machine has feature levels, only the leader's own command may stop a replica with
-    ``TooOld``: the leader proposes it once all replicas know the level. Otherwise any client could
-    stop every voter permanently.
+    ``TooOld``: the leader proposes that command once all replicas know the level. Otherwise any
+    client could stop every voter permanently.
     """
 
     def __init__(
@@ -114,7 +117,7 @@ class _UserMachine:
 
     def snapshot(self) -> Iterable[bytes]:
         chunks = self._machine.snapshot()
-        if isinstance(chunks, Iterator | list):  # read later, it could see later commands
+        if isinstance(chunks, Iterator | list):  # a later read could see later commands
             return tuple([bytes(memoryview(chunk)) for chunk in chunks])
         return chunks
 
@@ -128,7 +131,7 @@ class _UserMachine:
             if self._has_levels and self._is_client_command():
                 raise LevelNotReached(str(error)) from error
             raise
-        if not isinstance(result, bytes):  # the guard makes the same result of it: TypeError
+        if not isinstance(result, bytes):  # the guard would give the same result: TypeError
             raise TypeError(f"apply must return bytes, not {type(result).__name__}")
         return result
 
@@ -140,7 +143,10 @@ class _UserMachine:
 
 
 class Capture(msgspec.Struct, frozen=True):
-    """The state at ``slot``, captured for a snapshot. Another thread may encode it later."""
+    """The state at ``slot``, captured for a snapshot.
+
+    Another thread may call :meth:`encode` later.
+    """
 
     slot: int
     chain: bytes
@@ -150,7 +156,10 @@ class Capture(msgspec.Struct, frozen=True):
     eras: Eras | None
 
     def encode(self) -> Iterator[bytes]:
-        """The bytes of the snapshot, in pieces. This is slow: a voter does it in another thread."""
+        """The bytes of the snapshot, in pieces.
+
+        Encoding is slow, so a voter uses another thread.
+        """
         return encode_snapshot(
             self.slot, self.chain, self.genesis, self.sessions, self.machine, self.eras
         )
@@ -159,14 +168,14 @@ class Capture(msgspec.Struct, frozen=True):
 class MachineReplica(Generic[_M]):
     """One copy of the replicated state: ``machine``, the sessions and the set of voters.
 
-    It starts before slot 1, where the hash chain is ``chain``. Call :meth:`restore` or
-    :meth:`resume` to start later, then :meth:`apply` for each fixed run. Only one thread may use it
-    at a time, even for reading: sessions and machine may hold working copies.
+    The replica starts before slot 1, where the hash chain is ``chain``. Call :meth:`restore` or
+    :meth:`resume` to start later, then :meth:`apply` for each committed run. Only one thread may
+    use the replica at a time, even for reading: sessions and machine may hold working copies.
     """
 
     def __init__(self, machine: _M, chain: bytes, on_error: OnError = lambda *_: None) -> None:
         self.machine: Final = machine
-        if isinstance(machine, MetadataMachine):  # it raises nothing but TooOld
+        if isinstance(machine, MetadataMachine):  # this machine raises nothing but TooOld
             self._guard = GuardedMachine(machine, total=True)
             machine.slot_time_ms, machine.on_error = lambda: self.value.time_ms, on_error
         else:
@@ -178,21 +187,27 @@ class MachineReplica(Generic[_M]):
         self.applied = 0
         """The newest slot that is applied."""
         self.chain = chain
-        """The hash chain at that slot."""
+        """The hash chain at slot ``applied``."""
         self.value = Value(Kind.NOOP, NO_BALLOT)
         """The decoded value of the slot that :meth:`apply` is applying or has just yielded."""
         self.genesis: Genesis | None = None
-        """The voters that formed the cluster; None before its first slot."""
+        """The voters that formed the cluster; None before the cluster's first slot."""
         self.eras: Eras | None = None
         """The voters of the next slots; None before the cluster's first slot."""
         self.level_first = 0
-        """The feature level that the cluster starts with, from its first slot. It stays 0 (unknown)
-        after a start from a snapshot: by then the cluster has reached that level."""
+        """The feature level that the cluster starts with, as recorded in the first slot.
+
+        The value stays 0 (unknown) after a start from a snapshot: by then the cluster has reached
+        that level.
+        """
 
     @property
     def sessions(self) -> Sessions:
-        """The current sessions, as an immutable value. Avoid reading this after every slot: it ends
-        the working copies of ``sessions_fastpath``."""
+        """The current sessions, as an immutable value.
+
+        Avoid reading this property after every slot: each read ends the working copies of
+        ``sessions_fastpath``.
+        """
         return self._delivery.sessions
 
     @sessions.setter
@@ -200,7 +215,7 @@ class MachineReplica(Generic[_M]):
         self._delivery = Delivery(sessions, self._guard.apply)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the whole state with that of ``snapshot``."""
+        """Replace the whole state with the state in ``snapshot``."""
         self._guard.restore(snapshot.machine)
         self.resume(
             snapshot.slot, snapshot.chain, snapshot.genesis, snapshot.sessions, snapshot.eras
@@ -220,9 +235,11 @@ class MachineReplica(Generic[_M]):
     def apply(
         self, run: FixedRun, values: Iterable[Value] | None = None
     ) -> Iterator[tuple[int, bytes, Delivered | None]]:
-        """Apply the slots of ``run`` in order. After each one, yield the slot, its encoded value
-        and the outcome for the client, if there is one. :attr:`value` is the decoded value.
-        ``values`` are those of the run, if the caller has decoded them already.
+        """Apply the slots of ``run`` in order.
+
+        After each slot, yield the slot, the encoded value, and the outcome for the client (None if
+        no client waits). :attr:`value` is then the decoded value. Pass the run's decoded values as
+        ``values`` if they are at hand already.
 
         Raises ``TooOld`` if this program must be upgraded. The earlier slots stay applied.
         """
@@ -243,7 +260,9 @@ class MachineReplica(Generic[_M]):
 
     def who_wrote(self, data: bytes) -> tuple[str | None, str | None]:
         """The writer and the caller of the slot that :meth:`apply` has just yielded with ``data``.
-        The writer owns the slot's session: the leader lets no other certificate use that."""
+
+        The writer owns the slot's session: the leader lets no other certificate use that session.
+        """
         machine = self.machine
         if not isinstance(machine, MetadataMachine) or machine.level < NAMES_LEVEL:
             return None, None
@@ -266,7 +285,7 @@ class MachineReplica(Generic[_M]):
         return self._guard.query(query)
 
     def why_not_owner(self, session: int, owner: bytes) -> str:
-        """The reason why ``owner`` may not use ``session``; "" if it may."""
+        """The reason why ``owner`` may not use ``session``; "" if the use is allowed."""
         return self._delivery.why_not_owner(session, owner)
 
     def _is_client_command(self) -> bool:

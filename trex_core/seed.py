@@ -1,7 +1,7 @@
 """Seeds: the initial data of a restored cluster, and how several seeds are merged.
 
-A seed is a snapshot, followed by the values that its voter had above the snapshot's slot.
-A snapshot alone is also a seed. ``seed_format`` has the bytes around them.
+A seed is a snapshot, followed by the values that the source voter had above the snapshot's slot. A
+snapshot alone is also a seed. ``seed_format`` defines the file format around these two parts.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, decode
 from trex_paxos.core.wire.messages import Ballot, Era, Kind, Number, Value
 
 LIFE_SLOTS: Final = 1 << 32
-"""A restored cluster continues at a multiple of this, at least half of it above the last known
-slot, so that it never reuses a slot number that a client may have seen."""
+"""A restored cluster continues at a multiple of this number, at least half of this number above the
+last known slot. So the cluster never reuses a slot number that a client may have seen.
+"""
 AFTER_SLOT_MAX: Final = 1 << 52
 """The highest slot that an operator may name. Later slots still fit into a JSON number, and into
 the name of a snapshot file."""
@@ -41,14 +42,17 @@ _FIRST_FIELDS: Final = 7
 
 
 class SeedTail(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a seed after the snapshot: the id and name of its cluster. A salvaged seed also
-    has its voter and incarnation, the highest slot that this voter knew of, the values that it had
-    accepted above the snapshot, and the chain at earlier slots for comparison with other voters.
+    """The part of a seed after the snapshot: the id and name of the source cluster.
 
-    ``machine`` names the state machine (``core.machine``); "" leaves that to :func:`machine_of`.
-    ``fixed`` are the values right after the snapshot that are fixed, but were not applied because
-    the machine was not at hand. A snapshot at slot 0 then stands for a machine as it is made.
-    ``results`` are the voter's files on how it ran these values, by name (``storage.results``).
+    A salvaged seed also has the source voter's id and incarnation, the highest slot that this voter
+    knew of, the values that the voter had accepted above the snapshot, and the chain at earlier
+    slots for comparison with other voters.
+
+    ``machine`` names the state machine (``core.machine``); with "", :func:`machine_of` infers the
+    name. ``fixed`` are the committed values right after the snapshot that were not applied, because
+    the machine was not available. A snapshot at slot 0 then stands for a newly created machine.
+    ``results`` are the voter's files that record how these values were run, by name
+    (``storage.results``).
     """
 
     cluster_id: bytes = b""
@@ -67,7 +71,7 @@ _tail: Final = msgspec.msgpack.Decoder(SeedTail)
 
 
 class Seed(msgspec.Struct, frozen=True):
-    """A decoded seed. ``name`` identifies it in messages."""
+    """A decoded seed. ``name`` identifies the seed in messages."""
 
     name: str
     snapshot: Snapshot
@@ -75,17 +79,18 @@ class Seed(msgspec.Struct, frozen=True):
 
     @property
     def slot(self) -> int:
-        """The newest slot that is known to be fixed."""
+        """The newest slot that is known to be committed."""
         return self.snapshot.slot + len(self.tail.fixed)
 
 
 class Merged(msgspec.Struct, frozen=True):
-    """The result of merging seeds: the snapshot of ``newest`` and the values that follow it.
+    """The result of merging seeds: the snapshot of ``newest`` and the values after that snapshot.
 
-    ``last_slot`` is the highest slot that any seed knew of. ``is_backup``: no seed was salvaged
-    from a voter. ``salvaged`` are the voters that seeds were salvaged from, out of ``voters``
-    (empty if the seeds do not record the voters). ``is_whole``: the salvaged voters are a majority,
-    so no acknowledged write is missing. ``machine`` is the name that the seeds record, or "".
+    ``last_slot`` is the highest slot that any seed knew of. ``is_backup`` is True if no seed was
+    salvaged from a voter. ``salvaged`` are the voters that seeds were salvaged from, out of
+    ``voters`` (empty if the seeds do not record the voters). ``is_whole`` is True if the salvaged
+    voters are a majority, so no acknowledged write is missing. ``machine`` is the name that the
+    seeds record, or "".
     """
 
     newest: Seed
@@ -109,11 +114,11 @@ class Merged(msgspec.Struct, frozen=True):
 
 
 class SeedError(ValueError, BaseTrexError):
-    """The seeds do not belong together. The message names them."""
+    """The seeds do not belong together. The message names the seeds."""
 
 
 def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
-    """The bytes of a seed, given those of its snapshot, in pieces."""
+    """The bytes of a seed, in pieces. ``snapshot`` gives the bytes of the seed's snapshot."""
     fields = msgspec.structs.astuple(tail)
     if not tail.results:
         fields = fields[:-1]
@@ -122,7 +127,7 @@ def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
 
 
 def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
-    """Split a seed into its snapshot bytes (unverified) and its tail (verified). Raises
+    """Split a seed into the snapshot bytes (unverified) and the tail (verified). Raises
     :class:`SnapshotError`."""
     snapshot, tail = unframed(data)
     try:
@@ -138,9 +143,11 @@ def decode_seed(name: str, data: bytes) -> Seed:
 
 
 def machine_in(snapshot: Snapshot) -> str:
-    """The machine that wrote ``snapshot``, judged by how its state begins. So a state of the
-    built-in machine or of a service stays one if the rest is damaged. The bytes of a user's
-    ``Machine`` may happen to begin like them."""
+    """The name of the machine that wrote ``snapshot``, judged by the first bytes of the state.
+
+    So a state of the built-in machine or of a service is still recognised if the rest is damaged.
+    The bytes of a user's ``Machine`` may happen to begin in the same way.
+    """
     try:
         head, _, _ = split_state(snapshot.machine)
     except StateError:
@@ -155,8 +162,11 @@ def machine_in(snapshot: Snapshot) -> str:
 
 
 def name_to_record(machine: str, snapshot: Snapshot) -> str:
-    """The ``machine`` in the tail of a backup. That of a user's ``Machine`` has the bytes that
-    older versions write, unless it would be taken for another machine's."""
+    """The value of ``SeedTail.machine`` for a backup.
+
+    A backup of a user's ``Machine`` records "", and so has the bytes that older versions write,
+    unless the snapshot would be mistaken for another machine's.
+    """
     return "" if machine == machine_in(snapshot) == OWN_MACHINE else machine
 
 
@@ -174,8 +184,11 @@ def commands_in(values: Iterable[bytes]) -> list[bytes]:
 
 
 def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
-    """The machine of a cluster whose name is not recorded: that of ``snapshot``, or, if there is no
-    state yet, the one that the ``values`` after it are for."""
+    """The machine of a cluster that has recorded no machine name.
+
+    This is the machine that wrote ``snapshot``. If there is no state yet, the machine is inferred
+    from the commands in ``values``, which follow the snapshot.
+    """
     if snapshot.slot:
         return machine_in(snapshot)
     commands = commands_in(values)
@@ -190,9 +203,12 @@ def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
 
 
 def merge(seeds: Sequence[Seed]) -> Merged:
-    """Merge one or more seeds. The result has every slot that any of them knew to be fixed. After
-    those, up to the first gap, it has the values accepted at the highest ballot. Raises
-    :class:`SeedError` if the seeds are from different clusters or contradict each other."""
+    """Merge one or more seeds.
+
+    The result has every slot that any seed knew to be committed. After those slots, up to the first
+    gap, the result has the values accepted at the highest ballot. Raises :class:`SeedError` if the
+    seeds are from different clusters or contradict each other.
+    """
     _check_clusters(seeds)
     _check_machines(seeds)
     _check_chains(seeds)
@@ -263,7 +279,7 @@ def _check_chains(seeds: Sequence[Seed]) -> None:
 
 
 def _accepted(seeds: Sequence[Seed]) -> dict[int, tuple[Ballot, bytes, str]]:
-    """For each slot: the highest ballot, the value accepted at it, and the name of its seed."""
+    """For each slot: the highest ballot, the value accepted at that ballot, and the seed's name."""
     found: dict[int, tuple[Ballot, bytes, str]] = {}
     for seed in seeds:
         for run in seed.tail.accepted:

@@ -1,11 +1,12 @@
-"""The bytes of a seed around its snapshot and its tail. Big endian::
+"""The file format of a seed, which frames a snapshot and a tail. Big endian::
 
     snapshot   see :mod:`trex_core.snapshot`
     tail       MessagePack of ``seed.SeedTail``
     end        8 length of the tail, 6 magic "TxSeed", 2 format version,
                32 BLAKE2b-256 of all bytes before these 32
 
-The version is 2 if the tail has fixed values, which older programs would ignore, and otherwise 1.
+The version is 2 if the tail has committed values, which older programs would ignore, and otherwise
+1.
 
 A seed for ``etcdctl snapshot save`` goes on as etcd's clients demand::
 
@@ -47,7 +48,7 @@ def _after_snapshot(digest: hashlib.blake2b, tail: bytes, version: int) -> bytes
 
 
 def unframed(data: bytes) -> tuple[bytes, bytes | None]:
-    """The snapshot of a seed (unverified), and its tail (verified; None for a snapshot alone).
+    """The snapshot of a seed (unverified), and the tail (verified; None for a snapshot alone).
     Raises :class:`SnapshotError`."""
     data = _without_checksum(data)
     if len(data) < _END.size:
@@ -65,8 +66,10 @@ def unframed(data: bytes) -> tuple[bytes, bytes | None]:
 
 
 class EtcdSeed:
-    """Encodes a backup for etcd's clients while its snapshot arrives. The file is all that
-    :meth:`add` and :meth:`end` return."""
+    """Encodes a backup for etcd's clients while the snapshot arrives.
+
+    The file is the concatenation of all that :meth:`add` and :meth:`end` return.
+    """
 
     def __init__(self) -> None:
         self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
@@ -75,7 +78,10 @@ class EtcdSeed:
         self._held = b""
 
     def add(self, piece: bytes) -> bytes:
-        """Take the next ``piece`` of the snapshot. What may be its last block is held back."""
+        """Take the next ``piece`` of the snapshot, and return the next bytes of the file.
+
+        Bytes that may be the snapshot's last block are held back.
+        """
         data = self._held + piece
         data, self._held = data[:-END_BYTES], data[-END_BYTES:]
         self._digest.update(data)

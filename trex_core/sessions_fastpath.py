@@ -1,8 +1,8 @@
 """A fast path for sessions that avoids building a new immutable value for each slot.
 
-:func:`sessions.deliver` defines the behaviour. A replica rarely reads its sessions, and nearly
+:func:`sessions.deliver` defines the behaviour. A replica rarely reads the sessions, and nearly
 every slot holds the next command of an open session, far from any limit. Such a command updates a
-mutable copy of its session. All other values go to :func:`sessions.deliver`, as does the result of
+mutable copy of the session. All other values go to :func:`sessions.deliver`, as does the result of
 a command near a limit. tests/core/test_sessions_fastpath.py compares the two paths.
 """
 
@@ -49,7 +49,9 @@ class Delivery:
         self._working: dict[int, _Working] = {}
         self._totals: dict[bytes, _Totals] = {}
         self._before: Session | None = None
-        """The session of the last value that left the fast path, as it was before."""
+        """The session of the last value that left the fast path, before that value was
+        delivered.
+        """
 
     @property
     def sessions(self) -> Sessions:
@@ -69,8 +71,9 @@ class Delivery:
         return rules.why_not_owner(self._sessions, session, owner)
 
     def sender_of(self, slot: int, value: Value) -> bytes:
-        """The owner of the session in which ``value`` was just delivered; b"" if there is none, or
-        if it is the leader's."""
+        """The owner of the session in which ``value`` was just delivered; b"" if there is no such
+        session, or for the leader's session.
+        """
         match value.kind:
             case Kind.COMMAND | Kind.SKIP:
                 session = self._sessions.open.get(value.session)
