@@ -1,1 +1,4 @@
-"""A user's class: its marks, methods, settings and listed packages, and its initial state."""
+"""Reading a user's class: the marks, methods, settings, listed packages and initial state.
+
+Start with ``marks``, which has the decorators, and ``service``, which reads the whole class.
+"""

@@ -1,4 +1,4 @@
-"""What the writer and the reader need to know of a class whose objects are kept from memory."""
+"""What the snapshot writer and reader need to know about a class to copy objects from memory."""
 
 from __future__ import annotations
 
@@ -25,14 +25,17 @@ from trex_paxos.service.values.defaults import (
 from trex_paxos.service.values.objects import blank_struct
 
 LEAVES: Final = frozenset((type(None), bool, int, float, str, bytes))
-"""The classes whose values stand for themselves in a row."""
+"""The classes whose values are written directly into a row of a snapshot."""
 BASES: Final[dict[str, Any]] = {
     base.__name__: base
     for base in (OrderedDict, defaultdict, dict, list, tuple, deque, set, frozenset)
 }
 """The containers whose items are read and filled without the methods of a subclass."""
 OPTIONS: Final = {"defaultdict": "default_factory", "deque": "maxlen"}
-"""What these containers hold beside their items. It is the first item in a row."""
+"""The attribute that each of these containers has besides the items.
+
+The attribute's value is the first item in the container's row.
+"""
 CACHED_HASH: Final = "_attrs_cached_hash"
 
 _NOT_KEPT: Final = frozenset(("__dict__", "__weakref__", "__orig_class__", CACHED_HASH))
@@ -41,7 +44,10 @@ _NEW_HOOKS: Final = ("__getnewargs_ex__", "__getnewargs__")
 _STANDARD_HOOKS: Final = ("builtins", "collections", "types", "dataclasses", "attr", "msgspec")
 _EMPTY_BASES: Final = ("object", "Generic", "SimpleNamespace", "Struct", "_StructMixin")
 _ADDED_AT_ONCE: Final = 20_000
-"""An even number of items. Between two such steps, other threads get their turn."""
+"""How many items are added to a container in one step.
+
+The number must be even. Between two steps, other threads get their turn.
+"""
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8
 
 
@@ -55,9 +61,9 @@ class ClassInfo:
         self.is_opaque: Final = any(
             base not in BASES.values() and base.__name__ not in _EMPTY_BASES for base in natives
         )
-        """Whether native code holds some of its data."""
+        """True if native code holds some of the data of the class's objects."""
         self.hooks: Final = [name for name in _HOOKS if _is_own_hook(getattr(cls, name, None))]
-        """The methods by which the class says how it is copied."""
+        """The names of the copy hooks, such as ``__getstate__``, that the class defines."""
         self._has_new_arguments = isinstance(cls.__new__, types.FunctionType) and any(
             _is_own_hook(getattr(cls, name, None)) for name in _NEW_HOOKS
         )
@@ -71,26 +77,26 @@ class ClassInfo:
             if base not in natives or issubclass(base, msgspec.Struct)
             for name, member in vars(base).items()
             if isinstance(member, types.MemberDescriptorType) and name not in _NOT_KEPT
-            if members[name] is not None  # pydantic's RootModel switches slots off so
+            if members[name] is not None  # this is how pydantic's RootModel disables a slot
         }
         self.has_dict: Final = bool(cls.__dictoffset__)
         self.fields: Final = _fields_of(cls)
-        """By name, if it is a dataclass or the like."""
+        """The default of each field, by name. Empty unless the class is a dataclass or similar."""
         self._caches_hash = CACHED_HASH in _names_in(cls.__hash__)
 
     @property
     def has_copy_hooks(self) -> bool:
-        """Whether only ``__reduce_ex__`` shows what its objects hold."""
+        """True if only ``__reduce_ex__`` shows what the objects of the class hold."""
         return self.is_opaque or bool(self.hooks) or self.cls in copyreg.dispatch_table
 
     @property
     def is_copied_by_hooks(self) -> bool:
-        """Whether it has such hooks, or its ``__new__`` needs arguments, as to intern objects."""
+        """True if the class has copy hooks, or ``__new__`` needs arguments (as for interning)."""
         return self.has_copy_hooks or self._has_new_arguments
 
     @cached_property
     def is_frozen(self) -> bool:
-        """Whether its objects cannot change, and are compared by their content."""
+        """True if the objects of the class are immutable and are compared by their content."""
         cls: Any = self.cls
         if cls.__hash__ in (None, object.__hash__):
             return False
@@ -104,14 +110,14 @@ class ClassInfo:
 
     @cached_property
     def declared(self) -> tuple[str, ...]:
-        """The attributes that the class promises: its fields, or what its ``__init__`` sets."""
+        """The attributes that the class promises: the fields, or else what ``__init__`` sets."""
         if self.fields:
             return tuple(self.fields)
         inits = (vars(base).get("__init__") for base in self.cls.__mro__)
         return tuple(sorted({name for init in inits for name in _set_on_self(init)}))
 
     def attributes(self, value: object) -> dict[str, Any]:
-        """All that ``value`` has in its slots and its ``__dict__``, in a new dict."""
+        """A new dict with the attributes of ``value``, from both the slots and the ``__dict__``."""
         if not self.slots:
             return {**vars(value)} if self.has_dict else {}
         found = {}
@@ -125,8 +131,11 @@ class ClassInfo:
         return found
 
     def kept(self, names: Iterable[str], *, keeps_caches: bool) -> list[str]:
-        """Those of an object's attributes that are written, in their order. For a class with fields
-        that is the order which the typed form gives them, so that no history shows."""
+        """The attributes among ``names`` that a snapshot stores, in the order of writing.
+
+        A class with fields gets the order of the typed form, so that the bytes do not depend on the
+        order in which the attributes were set.
+        """
         dropped = _NOT_KEPT if keeps_caches else _NOT_KEPT | self.caches
         kept = [name for name in names if name not in dropped]
         if not self.fields:
@@ -153,7 +162,8 @@ class ClassInfo:
     def store(self, value: object, attributes: dict[str, Any]) -> None:
         """Put ``attributes`` into the memory of ``value``. No code of the class runs."""
         if not self.slots and self.has_dict:
-            vars(value).update(attributes.items())  # from a dict, it would copy the table of keys
+            # Updating from a dict would copy the dict's table of keys.
+            vars(value).update(attributes.items())
             return
         for name, each in attributes.items():
             if name in self.slots:
@@ -171,7 +181,7 @@ class ClassInfo:
             del vars(value)[name]
 
     def transplant(self, new: Any, into: Any) -> None:  # noqa: ANN401
-        """Give the object ``into`` all that ``new`` holds, in place of what it had."""
+        """Replace the attributes and items of the object ``into`` with those of ``new``."""
         for name in self.attributes(into):
             self.erase(into, name)
         self.store(into, self.attributes(new))
@@ -187,14 +197,14 @@ class_info_of: Final[Callable[[type], ClassInfo]] = lru_cache(maxsize=4096)(Clas
 
 
 def items_of(base: str, value: Any) -> list[Any]:  # noqa: ANN401
-    """The items of a container, or its keys and values in turn."""
+    """The items of a container. For a dict, keys and values alternate."""
     cls = BASES[base]
     if not issubclass(cls, dict):
         return list(cls.__iter__(value))
     keys = list(cls.__iter__(value))
     items = keys * 2
     items[::2] = keys
-    if cls is OrderedDict:  # its values() would call the __getitem__ of a subclass
+    if cls is OrderedDict:  # OrderedDict.values() would call the __getitem__ of a subclass
         items[1::2] = [dict.__getitem__(value, key) for key in keys]
     else:
         items[1::2] = dict.values(value)
@@ -202,7 +212,7 @@ def items_of(base: str, value: Any) -> list[Any]:  # noqa: ANN401
 
 
 def set_option(base: str, empty: Any, option: Any) -> None:  # noqa: ANN401
-    """Give a container without items what OPTIONS names."""
+    """Set the attribute that OPTIONS names (``maxlen`` or ``default_factory``) on ``empty``."""
     if base == "deque":
         deque.__init__(empty, (), option)
     else:
@@ -231,8 +241,11 @@ def _is_native(cls: type) -> bool:
 
 
 def _is_own_hook(hook: object) -> bool:
-    """Those of Python and of the libraries for fields only repeat the attributes. Some of them
-    would also lose the attributes of a subclass, or run its ``__init__`` again."""
+    """True if ``hook`` is a copy hook that comes neither from Python nor from a dataclass library.
+
+    The hooks of those libraries only repeat the attributes. Some would also lose the attributes of
+    a subclass, or run the subclass's ``__init__`` again.
+    """
     module = getattr(getattr(hook, "__objclass__", hook), "__module__", None) or ""
     return hook is not None and module.partition(".")[0] not in (*_STANDARD_HOOKS, "pydantic")
 

@@ -1,4 +1,4 @@
-"""What a command finds around it, equally at every replica: ``current``, and room on the stack."""
+"""The environment of a command, equal at every replica: ``current``, and the recursion limit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class CommandMoment:
 
     @cached_property
     def random(self) -> Random:
-        """The random numbers of this slot."""
+        """The random number generator for this slot."""
         return Random(f"{self.slot} {self.time_ms}")  # noqa: S311 - no source of secrets
 
 
@@ -45,8 +45,11 @@ class Current:
 
     @property
     def slot(self) -> int:
-        """The slot of this command. Slots ascend, so it serves as a unique id. In a sharded
-        class it does not: each group counts its own slots, and a bucket may move to another."""
+        """The slot of this command.
+
+        Slots ascend, so the slot serves as a unique id, except in a sharded class: each group
+        counts its own slots, and a bucket may move to another group.
+        """
         return _moment("slot").slot
 
     @property
@@ -56,8 +59,10 @@ class Current:
 
     @property
     def time(self) -> float:
-        """Seconds since 1970, by the clock of the leader that proposed this command. It never goes
-        back."""
+        """Seconds since 1970, by the clock of the leader that proposed this command.
+
+        The time never goes back.
+        """
         return _moment("time").time_ms / 1000
 
     @property
@@ -94,15 +99,20 @@ def running(slot: int, level: int, time_ms: int) -> Iterator[None]:
 _thread: Final = threading.local()
 _ROOM: Final = STACK_ROOM + (sys.version_info < (3, 12))  # 3.11 also counts a call of C code
 _HEAD_INTS: Final = 24
-"""How much of a thread's state is searched. In every version of CPython it is larger than this."""
+"""How many C ints of a thread's state are searched.
+
+The state is larger than this in every version of CPython.
+"""
 
 
 def with_room(work: Callable[..., _T], *args: object) -> _T:
-    """Call ``work(*args)`` with STACK_ROOM, however deep the caller is and whatever limit the
-    program has set. Otherwise one replica could get ``RecursionError`` where another does not.
+    """Call ``work(*args)`` with room for STACK_ROOM nested calls, however deep the caller is and
+    whatever limit the program has set. Otherwise one replica could get ``RecursionError`` where
+    another does not.
 
-    ``sys.setrecursionlimit`` would change all threads. So this sets the count of calls that this
-    thread has left, as greenlet does when it switches."""
+    ``sys.setrecursionlimit`` would change all threads. So this function sets the count of calls
+    that this thread has left, as greenlet does at a switch.
+    """
     try:
         left = _thread.calls_left
     except AttributeError:
@@ -116,14 +126,17 @@ def with_room(work: Callable[..., _T], *args: object) -> _T:
 
 
 def calls_left() -> c_int:
-    """The count that :func:`with_room` sets in this thread."""
+    """The current thread's counter of remaining nested calls, which :func:`with_room` sets."""
     left: c_int = with_room(getattr, _thread, "calls_left")
     return left
 
 
 def _calls_left() -> c_int:
-    """CPython's count of the nested calls that this thread may still make. Its place differs by
-    version, so it is found by its behaviour: it precedes the limit, and each call takes one."""
+    """CPython's count of the nested calls that this thread may still make.
+
+    The counter's address differs by version, so the counter is found by behaviour: it precedes the
+    recursion limit in memory, and each nested call decrements it.
+    """
     import ctypes
 
     state = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))()

@@ -1,7 +1,7 @@
 """Running an ``async def`` that never waits as a plain function.
 
 One replica applies commands on an event loop, and another in a thread without one. So that both get
-the same result, the method sees neither: it runs in no task, and its loop refuses all work.
+the same result, the method runs in no task, and sees a stand-in loop that refuses all work.
 """
 
 from __future__ import annotations
@@ -16,13 +16,17 @@ from typing import Any, Final, NoReturn
 
 
 class _WouldWait(BaseException):
-    """Raised where a method waits. Like a cancellation, it passes ``except Exception``, so that a
-    loop of retries ends."""
+    """Raised where a method waits.
+
+    Like a cancellation, this exception passes ``except Exception``, so that a loop of retries ends.
+    """
 
 
 class _RefusingLoop:
-    """The running loop, as a method sees it. With none at all, ``asyncio.get_event_loop`` would
-    still find the voter's."""
+    """The stand-in for the running loop while a method runs.
+
+    With no running loop at all, ``asyncio.get_event_loop`` would still find the voter's loop.
+    """
 
     def __getattr__(self, name: str) -> Callable[..., NoReturn]:
         if name.startswith("_"):  # copy and pickle look for such names
@@ -33,17 +37,22 @@ class _RefusingLoop:
 def _refuse(*args: object, **_kwargs: object) -> NoReturn:
     for each in args:
         if inspect.iscoroutine(each):
-            each.close()  # else Python warns that it was never awaited
+            each.close()  # else Python warns that the coroutine was never awaited
     raise _WouldWait
 
 
 _LOOP: Final[Any] = _RefusingLoop()
-"""One for all calls, because a lock that was found taken refuses any other loop from then on."""
+"""All calls share one loop object, because an asyncio lock that was once contended refuses any
+other loop from then on.
+"""
 
 
 def as_plain(title: str, function: Callable[..., Any]) -> Callable[..., Any]:
-    """The method ``title`` as a plain function: ``function`` itself, unless it is async or
-    decorates an async one. If it waits, the call raises ``RuntimeError``."""
+    """The method ``title`` as a plain function.
+
+    Returns ``function`` itself, unless ``function`` is async or decorates an async function. If the
+    method waits, the call raises ``RuntimeError``.
+    """
     if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):
         return function
 
@@ -79,10 +88,10 @@ def _apart_from_the_loop() -> Iterator[None]:
     loop: Any = asyncio._get_running_loop()  # noqa: SLF001
     task = loop and asyncio.current_task(loop)
     hooks = sys.get_asyncgen_hooks()
-    if task:  # since Python 3.14 it belongs to the thread, and would be seen with any loop
+    if task:  # since Python 3.14 the task belongs to the thread, and is seen with any loop
         asyncio._leave_task(loop, task)  # noqa: SLF001
     asyncio._set_running_loop(_LOOP)  # noqa: SLF001
-    sys.set_asyncgen_hooks(None, None)  # the loop's would close an unfinished generator later
+    sys.set_asyncgen_hooks(None, None)  # the loop's hooks would close an unfinished generator later
     try:
         yield
     finally:

@@ -1,8 +1,8 @@
-"""The SQLite connections of a service: their transactions, and what they hold beside their pages.
+"""The SQLite connections of a service: transactions, and the state outside the database pages.
 
 A snapshot has only the pages of the main database, and a restore loads them into the connection of
 a new instance. Call these functions in the thread of the connection. They import ``sqlite3``
-themselves, so that other services do not need it.
+themselves, so that other services do not need that module.
 """
 
 from __future__ import annotations
@@ -21,11 +21,14 @@ if TYPE_CHECKING:
     from sqlite3 import Connection
 
 Settings: TypeAlias = dict[str, object]
-"""What a connection holds, by its name in a message, such as "the temporary table x"."""
+"""A connection's state outside the pages.
+
+Each key is a name for messages, such as "the temporary table x".
+"""
 _Ask: TypeAlias = Callable[[str], list[Any]]
 
 _OURS: Final = "trex_scratch"
-"""The name of a database that TRex attaches, and of its table."""
+"""The name of a scratch database that TRex attaches, and of the table in that database."""
 _PRAGMAS: Final = (
     *("analysis_limit", "automatic_index", "count_changes", "foreign_keys", "full_column_names"),
     *("ignore_check_constraints", "journal_mode", "legacy_alter_table", "max_page_count"),
@@ -44,12 +47,16 @@ _DEPTH_MAX: Final = 8
 
 
 def begun(databases: Sequence[Connection]) -> None:
-    """Prepare for a command. Commit what ``__init__`` left open, or a rollback would undo it.
-    Reset ``last_insert_rowid()`` and ``changes()``, which no snapshot holds: an INSERT that adds
-    no row would give the ``lastrowid`` of an earlier command, but not after a restore."""
+    """Prepare for a command.
+
+    Commit what ``__init__`` left open, or a rollback would undo that work. Reset
+    ``last_insert_rowid()`` and ``changes()``, which no snapshot holds: an INSERT that adds no row
+    would give the ``lastrowid`` of an earlier command, but not after a restore.
+    """
     import sqlite3
 
-    # Only an insert resets them. Python opens no transaction for one that begins with WITH.
+    # Only an insert resets these values. Python opens no transaction for a statement that begins
+    # with WITH.
     reset = f"with _ as (select 0) replace into {_OURS}.{_OURS} (rowid) values (0)"  # noqa: S608
     for database in databases:
         execute = sqlite3.Cursor(database).execute
@@ -58,15 +65,19 @@ def begun(databases: Sequence[Connection]) -> None:
         except sqlite3.DatabaseError:
             attach = f"attach ':memory:' as {_OURS}"
             for sql in (attach, f"create table {_OURS}.{_OURS} (unused)", reset):
-                with suppress(sqlite3.DatabaseError):  # done before, or the class forbids it
+                with suppress(sqlite3.DatabaseError):
+                    # Done before, or the class forbids the statement.
                     execute(sql)
         if database.in_transaction:
             ended([database], is_kept=True)
 
 
 def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVICES_LEVEL) -> None:
-    """Commit what a command has left open, or roll it back unless it ``is_kept``. Below
-    SERVICES_LEVEL all is kept. A commit that fails raises, and leaves no transaction open."""
+    """Commit the transactions that a command has left open if ``is_kept``, and else roll them back.
+
+    Below SERVICES_LEVEL they are always committed. A commit that fails raises, and leaves no
+    transaction open.
+    """
     is_old = level < SERVICES_LEVEL
     for database in databases if level >= BEGINS_AGAIN_LEVEL else ():
         _begin_again(database)
@@ -83,14 +94,20 @@ def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVIC
 
 
 def _begin_again(database: Connection) -> None:
-    """With ``autocommit=False``, Python takes an open transaction for granted. Once SQL has ended
-    that, as ``INSERT OR ROLLBACK`` does, the methods ``commit`` and ``rollback`` fail for good."""
+    """Open a transaction if ``autocommit=False`` and none is open.
+
+    In that mode, Python takes an open transaction for granted. Once SQL has ended the transaction,
+    as ``INSERT OR ROLLBACK`` does, the methods ``commit`` and ``rollback`` fail for good.
+    """
     if not database.in_transaction and getattr(database, "autocommit", None) is False:
         database.execute("begin")
 
 
 def _is_left_open(database: Connection) -> bool:
-    """With ``autocommit=True``, the methods ``commit`` and ``rollback`` do nothing."""
+    """True if a transaction is open with ``autocommit=True``.
+
+    In that mode, the methods ``commit`` and ``rollback`` do nothing.
+    """
     return database.in_transaction and getattr(database, "autocommit", None) is True
 
 
@@ -98,13 +115,13 @@ def _is_left_open(database: Connection) -> bool:
 
 
 def file_of(connection: Connection) -> str:
-    """The file of the main database; "" if it is in memory."""
+    """The file of the main database, or "" if the database is in memory."""
     with _asking(connection) as ask:
         return "".join(file for _, name, file in ask("pragma database_list") if name == "main")
 
 
 def size_of(connection: Connection) -> int:
-    """The bytes of the main database. Raises if the connection refuses to say."""
+    """The size of the main database in bytes. Raises if the connection refuses the query."""
     with _asking(connection) as ask:
         ((count,),), ((size,),) = ask("pragma page_count"), ask("pragma page_size")
     return int(count * size)
@@ -122,8 +139,10 @@ def load_pages(connection: Connection, image: bytes) -> None:
 
 
 def settings_of(connection: Connection) -> Settings:
-    """All that ``connection`` holds beside the pages of its main database, as far as Python can
-    see it. The result may be compared in any thread."""
+    """The state of ``connection`` outside the pages of the main database.
+
+    Only what Python can see is included. The result may be compared in any thread.
+    """
     found: Settings = {
         f"the option {name}": _outline(getattr(connection, name, None)) for name in _OPTIONS
     }
@@ -151,8 +170,11 @@ def settings_of(connection: Connection) -> Settings:
 
 
 def why_lost(path: str, live: Settings, new: Settings) -> str:
-    """What a restore would lose of the connection at ``path``; "" if nothing. ``live`` are its
-    settings, and ``new`` those of the connection of a new instance."""
+    """What a restore would lose of the connection at ``path``, or "" if nothing.
+
+    ``live`` has the settings of that connection, and ``new`` has the settings of a new instance's
+    connection.
+    """
     for what in live | new:
         if what not in new:
             return f"{path} has {what}, which a snapshot would lose. Make it in __init__, {_OR}"
@@ -168,8 +190,11 @@ def why_lost(path: str, live: Settings, new: Settings) -> str:
 
 @contextmanager
 def _outside_a_transaction(connection: Any) -> Iterator[None]:  # noqa: ANN401 - of any Python
-    """Commit, and open no transaction within the block. With ``autocommit=False``, the method
-    ``commit`` would open the next at once, and with ``autocommit=True`` it does nothing."""
+    """Commit, and open no transaction within the block.
+
+    With ``autocommit=False``, the method ``commit`` would open the next transaction at once, and
+    with ``autocommit=True`` that method does nothing.
+    """
     mode = getattr(connection, "autocommit", None)
     if not isinstance(mode, bool):
         connection.commit()
@@ -184,8 +209,10 @@ def _outside_a_transaction(connection: Any) -> Iterator[None]:  # noqa: ANN401 -
 
 @contextmanager
 def _asking(connection: Connection) -> Iterator[_Ask]:
-    """A function that runs SQL without the user's factories and methods. It gives no rows for a
-    statement that is refused, as by an authorizer."""
+    """Yield a function that runs SQL without the user's factories and methods.
+
+    The function returns no rows for a statement that is refused, for example by an authorizer.
+    """
     import sqlite3
 
     def ask(sql: str) -> list[Any]:
@@ -220,8 +247,11 @@ def _quoted(name: str) -> str:
 
 
 def _outline(value: object, depth: int = _DEPTH_MAX) -> object:
-    """A copy of ``value`` that is equal for what two calls of ``__init__`` make. Of an object that
-    can only be compared by its identity, such as a lock, that is its type."""
+    """A copy of ``value`` that is equal for the values that two calls of ``__init__`` create.
+
+    An object that can only be compared by identity, such as a lock, is replaced by the name of its
+    type.
+    """
     if isinstance(value, FunctionType | MethodType):
         return getattr(value, "__code__", None)
     if isinstance(value, dict | list | tuple) and depth:

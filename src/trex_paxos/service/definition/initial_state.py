@@ -1,6 +1,6 @@
 """What a replica learns from a new instance: which attributes are state, and what else holds them.
 
-``__init__`` gives all this to each instance, so a snapshot need not hold it.
+``__init__`` sets these things up in each instance, so a snapshot need not store them.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _LOCAL: Final = (
 )
 _CONTAINERS: Final = (dict, list, set, deque, bytearray)
 _ENDS: Final = (type, types.ModuleType, types.CodeType, logging.Logger)
-"""A search for the objects that something holds ends at these."""
+"""A search for the objects that a value holds stops at instances of these classes."""
 REACHED_MAX: Final = 100_000
 _PATH_DEPTH_MAX: Final = 4
 
 
 def is_local(cls: object) -> bool:
-    """Whether ``cls`` is the class of a lock or a logger, which are no state."""
+    """True if ``cls`` is the class of a lock or a logger. Such objects are not state."""
     if cls is threading.Lock or cls is threading.RLock:  # they may be functions
         return True
     of_asyncio = getattr(sys.modules.get("asyncio"), "Lock", _LOCAL)
@@ -42,7 +42,7 @@ def is_local(cls: object) -> bool:
 
 
 def is_database(cls: object) -> bool:
-    """Whether ``cls`` is the class of a SQLite connection."""
+    """True if ``cls`` is the class of a SQLite connection."""
     connection = getattr(sys.modules.get("sqlite3"), "Connection", ())
     return isinstance(cls, type) and issubclass(cls, connection)
 
@@ -59,14 +59,17 @@ def state_in(instance: object, not_state: Collection[str]) -> dict[str, Any]:
 
 
 class InitialState:
-    """Of the class ``cls``, whose ``annotated`` attributes have codecs unless they are databases.
-    Their kinds learn from this which of their dicts are more than dicts."""
+    """What a new instance of ``cls`` reveals about the state.
+
+    ``annotated`` has the codec of each annotated attribute, or None for a database. The codecs'
+    kinds learn from the instance which of their dicts are subclasses, such as defaultdicts.
+    """
 
     def __init__(
         self, cls: type, annotated: Mapping[str, Codec | None], not_state: Collection[str]
     ) -> None:
         instance = self.instance = cls()
-        """One of the ``factories`` may be bound to it."""
+        """The new instance. One of the ``factories`` may be bound to this instance."""
         info = class_info_of(cls)
         values = state_in(instance, not_state)
         values |= {name: getattr(instance, name, None) for name in annotated}
@@ -82,9 +85,9 @@ class InitialState:
         }
         others = info.attributes(instance).keys() - values.keys() - info.caches
         self.ignored: Final = frozenset((*not_state, *others, *self.databases))
-        """The attributes whose values are not written: what is no state, and the databases."""
+        """The attributes whose values are not written: the databases, and whatever is not state."""
         self.declared: Final = tuple(sorted(values.keys() - self.ignored))
-        """The other attributes."""
+        """The attributes that are written: all that are not ``ignored``."""
         state = {name: values[name] for name in self.declared}
         self._given = {
             name: type(value)
@@ -108,17 +111,19 @@ class InitialState:
         """The attributes whose values are also held by something that is no state, such as a
         function of a database. A restore must fill these very objects."""
         self.held_within: set[str] = set()
-        """Those of which something holds a part that a restore cannot fill."""
+        """The attributes of which a part is held from outside the state, where a restore cannot
+        fill that part in place.
+        """
         if self.databases or not_state:
             self._find_holders(cls(), not_state)
 
     def given_in(self, instance: object) -> dict[str, object]:
-        """What the state may refer to of the ``ignored`` attributes, by names with a dot."""
+        """The values of the ``ignored`` attributes that the state may refer to, by ``.name``."""
         found = ((name, cls, getattr(instance, name, None)) for name, cls in self._given.items())
         return {f".{name}": value for name, cls, value in found if type(value) is cls}
 
     def defaultdicts_of(self, instance: object) -> list[defaultdict[Any, Any]]:
-        """Those that annotations name, and those that stand where a new instance has some."""
+        """The defaultdicts of ``instance`` that are annotated, or that a new instance has too."""
         found = []
         for name, kind in self._with_defaultdicts.items():
             found += defaultdicts_in(kind, getattr(instance, name, None))
@@ -140,7 +145,7 @@ class InitialState:
         }
         outside = [getattr(second, name, None) for name in not_state]
         held = set(reached(outside, [second], tops.values()))
-        # A connection does not show its functions, but it lets go of them when it is closed.
+        # A connection does not show its functions, but releases them when closed.
         watched = [part for each in parts.values() for part in each]
         before = list(map(sys.getrefcount, watched))
         for name in self.settings:
@@ -158,14 +163,17 @@ class InitialState:
 
 
 def _may_be_given(value: object, state: Iterable[object]) -> bool:
-    """An attribute that is no state may just point to some, as a cache does."""
+    """True if the state may refer to ``value``, the value of an ignored attribute.
+
+    Such an attribute may also just point into the state, as a cache does, and then does not count.
+    """
     if type(value) in BASES.values() or any(value is each for each in state):
         return False
     return callable(value) or can_change(value) or type(value).__hash__ is object.__hash__
 
 
 def can_change(value: object) -> bool:
-    """Whether ``value`` is a container or object that a command could change."""
+    """True if ``value`` is a container or object that a command could change."""
     if isinstance(value, _CONTAINERS) or type(value).__hash__ is None:
         return not isinstance(value, types.CellType)
     info = class_info_of(type(value))
@@ -180,8 +188,11 @@ def reached(
     *,
     limit: int = REACHED_MAX,
 ) -> dict[int, object]:
-    """The ``roots`` and what they hold, by id. It leaves out the ``stops``, and does not enter
-    the ``lasts``, nor the globals of a function."""
+    """The ``roots`` and all objects that they hold, by id.
+
+    The search leaves out the ``stops``, and does not enter the ``lasts`` or the globals of a
+    function.
+    """
     stop_ids, last_ids = set(map(id, stops)), set(map(id, lasts))
     found: dict[int, object] = {}
     todo = list(roots)
@@ -198,7 +209,7 @@ def reached(
 
 
 def _paths_in(value: object, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
-    """The ways to the defaultdicts in ``value``, through attributes alone."""
+    """The paths to the defaultdicts in ``value`` that lead through attributes alone."""
     if isinstance(value, defaultdict):
         yield path
     elif len(path) < _PATH_DEPTH_MAX and can_change(value):

@@ -1,8 +1,9 @@
 """The names of lambdas and inner functions, which Python does not tell apart.
 
-Each has two. Its *source checksum* is the same in each Python, and decides. Its *code name* has a
-checksum of its bytecode: that is all that 0.3.0 has stored and can read, and all that there is for
-a module without source. The order of the functions is no name, because an edit could swap them.
+Each function has two names. The *source checksum* is the same in each version of Python, and takes
+precedence. The *code name* contains a checksum of the bytecode. Release 0.3.0 stores and reads only
+the code name, and a module without source has only code names. The position of a function cannot
+serve as a name, because an edit could swap two functions.
 """
 
 from __future__ import annotations
@@ -27,24 +28,27 @@ from trex_paxos.service.definition.old_lambdas import CONSTANT_STEPS, Function, 
 _Codes: TypeAlias = dict[str, types.CodeType]
 
 _ONLY: Final = " only"
-"""Ends the name of an inner function that has no other of its qualified name beside it."""
+"""The suffix of a code name if no other function has the same qualified name."""
 _COMPREHENSION: Final = re.compile(r"<(list|set|dict)comp>\.")
 """A step of a qualified name that Python 3.12 has dropped."""
 _TABLE_MAX: Final = 1000
 """A larger container in a module is data, and is not searched for functions."""
 _ORDERS_MAX: Final = 720
-"""Of a function's variables, which are tried for a swap. These are all orders of six."""
+"""How many orders of a function's outer variables are tried to detect a swap.
+
+720 covers all orders of six variables.
+"""
 _WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "default_factory")
 """The attributes in which decorators and fields keep a function."""
 
 
 class InnerFunctions:
-    """Those of ``module``, which was imported from ``source``."""
+    """The lambdas and inner functions of ``module``, which was imported from ``source``."""
 
     def __init__(self, module: types.ModuleType, source: bytes) -> None:
         self._source = source
         self._swapped: dict[int, set[str]] = {}
-        # What 0.3.0 did not find is named last, so that the others keep their names.
+        # Functions that 0.3.0 did not find are named last, so that the others keep their names.
         first = sorted(_codes_in(module, ()), key=_position)
         known = set(map(id, first))
         more = [it for it in _codes_in(module, (tuple, list)) if id(it) not in known]
@@ -58,9 +62,12 @@ class InnerFunctions:
         return None if name is None else (name, self._checksums.get(id(code), ""))
 
     def find(self, name: str, checksum: str) -> types.CodeType | None:
-        """The function that does the same as the one with these names. Or, if that was the only
-        one of its qualified name, the one that has taken its place: an edit counts, as for a
-        method. None if there is none, or if two may be meant."""
+        """Find the code that does the same as the stored function with ``name`` and ``checksum``.
+
+        If the stored function was the only one with its qualified name, an edited successor is
+        accepted too, as for a method. Returns None if nothing matches, or if the match is
+        ambiguous.
+        """
         path = _COMPREHENSION.sub("", name.rpartition(" #")[0])
         alike = [it for it in self._codes if _COMPREHENSION.sub("", _path(it)) == path]
         if checksum and all(id(it) in self._checksums for it in alike):
@@ -70,7 +77,7 @@ class InnerFunctions:
             if any(checksum in self._checksums_if_swapped(it) for it in alike):
                 return None
         else:
-            # The name does not say which Python has written it.
+            # The name does not say which version of Python wrote the snapshot.
             found = [_exactly(name, it) for it in (self._by_name, self._by_name_on_3_11)]
             if meant := {id(it): it for it in found if it}:
                 return meant.popitem()[1] if len(meant) == 1 else None
@@ -80,8 +87,11 @@ class InnerFunctions:
         return edited.popitem()[1] if name.endswith(_ONLY) and len(edited) == 1 else None
 
     def _checksums_if_swapped(self, code: types.CodeType) -> set[str]:
-        """Those that ``code`` would have if its outer variables had each other's names. A rename
-        may have done that, and then the stored values would get each other's roles."""
+        """The checksums that ``code`` would have if the names of the outer variables were permuted.
+
+        A rename may have swapped the names, and then the stored values would get each other's
+        roles.
+        """
         if id(code) not in self._swapped:
             node, variables = copy.deepcopy(self._parsed[1][id(code)]), code.co_freevars
             names = (it for it in ast.walk(node) if isinstance(it, ast.Name))
@@ -96,8 +106,11 @@ class InnerFunctions:
 
     @cached_property
     def _parsed(self) -> tuple[ast.Module | None, dict[int, Function]]:
-        """The source, and the part of it for each code by its id. Code that differs from the
-        source has none: the file may have been replaced since the import."""
+        """The syntax tree of the source, and the node for each code object, by the object's id.
+
+        Code that differs from the source has no node: the file may have been replaced since the
+        import.
+        """
         try:
             tree = ast.parse(self._source)
             nodes = _nodes_by_code(tree)
@@ -117,7 +130,7 @@ class InnerFunctions:
 
 
 def source_of(module: types.ModuleType) -> bytes:
-    """The file of a module as it is now, or nothing."""
+    """The current content of a module's source file, or b"" if there is none to read."""
     file, loader = vars(module).get("__file__"), vars(module).get("__loader__")
     read: Callable[[str], bytes] | None = getattr(loader, "get_data", None)
     try:
@@ -159,8 +172,11 @@ def _functions_in(holder: object) -> list[object]:
 
 
 def _nodes_by_code(tree: ast.Module) -> dict[types.CodeType, Function]:
-    """Code knows only its first line, which several lambdas may share. So the source is compiled
-    a second time, with a line of its own for each function."""
+    """The syntax node for each function's code object.
+
+    A code object knows only its first line, which several lambdas may share. So the source is
+    compiled a second time, with a separate line for each function.
+    """
     codes = list(_compiled(tree))
     nodes = [node for node in ast.walk(tree) if isinstance(node, Function)]
     start = 2 + max((getattr(node, "end_lineno", 0) or 0 for node in ast.walk(tree)), default=0)
@@ -181,7 +197,11 @@ def _compiled(tree: ast.Module) -> Iterator[types.CodeType]:
 
 
 def _source_checksum(node: Function) -> str:
-    """Without the defaults, which the state has, and without annotations."""
+    """A checksum of a function's parameter names and body.
+
+    The defaults are left out, because the state stores them, and so are the parameters'
+    annotations.
+    """
     given = node.args
     groups = given.posonlyargs, given.args, [given.vararg], given.kwonlyargs, [given.kwarg]
     names = [[each.arg for each in group if each] for group in groups]
@@ -192,7 +212,7 @@ def _source_checksum(node: Function) -> str:
 
 
 def _named(codes: Iterable[tuple[str, int, types.CodeType]]) -> _Codes:
-    """By their code names. Each comes with its path and its checksum."""
+    """Code objects by their code names. Each item of ``codes`` is (path, checksum, code)."""
     alike: dict[str, list[tuple[int, types.CodeType]]] = {}
     for path, checksum, code in codes:
         alike.setdefault(path, []).append((checksum, code))
@@ -221,7 +241,7 @@ def _position(code: types.CodeType) -> tuple[int, int]:
 
 
 def _code_checksum(code: types.CodeType) -> int:
-    """Of its names, constants and operators."""
+    """A checksum of the names, constants and operators in ``code``."""
     found: list[object] = [code.co_varnames, code.co_names]
     for step in dis.get_instructions(code):
         is_constant = step.opname in CONSTANT_STEPS and type(step.argval) in (int, float, str)

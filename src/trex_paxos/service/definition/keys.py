@@ -8,13 +8,15 @@ from typing import Final
 from uuid import UUID
 
 KEY_BITS_MAX: Final = 1 << 16
-"""Longest int that is a key. The time to find its digits grows with the square of its length."""
+"""The most bits of an int key. The time to compute the digits is quadratic in the length."""
 
 
 def bucket_of(key: str | bytes | int | UUID) -> int:
-    """The bucket of a key, 0 to 255: the first byte of its BLAKE2b-512 digest. Text is hashed as
-    UTF-8, an int as its decimal digits, and a UUID as its text with hyphens. This never changes.
-    Raises ``ValueError`` for an int of more than 65,536 bits."""
+    """The bucket of a key, 0 to 255: the first byte of the key's BLAKE2b-512 digest.
+
+    Text is hashed as UTF-8, an int as decimal digits, and a UUID as text with hyphens. This mapping
+    never changes. Raises ``ValueError`` for an int of more than 65,536 bits.
+    """
     if isinstance(key, int):
         if key.bit_length() > KEY_BITS_MAX:
             raise ValueError(f"a key has at most {KEY_BITS_MAX:,} bits. Use bytes for a longer one")

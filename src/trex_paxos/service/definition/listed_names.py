@@ -1,8 +1,9 @@
 """The classes and functions that a state may name, and their names.
 
-A snapshot makes a replica call what it names. So only three groups are allowed: Python's usual
-value types, what the packages of the service and its bases define, and what those define that its
-class lists. The writer applies the same list as the reader. An unlisted module is never imported.
+A replica calls the classes and functions that a snapshot names. So only three groups are allowed:
+Python's usual value types, the definitions in the packages of the service and its base classes, and
+the definitions in the packages that the class lists. The writer applies the same list as the
+reader. An unlisted module is never imported.
 """
 
 from __future__ import annotations
@@ -53,20 +54,25 @@ _USUAL: Final = {
     "weakref": "ref",
     "zoneinfo": "ZoneInfo",
 }
-"""The names in each module that a state may hold. ``objects.rights`` says which it may call."""
+"""The names in each module that a state may hold.
+
+``objects.rights`` says which of them a restore may call.
+"""
 USUAL: Final = frozenset(
     f"{module}:{name}" for module, names in _USUAL.items() for name in names.split()
 )
 _ALIASES: Final[dict[object, str]] = {threading.Lock: "threading:Lock", weakref.ref: "weakref:ref"}
-"""These call themselves by other names."""
+"""The stored names of classes whose own module and name are different."""
 _MOVED: Final = (
     ("trex_paxos.core.metadata.rings.ring", "trex_paxos.core.metadata.ring", ""),
     ("trex_paxos.core.metadata.rings.balanced", "trex_paxos.core.metadata.balanced", ""),
     ("trex_paxos.voters.client.base", "trex_paxos.voters.client.api", "Rows"),
 )
-"""TRex's own values that a state may hold, and that snapshots name by another module: the module
-that defines them, the one in snapshots, and their name ("": all of that module). So every release
-reads and writes the same names."""
+"""TRex's own values that a state may hold, and that snapshots name by another module.
+
+Each entry has the defining module, the module that snapshots name, and the value's name ("" for the
+whole module). So every release reads and writes the same names.
+"""
 _ANNOTATE: Final = ".__annotate__"
 """Since Python 3.14, ``update_wrapper`` copies this function in place of the annotations."""
 _AFTER_NEW_PYTHON: Final = (
@@ -79,9 +85,12 @@ class UnlistedError(LookupError):
 
 
 class Names:
-    """The names for the service ``cls``, which lists ``packages``. The classes ``known`` from its
-    annotations count as listed. A name is ``MODULE:QUALNAME``; the service's own module is left
-    out, so that it may be renamed."""
+    """The names that the state of the service ``cls`` may use.
+
+    ``packages`` are the packages that the class lists. The classes in ``known`` come from the
+    annotations, and count as listed. A name is ``MODULE:QUALNAME``. The service's own module is
+    left out of names, so that the module may be renamed.
+    """
 
     def __init__(self, cls: type, packages: Collection[str], known: Collection[type]) -> None:
         self._cls = cls
@@ -95,7 +104,7 @@ class Names:
         self._sources: dict[str, bytes] = {}
 
     def is_listed(self, module: str) -> bool:
-        """Whether ``module`` is in a package of the service or its bases, or in a listed one."""
+        """True if ``module`` is in a listed package, or in a package of the service or a base."""
         names = (module, *(stored for home, stored, _ in _MOVED if home == module))
         return any(f"{name}.".startswith(f"{each}.") for name in names for each in self._packages)
 
@@ -106,7 +115,7 @@ class Names:
         return self._names[thing]
 
     def defines(self, function: object) -> bool:
-        """Whether a listed package defines this function, or the one that this method calls."""
+        """True if a listed package defines ``function``, or the function behind a bound method."""
         if isinstance(function, types.MethodType):
             return self.defines(function.__func__)
         if not is_routine(function):
@@ -136,18 +145,18 @@ class Names:
             raise self._unlisted(module, path)
         found = _within(self._imported(module), path)
         is_code = isinstance(found, type) or is_routine(found)
-        # A module also has the names that it has imported, and a class those that it inherits.
+        # A module also has imported names, and a class has inherited names.
         is_at_home = is_usual or self.is_listed(_module_of(found))
         if not is_code or not is_at_home or ".__" in path.removesuffix(_private_end(path)):
             raise UnlistedError(f"{module} defines no class or function {path}")
         return found
 
     def constant_name(self, module: str, path: str) -> str:
-        """The name for a variable of a listed module, or of a class in it."""
+        """The name for a variable of a listed module, or of a class in such a module."""
         return self._name_in(module, path)
 
     def find_constant(self, name: str) -> object:
-        """The value of such a variable, or None. Raises :class:`UnlistedError`."""
+        """The value for a :meth:`constant_name`, or None. Raises :class:`UnlistedError`."""
         module, path = self._parts(name)
         if not self.is_listed(module):
             raise self._unlisted(module, path)
@@ -158,13 +167,18 @@ class Names:
         return _within(home, path)
 
     def read_sources(self, modules: Collection[str]) -> None:
-        """Call this at the start. Later, a deployment may have replaced the files."""
+        """Read the sources of ``modules``.
+
+        Call this at startup, because a deployment may replace the files later.
+        """
         loaded = {name: sys.modules[name] for name in modules if sys.modules.get(name)}
         self._sources.update({name: source_of(module) for name, module in loaded.items()})
 
     def names_of_code(self, function: types.FunctionType) -> tuple[str, str]:
-        """The name of a lambda or inner function, and the checksum of its source. Raises
-        :class:`UnlistedError`."""
+        """The name of a lambda or inner function, and the checksum of the function's source.
+
+        Raises :class:`UnlistedError`.
+        """
         module = function.__globals__.get("__name__", "")
         if not self.is_listed(module):
             raise self._unlisted(module, function.__qualname__)
@@ -228,7 +242,7 @@ class Names:
     def _imported(self, module: str) -> types.ModuleType:
         if module in sys.modules:
             return sys.modules[module]
-        if module.endswith("__main__"):  # importing it would run a program
+        if module.endswith("__main__"):  # importing such a module would run a program
             raise UnlistedError(f"{module} is not imported")
         try:
             return importlib.import_module(module)
@@ -244,18 +258,23 @@ class Names:
 
 
 def is_pythons(cls: type | None) -> bool:
-    """Whether ``cls`` comes with Python."""
+    """True if ``cls`` is in Python's standard library."""
     return cls is not None and str(cls.__module__).partition(".")[0] in sys.stdlib_module_names
 
 
 def usual_name(thing: Any) -> str:  # noqa: ANN401
-    """Its name if it is a usual type, whose module differs between versions of Python."""
+    """The name that ``thing`` would have in USUAL.
+
+    Submodules and leading underscores are dropped, because they differ between versions of Python.
+    """
     return f"{_module_of(thing).partition('.')[0].lstrip('_')}:{thing.__qualname__}"
 
 
 def is_routine(thing: object) -> bool:
-    """Whether ``thing`` is a function or method, also a native one. Newer Pythons let
-    ``inspect.isroutine`` take a ``partial`` too, which may hold anything."""
+    """True if ``thing`` is a function or method, native ones included.
+
+    In newer Pythons, ``inspect.isroutine`` also accepts a ``partial``, which may hold anything.
+    """
     return inspect.isroutine(thing) and not isinstance(thing, partial)
 
 
@@ -264,13 +283,13 @@ def _module_of(thing: object) -> str:
 
 
 def _private_end(path: str) -> str:
-    """The last step of ``path``, if it is the name of a private method such as ``__check``."""
+    """The last step of ``path`` if that step is a private name such as ``__check``, else ""."""
     last = path.rpartition(".")[2]
     return f".{last}" if last.startswith("__") and not last.endswith("__") else ""
 
 
 def _within(module: types.ModuleType, path: str) -> object:
-    """What ``path`` names in a module, through classes alone. No hook of theirs runs."""
+    """Look ``path`` up in a module, through classes alone. No hook of those classes runs."""
     first, *steps = path.split(".")
     found = vars(module).get(first)
     for step in steps:

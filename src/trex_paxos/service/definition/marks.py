@@ -1,8 +1,8 @@
 """The decorators that mark the methods of a service. A marked method is a plain function.
 
 To a type checker, a marked method is a plain method of an instance, and an async function of the
-class. So the blocking proxy has the type of an instance, and the async proxy that of the class.
-For their sake, a marked ``async def`` has the same types as a plain one.
+class. So the blocking proxy has the type of an instance, and the async proxy has the type of the
+class. For the sake of the proxies, a marked ``async def`` has the same types as a plain method.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Typ
 from trex_paxos.core.errors import BaseTrexError
 
 MARK: Final = "__trex_method__"
-"""The attribute of a function that holds its :class:`MethodMark`."""
+"""The name of the function attribute that holds the :class:`MethodMark`."""
 LEVEL_MAX: Final = 1_000_000
 
 _P = ParamSpec("_P")
@@ -39,7 +39,7 @@ class ClassFaults(list[str]):
 
     @contextmanager
     def noting(self) -> Iterator[None]:
-        """Take a :class:`ServiceError` of the block as one more fault, and go on."""
+        """Record a :class:`ServiceError` from the block as one more fault, and continue."""
         try:
             yield
         except ServiceError as error:
@@ -99,7 +99,7 @@ class Marker:
                 f"@command and @query mark plain methods, and {method!r} is not one. Write a "
                 "method that calls it"
             )
-        # A copy, because `push = command(Stack.push)` must leave the class Stack as it is.
+        # Mark a copy, because `push = command(Stack.push)` must leave the class Stack unchanged.
         marked = FunctionType(
             method.__code__, method.__globals__, None, method.__defaults__, method.__closure__
         )
@@ -112,9 +112,14 @@ class Marker:
 
 
 command: Final = Marker(MethodMark(is_command=True, level=1))
-"""Marks a method that changes the state. Every replica runs it, once, in the same order.
-``@command(level=2)`` marks one that is refused until the service's level has been raised to 2.
-``@command(key="name")`` names the argument that decides the bucket, and makes the class sharded."""
+"""Marks a method that changes the state.
+
+Every replica runs the method, once, in the same order. ``@command(level=2)`` marks a method that is
+refused until the service's level has been raised to 2. ``@command(key="name")`` names the argument
+that decides the bucket, and makes the class sharded.
+"""
 query: Final = Marker(MethodMark(is_command=False, level=1))
-"""Marks a method that only reads the state. One replica runs it. It takes ``level`` and ``key``
-too."""
+"""Marks a method that only reads the state.
+
+One replica runs the method. The decorator takes ``level`` and ``key`` too.
+"""

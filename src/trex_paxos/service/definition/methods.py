@@ -1,4 +1,4 @@
-"""One marked method of a service: checking, encoding and decoding its arguments."""
+"""One marked method of a service: checking, encoding and decoding the arguments."""
 
 from __future__ import annotations
 
@@ -65,8 +65,10 @@ def _sent_codec(what: str, annotation: object, *, is_argument: bool = False) -> 
 
 
 def hints_of(what: str, annotated: object, names: dict[str, Any]) -> dict[str, Any]:
-    """The evaluated annotations of a class or function. ``names`` are known besides those of its
-    module. Raises :class:`ServiceError`."""
+    """The evaluated annotations of a class or function.
+
+    The annotations may use ``names`` as well as the module's globals. Raises :class:`ServiceError`.
+    """
     try:
         return get_type_hints(annotated, localns=names or None, include_extras=True)
     except Exception as error:
@@ -77,8 +79,11 @@ def hints_of(what: str, annotated: object, names: dict[str, Any]) -> dict[str, A
 
 
 class Method:
-    """The method ``name`` of the class ``owner``. If it cannot be called through a cluster, it
-    adds to ``faults``, or raises :class:`ServiceError`."""
+    """The method ``name`` of the class ``owner``.
+
+    If the method cannot be called through a cluster, the constructor adds to ``faults`` or raises
+    :class:`ServiceError`.
+    """
 
     def __init__(
         self,
@@ -93,7 +98,7 @@ class Method:
         self.level: Final = mark.level
         self.title: Final = f"{owner.__name__}.{name}"
         self.function: Final = as_plain(self.title, function)
-        """What a replica calls. It is never async."""
+        """The function that a replica calls, which is never async."""
         is_async_generator = map(inspect.isasyncgenfunction, (function, inspect.unwrap(function)))
         if inspect.isgeneratorfunction(function) or any(is_async_generator):
             raise ServiceError(f"{self.title} is a generator. Return a list instead")
@@ -114,7 +119,7 @@ class Method:
         codecs = self.parameters.values()
         self.takes_objects: Final = any(codec.fields for codec in codecs)
         self.has_validators: Final = any(it.runs_code for each in codecs for it in each.constraints)
-        """Whether checking its arguments runs code that may take long."""
+        """True if checking the arguments runs code that may take long."""
         self.required: Final = {each.name for each in parameters if each.default is each.empty}
         self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
         self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
@@ -126,7 +131,8 @@ class Method:
             raise ServiceError(
                 f"the key of {self.title} is {key!r}. It must name an argument without a default"
             )
-        codec = self.parameters.get(key)  # its fault is known, if it has none
+        # Without a codec, the argument's fault is already recorded.
+        codec = self.parameters.get(key)
         if codec and _plain(codec.kind.wire) not in _KEY_TYPES:
             raise ServiceError(
                 f"the key {key!r} of {self.title} is {codec.name}. A key is a str, bytes, int "
@@ -144,7 +150,7 @@ class Method:
 
     @property
     def summary(self) -> MethodSummary:
-        """This method, for a caller without the class."""
+        """A description of this method, for a caller that does not have the class."""
         listed = ", ".join(
             f"{name}: {self.parameters[name].name}"
             + ("" if name in self.required else f" = {each.default!r}")
@@ -160,8 +166,11 @@ class Method:
         )
 
     def names_in(self, call: ServiceCall | None = None) -> list[str]:
-        """What a class must know to run ``call``: this method, and the arguments and their fields
-        that the call has. Without a call, all that this method knows."""
+        """The names that a class must know to run ``call``.
+
+        These are the names of this method, and of the arguments and fields that the call uses.
+        Without a call, returns all names that this method knows.
+        """
         names = [self.name, *([f"{self.name}(key={self.key})"] if self.key else [])]
         for name, codec in self.parameters.items():
             if call is None or name in call.arguments:
@@ -173,7 +182,7 @@ class Method:
         return names
 
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
-        """The request for a call with these arguments. Raises ``TypeError`` for a bad one."""
+        """The request for a call with these arguments. Raises ``TypeError`` for a bad argument."""
         arguments, bucket = {}, None
         for name, value in self._bound(args, kwargs):
             codec = self.parameters[name]
@@ -199,7 +208,7 @@ class Method:
         return self.encode_call(*self._split(values))
 
     def call_from_json(self, given: Mapping[str, object]) -> bytes:
-        """As :meth:`encode_call`, for decoded JSON, by the names of known arguments."""
+        """As :meth:`encode_call`, for decoded JSON whose keys are known argument names."""
         values = {}
         for name, loose in given.items():
             codec = self.parameters[name]
@@ -213,8 +222,11 @@ class Method:
     def decode_call(
         self, call: ServiceCall, *, is_logged: bool = False, is_below_6: bool = False
     ) -> tuple[list[Any], dict[str, Any]]:
-        """The arguments of ``call``, by position and by name. Raises ``TypeError``. A call that
-        ``is_logged`` has been accepted, so no newer limit applies to it."""
+        """The arguments of ``call``, by position and by name.
+
+        Raises ``TypeError``. If ``is_logged``, the call was already accepted into the log, so no
+        newer limit applies.
+        """
         if is_logged or sum(map(len, call.arguments.values())) <= HARMLESS_BYTES:
             return self._decoded(call, is_logged=is_logged, is_below_6=is_below_6)
         with StepBudget():
@@ -247,7 +259,7 @@ class Method:
         return self._split(values) if self._unnamed else ([], values)
 
     def masked(self, result: CallResult) -> CallResult:
-        """The result of a call that ``is_masked``."""
+        """Convert ``result`` for a masked call, which gets only the fields that pydantic writes."""
         if not isinstance(result, Returned):
             return result
         try:
@@ -258,7 +270,7 @@ class Method:
             shown = self.mask.encode(self.result.decode(result.value))
         except MemoryError:
             raise
-        except Exception as error:  # noqa: BLE001 - its message may quote what is to be hidden
+        except Exception as error:  # noqa: BLE001 - the message may quote hidden data
             return Lost(f"writing its result as pydantic does raised {type(error).__name__}")
         if len(shown) > VALUE_BYTES_MAX:
             return Lost(f"its result has {len(shown)} bytes, and the limit is {VALUE_BYTES_MAX}")
@@ -276,14 +288,15 @@ class Method:
             )
 
     def _split(self, values: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-        """Take out of ``values`` those that cannot be passed by name."""
+        """Split ``values`` into the positional-only arguments and the arguments by name."""
         return [values.pop(name) for name in self._unnamed if name in values], values
 
     def _bound(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
         if not kwargs and len(args) == len(self._positional) == len(self.parameters):
             return zip(self._positional, args)  # noqa: B905 - over ten times as fast as bind
         try:
-            if by_name := kwargs.keys() & self._unnamed:  # bind() of Python 3.14 may drop it
+            if by_name := kwargs.keys() & self._unnamed:
+                # bind() of Python 3.14 may drop such a name.
                 raise TypeError(f"{min(by_name)!r} can only be given by position")
             return self._signature.bind(*args, **kwargs).arguments.items()
         except TypeError as error:

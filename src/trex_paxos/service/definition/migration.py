@@ -1,4 +1,4 @@
-"""The hook for a change of shape: its mark, and the plain data that it gets."""
+"""The migration hook for a changed class: the decorator, and the plain data that the hook gets."""
 
 from __future__ import annotations
 
@@ -13,26 +13,33 @@ from trex_paxos.service.definition.marks import ServiceError
 
 @dataclass(eq=False)
 class StoredObject:
-    """An object of a snapshot that today's code cannot take as it is, as plain data."""
+    """An object from a snapshot that the current code cannot load unchanged, as plain data."""
 
     name: str
-    """The qualified name of its class, without the module."""
+    """The qualified name of the object's class, without the module."""
     module: str = ""
-    """The module of that class. The typed form does not store it."""
+    """The module of the object's class. The typed form does not store the module."""
     attributes: dict[str, Any] = field(default_factory=dict)
-    """Its attributes or fields. Remove each one that you convert or drop."""
+    """The object's attributes or fields. Remove each one that you convert or drop."""
     items: Any = None
-    """If it was a container: its items as a list, or its entries as a dict."""
+    """If the object was a container: the items as a list, or the entries as a dict."""
     member: str | None = None
-    """If it was a member of an enum: the name of that."""
+    """If the object was a member of an enum: the member's name."""
     cls: type | None = None
-    """The class that it gets if the hook returns it. Set this for a renamed or moved class."""
+    """The class that the object gets if the hook returns this ``StoredObject``.
+
+    Set this for a renamed or moved class.
+    """
     kind: Literal["object", "member", "name"] = "object"
-    """It is a "name" if the state holds the class or function itself. Return the new one."""
+    """What was stored.
+
+    "name" means that the state holds a class or function itself, and the hook should then return
+    the new class or function.
+    """
     _renamed: dict[str, str] = field(default_factory=dict, init=False, repr=False)
 
     def rename(self, old: str, new: str) -> None:
-        """Give the attribute ``old`` the name ``new``, if this object has it."""
+        """Give the attribute ``old`` the name ``new``, if this object has ``old``."""
         if old not in self.attributes:
             return
         if new in self.attributes:
@@ -42,9 +49,11 @@ class StoredObject:
 
 
 def renamed_in(stored: StoredObject) -> dict[str, str]:
-    """The new name of each attribute that the hook has renamed. A model of pydantic needs that,
-    because it remembers which of its fields were set."""
-    return stored._renamed  # noqa: SLF001 - it is no business of the hook's
+    """The new name of each attribute that the hook has renamed.
+
+    A model of pydantic needs the new names, because a model remembers which fields were set.
+    """
+    return stored._renamed  # noqa: SLF001 - private, to hide the dict from the hook
 
 
 Hook: TypeAlias = Callable[[StoredObject], object]
@@ -61,15 +70,19 @@ def migration(function: Callable[[Any], object], /) -> Hook: ...
 @overload
 def migration(*, always: bool) -> Callable[[Callable[[Any], object]], Hook]: ...
 def migration(function: Any = None, /, *, always: bool = False) -> Any:
-    """Marks the one static function of a service that converts what older code has stored. It gets
-    a :class:`StoredObject`, and returns that after editing it, or a new object. If it returns None,
-    the replica does not start. Its result must depend only on its argument.
+    """Marks the one static function of a service that converts what older code has stored.
 
-    With ``always``, each restore also gives it the service's own instance, even if that fits. It
-    then returns None if there is nothing to convert. The typed form needs feature level 9."""
+    The function gets a :class:`StoredObject`, and returns either that object, edited, or a new
+    object. If the function returns None, the replica does not start. The result must depend only on
+    the argument.
+
+    With ``always``, each restore also passes the service's own instance, even if the instance fits
+    the class. The function then returns None if there is nothing to convert. The typed form needs
+    feature level 9.
+    """
     if function is None:
         return partial(migration, always=always)
-    function = getattr(function, "__func__", function)  # it may be marked static already
+    function = getattr(function, "__func__", function)  # the function may be marked static already
     if not inspect.isfunction(function) or function.__code__.co_argcount != 1:
         raise ServiceError(
             "@migration marks a function with one argument and no self, as in `def migrate(old):`"
@@ -80,7 +93,7 @@ def migration(function: Any = None, /, *, always: bool = False) -> Any:
 
 
 def hook_of(cls: type) -> MarkedHook | None:
-    """The function of ``cls`` that is marked. Raises :class:`ServiceError`."""
+    """The migration hook of ``cls``, or None. Raises :class:`ServiceError` if there are several."""
     members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
     marked = {}
     for name, member in members.items():

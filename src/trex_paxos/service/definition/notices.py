@@ -9,23 +9,25 @@ from typing import Final
 from trex_paxos.core.monitoring.alarms import one_line
 
 NOTICES_MAX: Final = 16
-"""Maximum number of warnings that stand at one time. Each status of a voter carries them all."""
+"""Maximum number of active warnings. Each status of a voter carries them all."""
 TEXT_BYTES_MAX: Final = 800
 
 
 class Notices:
-    """The warnings that stand. Any thread may use this."""
+    """The active warnings. Any thread may use this object."""
 
     def __init__(self) -> None:
         self.texts: tuple[str, ...] = ()
-        """Oldest first."""
+        """The texts of the active warnings, oldest first."""
         self._by_key: dict[Hashable, str] = {}
         self._report: Callable[[str], None] = lambda _: None
         self._lock = threading.Lock()
 
     def add(self, key: Hashable, text: str) -> None:
-        """Report ``text``, unless a warning with this ``key`` stands, or NOTICES_MAX others do. The
-        text is whole sentences, which say what happened and what to do."""
+        """Add and report a warning, unless ``key`` is already active, or NOTICES_MAX warnings are.
+
+        The text is whole sentences, which say what happened and what to do.
+        """
         with self._lock:
             if key in self._by_key or len(self._by_key) >= NOTICES_MAX:
                 return
@@ -35,7 +37,7 @@ class Notices:
         report(text)
 
     def tell(self, text: str) -> None:
-        """Report ``text`` to the log alone. No warning stands afterwards."""
+        """Report ``text`` to the log alone, without adding an active warning."""
         self._report(text)
 
     def remove(self, key: Hashable) -> None:
@@ -45,7 +47,7 @@ class Notices:
             self.texts = tuple(self._by_key.values())
 
     def report_to(self, report: Callable[[str], None]) -> None:
-        """Give ``report`` the warnings that stand, and each later one as it is added."""
+        """Call ``report`` with each active warning, and with each warning that is added later."""
         with self._lock:
             self._report, standing = report, self.texts
         for text in standing:

@@ -9,8 +9,11 @@ from trex_paxos.service.definition.listed_names import Names
 
 
 class Rules(NamedTuple):
-    """What the writer and the reader know of a service. The copy hooks of the ``plain`` classes are
-    not asked. A new instance has the ``declared`` attributes as state; the ``ignored`` are none."""
+    """What the snapshot writer and reader know about a service.
+
+    The copy hooks of the ``plain`` classes are not called. The ``declared`` attributes are the
+    state of a new instance, and the ``ignored`` attributes are not state.
+    """
 
     names: Names
     plain: Collection[type]

@@ -1,8 +1,8 @@
 """The names that 0.3.0 gave to lambdas on Python 3.11, worked out from their source.
 
-They have a checksum of bytecode, which a newer Python compiles differently. So this lists the
-names, constants and operators of an expression in the order of the compiler of 3.11. Where it is
-wrong, the checksum fits no stored name.
+These names contain a checksum of bytecode, which a newer Python compiles differently. So this
+module lists the names, constants and operators of an expression in the order of the compiler of
+3.11. Where that emulation is wrong, the checksum fits no stored name.
 """
 
 from __future__ import annotations
@@ -64,8 +64,11 @@ def named_as_on_3_11(
     functions: Iterable[tuple[Function, types.CodeType]],
     checksum_of: Callable[[types.CodeType], int],
 ) -> Iterator[tuple[str, int, types.CodeType]]:
-    """The path and the checksum of each code. An inner ``def`` gets those of its bytecode: it is
-    usually the only one of its name, and then found without a checksum."""
+    """The path and the checksum of each code object, as on Python 3.11.
+
+    An inner ``def`` gets the checksum of the current bytecode: such a function usually has a unique
+    name, and is then found without a checksum.
+    """
     qualified = dict(_qualified_names(tree, ""))
     for node, code in functions:
         path = f"{qualified[node]}({', '.join(code.co_freevars)})"
@@ -104,7 +107,7 @@ def _qualified_names(node: ast.AST, prefix: str) -> Iterator[tuple[ast.AST, str]
 
 
 class _Scope:
-    """A lambda or comprehension. The variables ``outer`` are those of the functions around it."""
+    """A lambda or comprehension. ``outer`` has the variables of the enclosing functions."""
 
     def __init__(self, node: ast.Lambda | _Comprehension, outer: Collection[str], cls: str) -> None:
         self._names: dict[str, None] = {}
@@ -184,7 +187,7 @@ class _Scope:
         self._captured.update(each.id for each in ast.walk(node) if isinstance(each, ast.Name))
 
     def _add_test(self, node: ast.expr) -> None:
-        """A condition becomes jumps, which need neither ``not`` nor ``is None``."""
+        """Add a condition. Conditions compile to jumps, which drop ``not`` and ``is None``."""
         match _simplified(node):
             case ast.UnaryOp(ast.Not(), operand):
                 self._add_test(operand)
@@ -216,7 +219,7 @@ def _has_constants(node: ast.expr) -> bool:
 
 
 def _simplified(node: Any) -> Any:  # noqa: ANN401
-    """As the compiler does with ``60 * 60`` and with ``not a in b``."""
+    """Simplify ``node`` as the compiler does, for example ``60 * 60`` and ``not a in b``."""
     match node:
         case ast.UnaryOp(ast.Not(), ast.Compare(left, [operator], others)) if (
             type(operator) in _OPPOSITES

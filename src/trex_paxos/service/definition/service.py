@@ -1,4 +1,4 @@
-"""Reading a user's class: its name, its marked methods and the types of its state."""
+"""Reading a user's class: the service's name, the marked methods and the types of the state."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _SETTINGS: Final = (
     *("service_name", "raises", "level_known", "harmless_uses"),
     *("state_form", "state_packages", "not_state"),
 )
-"""The attributes by which a class describes itself. They are no part of its state."""
+"""The class attributes that configure a service. They are not part of the state."""
 
 
 class Service:
@@ -53,12 +53,17 @@ class Service:
                 self.methods[name] = Method(cls, name, each, getattr(each, MARK), faults)
         with faults.noting():
             self.keys = _keys_of(self.methods)
-            """The key of each method that has one. The class is sharded if there are any."""
+            """The key argument of each method that has a key.
+
+            The class is sharded if any method has.
+            """
         with faults.noting():
             self.level_known = _level_of(cls, self.methods)
         with faults.noting():
             self.raises = _raises_of(cls)
-            """The exceptions that callers get as they are, by name, besides the built-in ones."""
+            """The exception classes, by name, that reach callers unchanged, besides the built-in
+            ones.
+            """
         own = [
             name
             for name in ("snapshot", "restore")
@@ -72,7 +77,7 @@ class Service:
             )
         with faults.noting():
             self.migration = hook_of(cls)
-            """The function that converts what other code has stored, if it has one."""
+            """The function that converts what other code has stored, or None."""
             if self.migration and self.has_own_snapshot:
                 faults.append(
                     f"{cls.__name__} has its own snapshot, so its @migration function would never "
@@ -105,7 +110,7 @@ class Service:
 
     @functools.cached_property
     def shape_below_7(self) -> bytes:
-        """The :attr:`shape` that voters without feature level 7 compute, and have logged."""
+        """The :attr:`shape` as voters below feature level 7 compute and log that value."""
         kinds = {
             name: AnnotationReader(codec.annotation, as_written=True).kind if codec else None
             for name, codec in self.attributes.items()
@@ -114,19 +119,22 @@ class Service:
 
     @functools.cached_property
     def initial(self) -> InitialState:
-        """Only a replica asks for this, since it makes an instance."""
-        cls = object if self.has_own_snapshot else self.cls  # TRex knows nothing of its state
+        """What a new instance reveals. Only a replica reads this, since an instance is created."""
+        cls = object if self.has_own_snapshot else self.cls  # such a state is opaque to TRex
         with making(self.cls):
             return InitialState(cls, self.attributes, self.not_state)
 
     @property
     def may_belong_to_a_thread(self) -> bool:
-        """Whether an instance may hold what only its own thread can use, as a database does."""
+        """True if an instance may hold an object, such as a database, that is tied to a thread."""
         return bool(self.has_own_snapshot or self.not_state or self.initial.databases)
 
     @functools.cached_property
     def object_rules(self) -> Rules:
-        """How its state is kept as objects. The classes in its annotations count as listed."""
+        """The rules for storing the state as objects.
+
+        Classes in the annotations count as listed.
+        """
         in_state = _classes_in(self.attributes.values())
         methods = self.methods.values()
         in_calls = _classes_in(codec for each in methods for codec in each.parameters.values())
@@ -137,7 +145,7 @@ class Service:
 
     @functools.cached_property
     def shared_variables(self) -> SharedVariables:
-        """Those of its own code. Ask for this before the first command."""
+        """The class and module variables that the code uses. Read this before the first command."""
         own = {_package_of(base) for base in self.cls.__mro__} - sys.stdlib_module_names
         modules = [name for name in self.listed_modules if name.partition(".")[0] in own]
         return SharedVariables(
@@ -146,7 +154,7 @@ class Service:
 
     @functools.cached_property
     def listed_modules(self) -> list[str]:
-        """The listed modules whose objects its state may hold."""
+        """The listed modules whose objects the state may hold."""
         rules = self.object_rules
         modules = {each.__module__ for each in (*self.cls.__mro__, *rules.plain)}
         if self.asks_for_objects:
@@ -155,7 +163,10 @@ class Service:
 
     @functools.cached_property
     def object_versions(self) -> tuple[str, ...]:
-        """On which the bytes of its objects depend. Ask for this before the first command."""
+        """The versions on which the bytes of the objects depend.
+
+        Read this before the first command.
+        """
         packages = {*self.state_packages, *map(_package_of, self.object_rules.plain)}
         return (*object_versions(self.cls, packages), OBJECT_FORM)
 
@@ -173,7 +184,7 @@ def making(cls: type) -> Iterator[None]:
 
 
 def service_of(cls: object) -> Service:
-    """The service that ``cls`` defines. Raises :class:`ServiceError` if it cannot work."""
+    """The service that ``cls`` defines. Raises :class:`ServiceError` if the class cannot work."""
     if not isinstance(cls, type):
         raise ServiceError(f"a service is a class, not an instance of {type(cls).__name__}")
     return _service_of(cls)
@@ -321,15 +332,18 @@ def why_unannotated(instance: object, known: Collection[str]) -> list[str]:
 
 
 def _unannotated_in(cls: type, not_state: Collection[str]) -> list[str]:
-    """For a class that is refused anyway, so that its author learns all faults at once."""
+    """As :func:`why_unannotated`, for a class that is refused anyway.
+
+    The author then learns all faults at once.
+    """
     try:
         return why_unannotated(cls(), (*_hints_of_state(cls, not_state), *not_state))
-    except Exception:  # noqa: BLE001 - a replica says that, once the other faults are mended
+    except Exception:  # noqa: BLE001 - a replica reports this error once the rest is fixed
         return []
 
 
 def refusal(cls: type, faults: list[str], *, is_of_state: bool) -> ServiceError:
-    """One error for all ``faults``. If one ``is_of_state``, it names the ways out."""
+    """One error for all ``faults``. If ``is_of_state``, the message also names the alternatives."""
     error = ServiceError.of_all(cls.__name__, faults)
     if not is_of_state:
         return error

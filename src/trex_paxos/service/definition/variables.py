@@ -1,7 +1,7 @@
 """The variables of classes and modules that the user's methods use.
 
-No snapshot has them. If a command changes one, as ``Ticket.last += 1`` does, a restart would
-silently set it back.
+No snapshot has these variables. If a command changes such a variable, as ``Ticket.last += 1`` does,
+a restart would silently undo the change.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trex_paxos.service.definition.listed_names import Names
 
 _CONTAINERS: Final = (dict, list, set, deque)
 _ITEMS_MAX: Final = 200
-"""Of a larger container, the length and this many items show a change."""
+"""In a larger container, only the length and this many items are checked for a change."""
 _DEPTH_MAX: Final = 2
 _CACHE_WORDS: Final = ("cache", "memo")
 
@@ -31,27 +31,34 @@ class Variable(NamedTuple):
     owner: Any
     name: str
     is_own: bool
-    """Whether it is of the service's own code. Only its author knows a library's for sure."""
+    """True if the service's own code defines the variable.
+
+    For a library's variable, only the library's author knows for sure whether the variable is
+    state.
+    """
 
     @property
     def value(self) -> object:
-        """What it holds now."""
+        """The current value of the variable."""
         return vars(self.owner).get(self.name)
 
     @property
     def module(self) -> str:
-        """The name of the module that defines it."""
+        """The name of the module that defines the variable."""
         return str(self.owner.__module__ if isinstance(self.owner, type) else self.owner.__name__)
 
     @property
     def title(self) -> str:
-        """As in the source."""
+        """The variable's name as in the source, such as ``Ticket.last``."""
         return f"{self.owner.__name__}.{self.name}"
 
 
 class SharedVariables:
-    """Those of the service's own ``modules`` and of the other ``listed`` ones, unless ``not_state``
-    has their name or title. Make this before the first command."""
+    """The variables of the service's own ``modules`` and of the other ``listed`` modules.
+
+    A variable is left out if ``not_state`` has its name or title. Create this object before the
+    first command.
+    """
 
     def __init__(
         self,
@@ -70,8 +77,11 @@ class SharedVariables:
         }
 
     def changed(self) -> list[Variable]:
-        """Those that differ from what they were at the start. Any thread may ask. A library's
-        module counts once the state has held one of its classes: the others keep its own books."""
+        """The variables that have changed since the start.
+
+        Any thread may call this. A library's module counts only once the state has held a class of
+        that module: the other modules hold the library's own bookkeeping.
+        """
         held = self._names.modules_named() if self._names else ()
         return [
             each
@@ -91,8 +101,10 @@ def _variables_in(modules: set[str], *, is_own: bool) -> Iterator[Variable]:
 
 
 def _may_be_state(variable: Variable) -> bool:
-    """Libraries fill caches and set flags at their first use. What is left are counters, and the
-    containers of classes, such as a registry."""
+    """True if a library's variable is a counter, or a container in a class (such as a registry).
+
+    Other variables are ignored, because libraries fill caches and set flags at their first use.
+    """
     if any(word in variable.name.lower() for word in _CACHE_WORDS):
         return False
     is_registry = isinstance(variable.owner, type) and isinstance(variable.value, _CONTAINERS)
@@ -106,7 +118,7 @@ def _classes_of(module: types.ModuleType) -> list[type]:
 
 
 def _names_used_by(cls: type) -> Iterator[str]:
-    """The names in the methods of ``cls``, and in the functions of its module that they call."""
+    """The names in the methods of ``cls``, and in the module's functions that they call."""
     todo: list[object] = list(vars(cls).values())
     met = set(map(id, todo))
     for each in todo:  # the list grows meanwhile
@@ -132,7 +144,7 @@ def _names_in(code: types.CodeType) -> Iterator[str]:
 
 
 def _is_pythons(owner: object, name: str) -> bool:
-    """Whether Python keeps this variable, as an enum does with the flags that were combined."""
+    """True if Python itself maintains the variable, such as an enum's cache of combined flags."""
     is_of_enum = isinstance(owner, enum.EnumType) and name[0] == name[-1] == "_"
     return name.startswith("__") or is_of_enum
 
@@ -141,7 +153,7 @@ def _is_data(value: object, modules: set[str]) -> bool:
     cls = type(value)
     if cls in LEAVES or issubclass(cls, (*_CONTAINERS, itertools.count)):
         return True
-    is_own_object = cls.__module__ in modules and bool(cls.__dictoffset__)  # as a singleton is
+    is_own_object = cls.__module__ in modules and bool(cls.__dictoffset__)  # such as a singleton
     return is_own_object and not callable(value) and not issubclass(cls, enum.Enum)
 
 

@@ -24,8 +24,8 @@ _INSTALLED: Final = frozenset(("site-packages", "dist-packages"))
 def object_versions(cls: type, packages: Iterable[str] = ()) -> tuple[str, ...]:
     """The versions of Python, of ``packages`` and of the source of ``cls`` and its bases.
 
-    Each package is read once. So call this when the class is loaded: later, a deployment may have
-    replaced the files of a replica that still runs the old code.
+    Each package is read once. So call this function when the class is loaded: later, a deployment
+    may have replaced the files of a replica that still runs the old code.
     """
     own = _top_level(base.__module__ for base in cls.__mro__)
     versions = {f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"}
@@ -53,7 +53,7 @@ def named_versions(cls: type, listed: Iterable[str], classes: Iterable[type]) ->
 
 
 def _top_level(modules: Iterable[str]) -> set[str]:
-    """The packages of ``modules``, without those that come with Python."""
+    """The top-level packages of ``modules``, without the standard library."""
     return {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
 
 
@@ -74,22 +74,25 @@ def _is_installed(package: str) -> bool:
 
 @functools.cache
 def _release(package: str) -> str:
-    """The number of a package's release, or "". It may be in a folder of ``pip --target``."""
+    """The release number of a package, or "". Also finds a package from ``pip --target``."""
     beside = (each for place in _places(package) for each in place.parent.glob("*.dist-info"))
     if not (_is_installed(package) or any(beside)):
         return ""
-    from importlib import metadata  # it takes long to import, and most services never get here
+    from importlib import metadata  # slow to import, and most services never get here
 
     try:
         numbers = {metadata.version(package)}
-    except metadata.PackageNotFoundError:  # it is installed under another name, as yaml is
+    except metadata.PackageNotFoundError:  # installed under another name, as yaml is
         numbers = set(map(metadata.version, metadata.packages_distributions().get(package, ())))
     return " ".join(sorted(numbers))
 
 
 @functools.cache
 def _package_version(package: str) -> str:
-    """The number of an installed release. Any other code may change without a new number."""
+    """The release number of an installed package, or else a hash of the source.
+
+    Code that is not an installed release may change without a new number.
+    """
     if _is_installed(package) and (release := _release(package)):
         return f"{package} {release}"
     return _source_version(package)
@@ -97,7 +100,7 @@ def _package_version(package: str) -> str:
 
 @functools.cache
 def _source_version(package: str) -> str:
-    """A hash of all the package's files: which of them are imported differs between programs."""
+    """A hash of all the package's source files, since programs import different subsets."""
     hashes = []
     for place in _places(package):
         for file in place.rglob("*.py") if place.is_dir() else [place]:
