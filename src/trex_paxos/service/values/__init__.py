@@ -2,8 +2,9 @@
 
 Start with ``kinds``, which explains kinds, columns and wire forms. ``reading`` turns an annotation
 into a tree of kinds, which are in ``containers``, ``objects``, ``models``, ``unions`` and
-``locks``. ``packing`` has the bytes, and ``layout`` what they mean to another version of the class.
+``locks``. ``packing`` has the bytes, and ``layout`` what the bytes mean to another version of the
+class.
 
-An argument comes from outside, so ``steps``, ``hashes`` and ``validation`` bound the work that it
-can cause, and ``constraints`` checks its limits.
+An argument comes from outside, so ``steps``, ``hashes`` and ``validation`` bound the work that an
+argument can cause, and ``constraints`` checks the annotated limits.
 """

@@ -1,7 +1,7 @@
 """Encoding of a service's arguments, results and state by their annotations, as MessagePack.
 
 Decoding gives back what was encoded, and runs none of the user's hooks: see ``values.kinds``. Below
-feature level 6, the calls in the log are decoded by msgspec alone, which runs them.
+feature level 6, the calls in the log are decoded by msgspec alone, which does run the hooks.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ from trex_paxos.service.values.widening import state_wire
 
 _ALONE: Final = Walk(is_state=False)
 _NATIVE_STEPS: Final = 3
-"""The steps for a value of JSON that msgspec makes into an object, without a pause."""
+"""The steps charged for a JSON value that msgspec turns into an object without a pause."""
 _UNCOUNTED_BYTES: Final = 4 << 10
-"""Decoding so many bytes takes few steps, whatever they hold."""
+"""Data of up to this size takes few steps to decode, whatever the content."""
 
 
 class Codec:
-    """The encoding of one annotation. Raises ``TypeError`` if values of it cannot be replicated."""
+    """The encoding of one annotation. Raises ``TypeError`` if the type cannot be replicated."""
 
     def __init__(self, annotation: Any, *, is_argument: bool = False) -> None:  # noqa: ANN401
         self.annotation: Final = annotation
         self.name: Final = name_of(annotation)
-        """The annotation as its author wrote it."""
+        """The annotation as text, as in the user's source."""
         reader = AnnotationReader(annotation, is_argument=is_argument)
         self.kind: Final = reader.kind
         self._decoder = msgspec.msgpack.Decoder(self.kind.wire)
@@ -62,15 +62,15 @@ class Codec:
         kinds = self.kind.within()
         self.is_immutable: Final = not any(kind.is_mutable for kind in kinds)
         self.is_flat: Final = isinstance(bare_of(self.kind), ScalarKind)
-        """Whether its values hold no other values."""
+        """True if values of this type hold no other values."""
         is_recursive = any(kind in part.within() for kind in kinds for part in kind.parts)
         self.may_be_deep: Final = is_recursive or len(kinds) > DEPTH_MAX
-        """Whether a value can be nested more than DEPTH_MAX deep."""
+        """True if a value can be nested more than DEPTH_MAX deep."""
         self.fields: Final = tuple(sorted({name for kind in kinds for name in _fields_of(kind)}))
-        """The names of the fields of all objects within it."""
+        """The names of the fields of all objects within this type."""
         constrained = [kind for kind in kinds if isinstance(kind, ConstrainedKind)]
         self.constraints: Final = [each for kind in constrained for each in kind.constraints]
-        """Those within it that :meth:`encode` checks."""
+        """The constraints within this type, which :meth:`encode` checks."""
         self._as_is = self.kind.as_is if isinstance(self.kind, ScalarKind) else frozenset()
         self._has_pydantic = any(isinstance(kind, ValidatedKind) for kind in kinds)
         sets = [kind.item for kind in kinds if isinstance(kind, ItemsKind) and kind.is_set]
@@ -90,23 +90,25 @@ class Codec:
             (packed,) = self.kind.pack([value], _ALONE)
         except Unfaithful as fault:
             try:
-                with StepBudget(math.inf):  # it remembers what a union has tried
+                with StepBudget(math.inf):  # the budget remembers what a union has tried
                     made = self.kind.made(value, is_json=False)
             except (Unfaithful, msgspec.ValidationError):
-                raise fault from None  # it has the path
+                raise fault from None  # the first fault has the path
             (packed,) = self.kind.pack([made], _ALONE)
         return encode_unsorted(packed)
 
     def decode(self, data: bytes | memoryview, *, is_whole: bool = False) -> Any:  # noqa: ANN401
-        """Decode a value, and check its type. If it must be ``is_whole``, a field that its class
-        lacks is an error, too."""
+        """Decode a value, and check the type.
+
+        With ``is_whole``, a field that the value's class lacks is an error too.
+        """
         wire = decode_as(self._decoder, data)
         if is_whole and self.fields and encode_again(wire) != data:
             self._check_nothing_dropped(decode_untyped(data), wire)
         return wire if self.is_flat else self.kind.unpack([wire])[0]
 
     def decode_state(self, data: bytes | memoryview) -> Any:  # noqa: ANN401
-        """Decode a part of a state, whether or not the walk that packed it has kept more."""
+        """Decode a part of a state, with or without the extra data that a state's walk can pack."""
         wire = decode_state_as(self._state_decoder, data)
         with unpacking_state():
             return self.kind.unpack([wire])[0]
@@ -119,8 +121,10 @@ class Codec:
         self.check_no_key_lost(data)
 
     def check_no_key_lost(self, data: bytes) -> None:
-        """Raise ``ValueError`` if :meth:`decode` would lose a key. It does not check that itself,
-        because a command in the log must keep its result."""
+        """Raise ``ValueError`` if :meth:`decode` would lose a key.
+
+        :meth:`decode` does not make this check, because a command in the log must keep its result.
+        """
         if self._keys_may_merge:
             check_keys_stay_apart(data)
 
@@ -131,7 +135,7 @@ class Codec:
         return encode_sorted(value) if self._has_sets else encode_unsorted(value)
 
     def decode_below_6(self, data: bytes | memoryview, *, is_whole: bool = False) -> Any:  # noqa: ANN401
-        """Decode a value in the log below feature level 6. It runs the user's hooks."""
+        """Decode a value in the log below feature level 6. The user's hooks run."""
         if self._native is None:
             return self.decode(data, is_whole=is_whole)
         value = decode_as(self._native, data, has_folds=False)
@@ -161,9 +165,12 @@ class Codec:
             check_keys(data, *self._hashed)
 
     def parse(self, text: str) -> object:
-        """The value that a word of a command line stands for. It is the text itself where the type
-        is written as text (also a date, UUID, decimal or enum), and else JSON. An enum's member
-        may be named, too. The user's hooks and validators run, as when a caller makes the value."""
+        """The value that a word of a command line stands for.
+
+        The word is taken as text where the type is written as text (also a date, UUID, decimal or
+        enum), and else as JSON. An enum's member may be named, too. The user's hooks and validators
+        run, as when a caller makes the value.
+        """
         annotation = self.annotation
         if annotation in (bytes, bytes | None):
             return text.encode()
@@ -190,7 +197,8 @@ class Codec:
 
     def _check_nothing_dropped(self, given: object, value: object) -> None:
         """Raise ``ValueError`` if ``given``, the untyped form from which ``value`` was decoded, has
-        a field that its class lacks. msgspec would ignore it."""
+        a field that the value's class lacks. msgspec would ignore such a field.
+        """
         kept = keys_in(decode_untyped(encode_again(value)))
         if dropped := keys_in(given).difference(kept, self.fields):
             raise ValueError(f"there is no field {min(dropped)[:100]!r}")
@@ -209,11 +217,11 @@ def _values_of(cls: type[enum.Enum]) -> list[object]:
 
 
 def _mixes_enums(kind: ValueKind) -> bool:
-    """Whether it is a union of an enum with bools or floats."""
+    """True if ``kind`` is a union of an enum with bools or floats."""
     has_enum = any(issubclass(cls, enum.Enum) for cls in kind.classes)
     return has_enum and (bool in kind.classes or float in kind.classes)
 
 
 def _has_known_hash(kind: ValueKind) -> bool:
-    """Whether a caller can choose the hashes of such keys. Those of texts depend on a secret."""
+    """True if a caller can choose the hashes of such keys. Hashes of texts depend on a secret."""
     return not all(issubclass(cls, str | bytes | enum.Enum | None) for cls in kind.classes)

@@ -1,8 +1,9 @@
 """Constraints and validators in ``Annotated``, as in ``PositiveInt``, outside pydantic's classes.
 
-Only the kinds of arguments have them. They run when a value is packed: by its caller, whose
-validators may change it, and again by the leader, which only accepts or refuses. Unpacking ignores
-them, so a call in the log keeps its result. Neither pydantic nor annotated_types is imported.
+Only the kinds of arguments have constraints. The constraints run when a value is packed: by the
+caller, whose validators may change the value, and again by the leader, which only accepts or
+refuses. Unpacking ignores them, so a call in the log keeps its result. Neither pydantic nor
+annotated_types is imported.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from trex_paxos.service.values.validation import fault_in
 
 
 def _is_in_zone(value: dt.datetime | dt.time, zone: object) -> bool:
-    """An argument arrives in UTC, so it only counts whether it has a zone."""
+    """Test a ``Timezone`` mark. Arguments arrive in UTC, so only the presence of a zone counts."""
     return (value.tzinfo is None) == (zone is None)
 
 
@@ -40,7 +41,10 @@ _TESTS: Final[dict[str, tuple[Callable[[Any, Any], object], str]]] = {
     "tz": (_is_in_zone, "does not fit Timezone({})"),
     "func": (lambda value, predicate: predicate(value), "does not pass {}"),
 }
-"""By the attribute in which a class of annotated_types has its limit: the test, and its fault."""
+"""The test and the error message for each class of annotated_types.
+
+The key is the attribute in which the class stores the limit.
+"""
 _NO_CHECKS: Final = frozenset(
     (
         *("Strict", "FailFast", "Discriminator", "Tag", "SkipValidation", "InstanceOf"),
@@ -48,21 +52,30 @@ _NO_CHECKS: Final = frozenset(
         *("PlainSerializer", "WrapSerializer", "SerializeAsAny"),
     )
 )
-"""pydantic's marks that say how to parse or write a value. An argument has its exact type."""
+"""pydantic's marks that only say how to parse or write a value.
+
+They are ignored, because an argument already has the exact type.
+"""
 
 
 class Constraint(NamedTuple):
-    """``apply`` gives a value of one of the ``classes`` back, perhaps changed, or raises."""
+    """A check for values of ``classes``.
+
+    ``apply`` returns the value, perhaps changed, or raises.
+    """
 
     classes: tuple[type, ...]
     apply: Callable[[Any], object]
     runs_code: bool = False
-    """Whether it runs a validator, which may take long."""
+    """True if ``apply`` runs a validator, which may take long."""
 
 
 class ConstrainedKind(UnionKind):
-    """The kind ``bare`` with constraints, of which a value must meet one if any is for its class.
-    It is a union of one, because the kind of a class is shared by all its uses."""
+    """The kind ``bare`` with constraints.
+
+    If any constraints are for a value's class, the value must meet one of them. This kind is a
+    union with a single member, because the kind of a class is shared by all uses of the class.
+    """
 
     def __init__(self, bare: ValueKind, constraints: Sequence[Constraint]) -> None:
         super().__init__([bare], bare.wire, bare.name)
@@ -70,7 +83,7 @@ class ConstrainedKind(UnionKind):
         self.constraints: Final = constraints
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """As its constraints leave the values."""
+        """Apply the constraints, and pack the values that result."""
         met = []
         for at, value in enumerate(column):
             try:
@@ -82,8 +95,10 @@ class ConstrainedKind(UnionKind):
         return self.bare.pack(met, walk)
 
     def _sent(self, value: object) -> object:
-        """``value`` as its validators leave it. The leader checks that again, so it must pass
-        twice."""
+        """``value`` after the validators have run.
+
+        The leader checks that result again, so the result must pass the validators too.
+        """
         sent = _met(self.constraints, value)
         if sent is not value and sent != value:
             try:
@@ -97,11 +112,11 @@ class ConstrainedKind(UnionKind):
         return sent
 
     def unpack(self, column: Column) -> Column:
-        """Without any check."""
+        """Unpack the values without checking the constraints."""
         return self.bare.unpack(column)
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """Without any check."""
+        """Convert ``loose`` without checking the constraints."""
         return self.bare.made(loose, is_json=is_json)
 
 
@@ -124,7 +139,7 @@ def constrained(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
     if not marks:
         return kind
     bare = bare_of(kind)
-    before = constraints_of(kind)  # those of an inner Annotated, which run first
+    before = constraints_of(kind)  # the constraints of an inner Annotated run first
     are_plain_limits = all(map(_limit_name, marks))
     check = _by_limits(marks) if are_plain_limits else _by_pydantic(bare, marks)
     runs_code = any(each.runs_code for each in before) or any(map(_runs_code, marks))
@@ -133,8 +148,11 @@ def constrained(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
 
 
 def _met(constraints: Sequence[Constraint], value: object) -> object:
-    """``value`` after the first constraint for its class that it meets. Packing refuses a value
-    that is of none of their classes."""
+    """Apply the first constraint for the class of ``value`` that passes, and return the result.
+
+    A value of none of the constraints' classes is returned unchanged, and packing refuses such a
+    value.
+    """
     cls: type = type(value)
     if cls is int and not any(int in each.classes for each in constraints):
         cls = float  # an int may stand for a float
@@ -151,7 +169,7 @@ def _met(constraints: Sequence[Constraint], value: object) -> object:
 
 
 def _ungrouped(metadata: Iterable[Any]) -> Iterator[Any]:
-    """The single marks, also those within a group such as ``Interval(gt=0, lt=9)``."""
+    """The single marks, including the marks within a group such as ``Interval(gt=0, lt=9)``."""
     for each in metadata:
         if hasattr(each, "is_required"):  # pydantic's Field()
             yield from _ungrouped(each.metadata)
@@ -170,7 +188,7 @@ def _limit_name(mark: object) -> str | None:
 
 
 def _is_constraint(mark: object) -> bool:
-    """Whether a mark in ``Annotated`` can refuse or change a value. Others are ignored."""
+    """True if a mark in ``Annotated`` can refuse or change a value. Other marks are ignored."""
     name = mark.__name__ if isinstance(mark, type) else type(mark).__name__
     if name in _NO_CHECKS:
         return False
@@ -183,12 +201,12 @@ def _is_constraint(mark: object) -> bool:
 
 
 def _runs_code(mark: object) -> bool:
-    """Whether a mark is a validator or a predicate."""
+    """True if a mark is a validator or a predicate."""
     return hasattr(mark, "__get_pydantic_core_schema__") or _limit_name(mark) == "func"
 
 
 def _by_limits(marks: list[object]) -> Callable[[Any], object]:
-    """A check for marks of annotated_types. It needs no pydantic."""
+    """A check for marks of annotated_types, which works without pydantic."""
     limits = []
     for mark in marks:
         name = _limit_name(mark) or ""
@@ -208,7 +226,11 @@ def _by_limits(marks: list[object]) -> Callable[[Any], object]:
 
 
 def _by_pydantic(kind: ValueKind, marks: list[object]) -> Callable[[Any], object]:
-    """Pydantic gets the classes only of single values: it would build the others again."""
+    """A check of ``marks`` by pydantic.
+
+    Pydantic is told only the classes of scalar values, because pydantic would rebuild containers
+    and objects.
+    """
     union: Any = Union
     members = kind.parts if isinstance(kind, UnionKind) else [kind]
     classes: list[Any] = []

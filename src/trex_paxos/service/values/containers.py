@@ -1,7 +1,7 @@
 """The kinds of lists, sets, tuples, deques and dictionaries.
 
 A column of containers is flattened into one column of all their items. The kind of the items packs
-or unpacks that at once, and the result is cut into runs of the old lengths again.
+or unpacks that column in one call, and the result is cut into runs of the old lengths again.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def _flat(groups: Iterable[Iterable[Any]]) -> Column:
 
 
 def _regrouped(items: Iterable[Any], groups: Column) -> Iterator[Iterator[Any]]:
-    """``items`` in runs as long as ``groups``. Read each run before the next."""
+    """Split ``items`` into runs with the lengths of ``groups``. Read each run before the next."""
     return map(partial(islice, iter(items)), map(len, groups))
 
 
@@ -46,7 +46,8 @@ def _packed(
     try:
         return kind.pack(items, walk)
     except Unfaithful as fault:
-        # The fault's index counts through all groups. Find its group, and its index in that.
+        # The fault's index counts through all groups. Find the group, and the index within the
+        # group.
         at = 0
         index = fault.at
         while index >= len(groups[at]):
@@ -57,19 +58,22 @@ def _packed(
 
 
 def _index(group: object, index: int) -> str:
-    """The step to an item, for a path: ``[3]``. A set has no indexes, so it names the item."""
+    """The path step to an item, such as ``[3]``.
+
+    A set has no indexes, so the step shows the item.
+    """
     if isinstance(group, set | frozenset):
         return _key(group, index)
     return f"[{index}]"
 
 
 def _key(group: Any, index: int) -> str:  # noqa: ANN401
-    """The step to a key itself: ``{'a'}``."""
+    """The path step to a key itself, such as ``{'a'}``."""
     return "{" + _shown_at(group, index) + "}"
 
 
 def _entry(group: Any, index: int) -> str:  # noqa: ANN401
-    """The step to the value of a key: ``['a']``."""
+    """The path step to the value of a key, such as ``['a']``."""
     return "[" + _shown_at(group, index) + "]"
 
 
@@ -91,38 +95,38 @@ class ItemsKind(ValueKind):
         if cls in (list, deque):
             self.wire = GenericAlias(list, item.wire)
             self.wire_classes = (list,)
-        else:  # the others may be keys, which a list cannot be
+        else:  # tuples and sets may be keys, which a list cannot be
             self.wire = GenericAlias(tuple, (item.wire, ...))
             self.wire_classes = (tuple,)
 
     @property
     def is_plain(self) -> bool:
-        """A list or tuple of plain values."""
+        """True for a list or tuple of plain values."""
         return self.classes == self.wire_classes and self.item.is_plain
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """As tuples, which may be keys."""
+        """Pack the containers as tuples, which may be keys, or unchanged where that suffices."""
         self.check(column, walk)
         items = _flat(column)
         packed = _packed(self.item, items, walk, column, _index)
-        if self.is_set:  # its own order differs between replicas
+        if self.is_set:  # the iteration order of a set differs between replicas
             return list(map(_sorted, _regrouped(packed, column)))
         if packed is items and self.classes != (deque,):
             return column  # no item has changed, and msgspec can write the container itself
         return list(map(tuple, _regrouped(packed, column)))
 
     def unpack(self, column: Column) -> Column:
-        """From lists and tuples."""
+        """Build the containers from decoded lists or tuples."""
         if self.is_plain:
             return column
         items = self.item.unpack(_flat(column))
         return list(map(self.classes[0], _regrouped(items, column)))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From any other collection."""
+        """Convert any list, tuple, set or deque to this kind."""
         if not isinstance(loose, COLLECTIONS):
             raise self.misfit(0, loose)
-        # A set has no order of its own, and the same set must always give the same list.
+        # A set has no defined order, and the same set must always give the same list.
         given = sorted(loose, key=repr) if isinstance(loose, set | frozenset) else loose
         items = [made_at(at, self.item, each, is_json=is_json) for at, each in enumerate(given)]
         if self.is_set and is_json:
@@ -130,11 +134,11 @@ class ItemsKind(ValueKind):
         return self.classes[0](items)
 
     def forms(self) -> list[StoredForm]:
-        """By the class."""
+        """One form, named after the container's class."""
         return [StoredForm(self.classes[0].__name__, self.name, {"[]": self.item})]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The items."""
+        """The kind of the items, with the items of all containers in ``column``."""
         return [(self.item, chain.from_iterable(column))]
 
 
@@ -149,7 +153,7 @@ def _sorted(packed: Iterable[Any]) -> tuple[Any, ...]:
 
 
 class DequeKind(ItemsKind):
-    """A deque. It is written with its ``maxlen``."""
+    """A deque, which is written together with its ``maxlen``."""
 
     def __init__(self, item: ValueKind, name: str) -> None:
         super().__init__(deque, item, name)
@@ -161,17 +165,17 @@ class DequeKind(ItemsKind):
         self.wire_classes = (self._shadow,)
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """As maps."""
+        """Pack each deque as a map with the items and the ``maxlen``."""
         packed = super().pack(column, walk)
         return list(map(self._shadow, packed, map(attrgetter("maxlen"), column)))
 
     def unpack(self, column: Column) -> Column:
-        """From maps."""
+        """Build the deques from decoded maps."""
         unbounded = super().unpack([each.items for each in column])
         return list(map(deque, unbounded, map(attrgetter("maxlen"), column)))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From any other collection."""
+        """Convert any list, tuple, set or deque to a deque."""
         items: Any = super().made(loose, is_json=is_json)
         return deque(items, getattr(loose, "maxlen", None))
 
@@ -188,11 +192,11 @@ class TupleKind(ValueKind):
 
     @property
     def is_plain(self) -> bool:
-        """If all positions are."""
+        """True if the kinds of all positions are plain."""
         return all(part.is_plain for part in self.parts)
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Position by position."""
+        """Pack the tuples, one position at a time."""
         self.check(column, walk)
         length = len(self.parts)
         if set(map(len, column)) - {length}:
@@ -208,26 +212,29 @@ class TupleKind(ValueKind):
         return list(zip(*packed, strict=True)) or column  # tuple[()] has no positions to zip
 
     def unpack(self, column: Column) -> Column:
-        """Position by position."""
+        """Unpack the tuples, one position at a time."""
         if self.is_plain:
             return column
         positions = [part.unpack(list(values)) for part, values in self.inner(column)]
         return list(zip(*positions, strict=True))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From a list."""
+        """Convert a list or tuple of the right length."""
         if not isinstance(loose, list | tuple) or len(loose) != len(self.parts):
             raise ValueError(f"{shown(loose)} is not of the type {self.name}")
         parts = enumerate(self.parts)
         return tuple([made_at(at, part, loose[at], is_json=is_json) for at, part in parts])
 
     def forms(self) -> list[StoredForm]:
-        """By the length."""
+        """One form, named after the tuple's length."""
         parts = {f"[{index}]": part for index, part in enumerate(self.parts)}
         return [StoredForm(f"tuple of {len(parts)}", self.name, parts)]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The positions. A tuple of another length is left out."""
+        """The kind of each position, with the values there.
+
+        Tuples of another length are left out.
+        """
         whole = [each for each in column if len(each) == len(self.parts)]
         return [(part, map(itemgetter(index), whole)) for index, part in enumerate(self.parts)]
 
@@ -245,16 +252,16 @@ class DictKind(ValueKind):
         self.wire = GenericAlias(dict, (key.wire, value.wire))
         self.wire_classes = (dict,)
         self.factory: Callable[[], object] | None = _implied_factory(value)
-        """That of a restored defaultdict."""
+        """The ``default_factory`` to give a defaultdict at a restore."""
         self._has_adopted = False
 
     @property
     def is_plain(self) -> bool:
-        """A dict of plain keys and values."""
+        """True for a plain ``dict`` of plain keys and values."""
         return self.classes == (dict,) and self.key.is_plain and self.value.is_plain
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
-        """Take the class of ``sample`` and its factory, unless the annotation names another."""
+        """Adopt the class and factory of ``sample``, unless the annotation names another class."""
         cls = type(sample)
         fits_annotation = self.classes in ((dict,), (cls,))
         if self._has_adopted or cls not in DICTS or not fits_annotation:
@@ -268,14 +275,14 @@ class DictKind(ValueKind):
         super().adopt(sample)
 
     def new(self, pairs: Iterable[tuple[Any, Any]]) -> Any:  # noqa: ANN401
-        """A dictionary of this kind."""
+        """Create a dictionary of this kind from key-value ``pairs``."""
         (cls,) = self.classes
         if cls is defaultdict:
             return defaultdict(self.factory, pairs)
         return cls(dict(pairs))  # a Counter would count the pairs
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """As dicts."""
+        """Pack the dictionaries as dicts of wire forms."""
         self.check(column, walk)
         if self.classes == (defaultdict,):
             self._check_factories(column)
@@ -284,7 +291,8 @@ class DictKind(ValueKind):
         new_keys = _packed(self.key, keys, walk, column, _key)
         new_values = _packed(self.value, values, walk, column, _entry)
         is_unchanged = new_keys is keys and new_values is values
-        # An OrderedDict is always copied, so that its own order is the one that is written.
+        # An OrderedDict is always copied, so that the entries are written in the OrderedDict's
+        # order.
         if is_unchanged and self.classes != (OrderedDict,):
             return column
         entries = zip(new_keys, new_values, strict=True)
@@ -293,7 +301,7 @@ class DictKind(ValueKind):
     def _check_factories(self, column: Column) -> None:
         """Raise :class:`Unfaithful` for a defaultdict that a restore would give another factory."""
         factories = list(map(_factory, column))
-        distinct = dict(zip(map(id, factories), factories, strict=True))  # most are the same one
+        distinct = dict(zip(map(id, factories), factories, strict=True))  # most are the same object
         for factory in distinct.values():
             if not same_factory(factory, self.factory):
                 raise Unfaithful(
@@ -304,7 +312,7 @@ class DictKind(ValueKind):
                 )
 
     def unpack(self, column: Column) -> Column:
-        """From dicts."""
+        """Build dictionaries of this kind from decoded dicts."""
         if self.is_plain:
             return column
         keys = self.key.unpack(_flat(column))
@@ -314,7 +322,7 @@ class DictKind(ValueKind):
         return list(map(new, _regrouped(entries, column)))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From any other mapping."""
+        """Convert any mapping to this kind."""
         if not isinstance(loose, Mapping):
             raise self.misfit(0, loose)
         keys = [self._made_key(key, is_json=is_json) for key in loose]
@@ -323,11 +331,14 @@ class DictKind(ValueKind):
         values = [made_at(key, self.value, each, is_json=is_json) for key, each in loose.items()]
         made = self.new(zip(keys, values, strict=True))
         if type(loose) is type(made) is defaultdict:
-            made.default_factory = loose.default_factory  # so that packing refuses another one
+            made.default_factory = loose.default_factory  # so that packing refuses a wrong factory
         return made
 
     def _made_key(self, key: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """JSON has each key as a text. If the text itself does not fit, it is read as JSON."""
+        """Convert one key.
+
+        In JSON each key is a text, which is parsed as JSON if the text itself does not fit.
+        """
         loose = key
         if is_json:
             with suppress(ValueError):
@@ -336,17 +347,17 @@ class DictKind(ValueKind):
         return made_at(key, self.key, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
-        """The same for all four classes, so that a new version may change between them."""
+        """One form for all four classes, so that a new version may switch between them."""
         return [StoredForm("dict", self.name, {"{key}": self.key, "[]": self.value})]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The keys and the values."""
+        """The kinds of the keys and of the values, each with the data from ``column``."""
         values = chain.from_iterable(map(_values, column))
         return [(self.key, chain.from_iterable(column)), (self.value, values)]
 
 
 class TypedDictKind(ValueKind):
-    """A ``TypedDict``. Its keys keep their order. Call :meth:`complete` before use."""
+    """A ``TypedDict``. The keys keep their order. Call :meth:`complete` before use."""
 
     def __init__(self, cls: type, annotations: dict[str, Any], required: frozenset[str]) -> None:
         self.name = cls.__name__
@@ -360,13 +371,13 @@ class TypedDictKind(ValueKind):
         self.wire_classes = (dict,)
 
     def complete(self, parts: Sequence[ValueKind]) -> None:
-        """Take the kinds of the keys."""
+        """Set the kind of each key's value."""
         self.parts = parts
         for key, part in zip(self.keys, parts, strict=True):
             self.wire.__annotations__[key] = part.wire
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """As dicts."""
+        """Check the keys, and pack the values into new dicts."""
         self.check(column, walk)
         for at, each in enumerate(column):
             if unknown := each.keys() - self.keys:
@@ -379,7 +390,7 @@ class TypedDictKind(ValueKind):
         return self._converted(column, lambda part, values: part.pack(values, walk))
 
     def unpack(self, column: Column) -> Column:
-        """From dicts."""
+        """Check the required keys, and unpack the values into new dicts."""
         for each in column:
             if lacking := self.required - each.keys():
                 raise ValueError(f"{self.name} lacks its key {min(lacking)!r}")
@@ -387,7 +398,7 @@ class TypedDictKind(ValueKind):
 
     def _converted(self, column: Column, work: Callable[[ValueKind, Column], Column]) -> Column:
         """Copies of the dicts, in which ``work`` has replaced the values, key by key."""
-        if not column:  # this ends the recursion of a class that holds itself
+        if not column:  # this ends the recursion of a recursive class
             return []
         copies = list(map(dict, column))
         for key, part in zip(self.keys, self.parts, strict=True):
@@ -402,7 +413,7 @@ class TypedDictKind(ValueKind):
         return copies
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From any other mapping. An unknown key stays as it is, so that packing refuses it."""
+        """Convert any mapping. An unknown key is kept, so that packing refuses the key."""
         if not isinstance(loose, Mapping):
             raise self.misfit(0, loose)
         parts = dict(zip(self.keys, self.parts, strict=True))
@@ -412,25 +423,25 @@ class TypedDictKind(ValueKind):
         }
 
     def forms(self) -> list[StoredForm]:
-        """By its keys."""
+        """One form, with a part for each key."""
         parts = {f".{key}": part for key, part in zip(self.keys, self.parts, strict=True)}
         return [StoredForm("typed dict", self.name, parts)]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The values of each key."""
+        """The kind of each key, with that key's values in ``column``."""
         pairs = zip(self.keys, self.parts, strict=True)
         return [(part, map(dict.get, column, repeat(key))) for key, part in pairs]
 
 
 def _implied_factory(value: ValueKind) -> Callable[[], object] | None:
-    """What ``defaultdict[str, list[int]]`` and the like usually have."""
+    """The usual factory for values of this kind, such as ``list`` for ``list[int]``."""
     if isinstance(value, DictKind) and value.classes == (defaultdict,):
         return partial(defaultdict, value.factory)
     return value.classes[0] if len(value.classes) == 1 else None
 
 
 def defaultdicts_in(kind: ValueKind, value: object) -> list[defaultdict[Any, Any]]:
-    """All the defaultdicts in ``value``, also if parts of it do not fit ``kind``."""
+    """All the defaultdicts in ``value``, even if parts of the value do not fit ``kind``."""
     found: list[defaultdict[Any, Any]] = []
     todo: list[tuple[ValueKind, Iterable[Any]]] = [(kind, [value])]
     met: dict[ValueKind, set[int]] = {}  # the ids of the values since a kind's second visit
@@ -439,7 +450,7 @@ def defaultdicts_in(kind: ValueKind, value: object) -> list[defaultdict[Any, Any
         classes = part.classes
         if not set(map(type, column)).issubset(classes):
             column = [each for each in column if isinstance(each, classes)]
-        if part in met:  # its type holds itself, so a value may, too
+        if part in met:  # the type is recursive, so a value may contain itself
             column = _not_yet_met(column, met[part])
         else:
             met[part] = set()
@@ -451,7 +462,7 @@ def defaultdicts_in(kind: ValueKind, value: object) -> list[defaultdict[Any, Any
 
 
 def _not_yet_met(column: Column, ids: set[int]) -> Column:
-    """Each value whose id is not in ``ids``, once. Their ids are added."""
+    """The distinct values whose ids are not in ``ids``. Adds their ids to ``ids``."""
     new = {id(value): value for value in column if id(value) not in ids}
     ids.update(new)
     return list(new.values())

@@ -6,32 +6,38 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 Default: TypeAlias = Callable[[Any], object] | None
-"""Makes the value of a field, for an object that has the fields before it. None if it has none."""
+"""A function that creates a field's default, given an object that has the earlier fields.
+
+None if the field has no default.
+"""
 
 
 def constant_default(value: object) -> Default:
-    """Always ``value``."""
+    """A default that is always ``value``."""
     return lambda _: value
 
 
 def field_default(field: Any, missing: object) -> Default:  # noqa: ANN401
-    """Of a dataclass's or struct's field, whose library says ``missing`` where there is none."""
+    """The default of a dataclass's or struct's field.
+
+    ``missing`` is the library's marker for "no default".
+    """
     if field.default_factory is not missing:
         return lambda _: field.default_factory()
     return None if field.default is missing else constant_default(field.default)
 
 
 def attrs_default(default: Any) -> Default:  # noqa: ANN401
-    """For the ``default`` of an attribute of attrs."""
+    """The default of an attrs attribute, given the attribute's ``default``."""
     if hasattr(default, "takes_self"):  # an attrs.Factory
         return default.factory if default.takes_self else lambda _: default.factory()
-    if repr(default) == "NOTHING":  # attrs is not imported, so its mark is known by its name
+    if repr(default) == "NOTHING":  # attrs is not imported, so the marker is known by name
         return None
     return constant_default(default)
 
 
 def model_default(info: Any) -> Default:  # noqa: ANN401
-    """For a ``FieldInfo`` of pydantic."""
+    """The default of a pydantic field, given the field's ``FieldInfo``."""
 
     def default(new: object) -> object:
         before = getattr(new, "__dict__", {})  # a factory may ask for the earlier fields

@@ -1,7 +1,8 @@
 """The factories of defaultdicts.
 
-A snapshot holds no code, so a restored defaultdict gets the factory that ``__init__`` gave it, or
-else the one that its annotation implies. It must do the same as the live one.
+A snapshot holds no code, so a restored defaultdict gets the factory that ``__init__`` set, or else
+the factory that the annotation implies. That factory must behave like the factory of the live
+defaultdict.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from typing import Any
 
 
 def same_factory(one: Any, other: Any, selves: tuple[object, object] = (None, None)) -> bool:  # noqa: ANN401
-    """Whether two factories make the same values. ``selves`` are two instances of the service that
-    stand for each other.
+    """True if two factories create the same values.
 
-    They do if they have the same code, and that is bound to the same values. Else they are called
-    and their results compared, but only if a call can have no effect.
+    ``selves`` are two instances of the service that count as the same object.
+
+    Factories match if they have the same code, bound to the same values. Otherwise they are called
+    and their results compared, but only if a call can have no side effect.
     """
 
     def same(left: object, right: object) -> bool:
@@ -39,7 +41,10 @@ def same_factory(one: Any, other: Any, selves: tuple[object, object] = (None, No
 
 
 def _same_result(left: object, right: object) -> bool:
-    """Equality is not enough: 0 equals 0.0, and two empty defaultdicts are always equal."""
+    """True if two factories' results are the same.
+
+    Equality is not enough: 0 equals 0.0, and two empty defaultdicts are always equal.
+    """
     if type(left) is defaultdict and type(right) is defaultdict:
         return left == right and same_factory(left.default_factory, right.default_factory)
     return type(left) is type(right) and left == right and repr(left) == repr(right)
@@ -51,7 +56,7 @@ def _closed_over(function: FunctionType) -> list[object]:
 
 
 def _ingredients(factory: object) -> tuple[object, ...]:
-    """The code of a factory, and the values that it is bound to."""
+    """The code of a factory, and the values to which the code is bound."""
     if isinstance(factory, FunctionType):
         defaults = factory.__defaults__ or ()
         return factory.__code__, *_closed_over(factory), *defaults
@@ -63,7 +68,7 @@ def _ingredients(factory: object) -> tuple[object, ...]:
 
 
 def _same_constant(left: object, right: object) -> bool:
-    """Whether both are one object, or equal ones that cannot change."""
+    """True if both are the same object, or are equal and immutable."""
     if left is right:
         return True
     is_constant = type(left) in (bool, int, float, str, bytes, tuple, frozenset)
@@ -71,7 +76,7 @@ def _same_constant(left: object, right: object) -> bool:
 
 
 def _is_simple(factory: object) -> bool:
-    """Whether a factory only calls classes, so that trying it has no effect."""
+    """True if a factory only calls classes, so that a test call has no side effect."""
     if isinstance(factory, partial):
         return all(map(_is_simple, (factory.func, *factory.args))) and not factory.keywords
     if isinstance(factory, FunctionType):

@@ -1,8 +1,8 @@
 """A limit on keys with equal hashes in an argument.
 
-Python hashes numbers, UUIDs and tuples by a public rule. A set of n keys with one hash takes
-n * n steps to build, so a small argument could stop a voter for minutes. An argument is therefore
-checked before anything decodes it.
+Python hashes numbers, UUIDs and tuples by a public rule. A set of n keys with one hash takes n * n
+steps to build, so a small argument could stop a voter for minutes. An argument is therefore checked
+before it is decoded.
 """
 
 from __future__ import annotations
@@ -22,24 +22,26 @@ from trex_paxos.service.values.steps import spend
 EQUAL_HASHES_MAX: Final = 100
 """How many keys of one set or dict may have the same hash."""
 HARMLESS_BYTES: Final = 256
-"""A value of this size has no room for more keys than that."""
+"""A value of up to this size has no room for more than EQUAL_HASHES_MAX keys."""
 _COUNT_BYTES: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
-"""By the first byte of a long array or map: how many bytes follow with the number of its items."""
+"""The size in bytes of the item count of a long array or map, by the value's first byte."""
 _AS_LIST: Final = "Pass a list, or the keys as text"
 _MANY: Final = f"Many keys have the same hash. {_AS_LIST}"
 
 
 def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -> None:
-    """Raise ``ValueError`` if too many different ``keys`` have the same hash. Each comparison of
-    two such keys is a step, or several if they are as long as ``key_bytes``. So many ``repeats``
-    of keys have been left out."""
+    """Raise ``ValueError`` if too many different ``keys`` have the same hash.
+
+    Each comparison of two such keys is a step, or several if they are as long as ``key_bytes``.
+    ``repeats`` is the number of repeated keys that were left out of ``keys``.
+    """
     hashed = [(hash(key), key) for key in keys]
     distinct = {key_hash for key_hash, _ in hashed}
     if len(distinct) == len(hashed):
         return
 
     steps = 1 + key_bytes // 64
-    by_hash: dict[int, list[object]] = {}  # lists, because a set of them is what would be slow
+    by_hash: dict[int, list[object]] = {}  # lists, because a set of these keys would be slow
     for key_hash, key in hashed:
         alike = by_hash.setdefault(key_hash, [])
         if len(alike) > 1:
@@ -59,9 +61,12 @@ def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -
 def check_keys(
     data: bytes, in_sets: Sequence[ValueKind], in_dicts: Sequence[ValueKind], depth: int = 0
 ) -> None:
-    """Apply :func:`check_hashes` to each array and map in ``data``. It tries each of the kinds that
-    the annotation has in sets, and as keys of dicts."""
-    if data and data[0] in _COUNT_BYTES:  # pay for its items before they are taken apart
+    """Apply :func:`check_hashes` to each array and map in ``data``.
+
+    Each kind is tried that the annotation has as set items (``in_sets``) or as dict keys
+    (``in_dicts``).
+    """
+    if data and data[0] in _COUNT_BYTES:  # pay for the items before they are taken apart
         header_end = 1 + _COUNT_BYTES[data[0]]
         spend(int.from_bytes(data[1:header_end]))
     if (found := split(data)) is None:
@@ -79,16 +84,16 @@ def check_keys(
     runs = list(_decoded(keys))
     key_bytes = max(map(len, keys))
     repeats = len(keys) - sum(map(len, runs))
-    if found.is_map:  # a decoder without types builds a dict of them, too
+    if found.is_map:  # an untyped decoder builds a dict of these keys, too
         check_hashes(chain.from_iterable(runs), key_bytes, repeats)
     kinds = in_dicts if found.is_map else in_sets
     for kind in kinds:
-        with suppress(TypeError):  # its values have no hash, so decoding ends at the first
+        with suppress(TypeError):  # unhashable values: decoding ends at the first one
             check_hashes(_of_kind(kind, runs), key_bytes, repeats)
 
 
 def _decoded(keys: list[bytes]) -> Iterator[list[Any]]:
-    """The keys as a decoder without types has them, in runs that are too short to be slow."""
+    """The keys as an untyped decoder reads them, in runs that are too short to be slow."""
     for at in range(0, len(keys), EQUAL_HASHES_MAX):
         run = keys[at : at + EQUAL_HASHES_MAX]
         # A map with nil for each of these keys: as a key, an array is decoded as a tuple.

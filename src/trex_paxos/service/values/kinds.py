@@ -1,11 +1,12 @@
-"""What all types have in common, and the types of single values.
+"""The base class of all kinds, and the kinds of single values.
 
-A :class:`ValueKind` stands for one part of an annotation. It *packs* values into their *wire* form,
-which msgspec writes and reads, and *unpacks* them again. A wire form has no class of the user's but
-enums, so msgspec runs no hook. Packing checks that each value would come back as it is.
+A :class:`ValueKind` stands for one part of an annotation. A kind *packs* values into their *wire*
+form, which msgspec writes and reads, and *unpacks* them again. A wire form contains none of the
+user's classes except enums, so msgspec runs no hook. Packing checks that each value would come back
+unchanged.
 
-Both work on *columns*: all the values that stand at one place of the annotation, such as the field
-``cents`` of all payments. So the loops run in C, with ``map`` and ``attrgetter``.
+Packing and unpacking work on *columns*: all the values at one place of the annotation, such as the
+field ``cents`` of all payments. So the loops run in C, with ``map`` and ``attrgetter``.
 """
 
 from __future__ import annotations
@@ -33,49 +34,55 @@ Column: TypeAlias = list[Any]
 
 _TIMES: Final = frozenset((dt.datetime, dt.time))
 _ALIKE: Final = (list, tuple, set, frozenset, bytes, bytearray)
-"""Easily taken for each other."""
+"""Classes that users easily confuse with each other."""
 
 
 class Unfaithful(ValueError, BaseTrexError):  # noqa: N818 - reports a fault in the user's values
-    """The value at index ``at`` of a column would not come back as it is. ``path`` leads from it to
-    the part that is at fault. Each container and object on the way out moves both to itself."""
+    """The value at index ``at`` of a column would not be decoded unchanged.
+
+    ``path`` leads from that value to the part that is at fault. As the error propagates, each
+    enclosing container or object updates ``at`` and ``path`` with :meth:`move`.
+    """
 
     def __init__(self, at: int, fault: str, path: str = "", *, shared: object = None) -> None:
         self.at = at
         self.fault = fault
         self.path = path
         self.shared: Final = shared
-        """The object, if its fault is that it stands in two places."""
+        """The shared object, if the fault is that one object is referenced from two places."""
 
     def __str__(self) -> str:
         subject = f"${self.path}" if self.path else "it"
         return f"{subject} {self.fault}"
 
     def move(self, at: int, step: str) -> None:
-        """The value is the part ``step`` of the one at index ``at`` of an outer column."""
+        """Record that the faulty value is the part ``step`` of item ``at`` of an outer column."""
         self.at = at
         self.path = step + self.path
 
 
 class Walk:
-    """One pass over a value. For a state, it remembers each object that can change, to find those
-    that stand in two places."""
+    """One pass over a value.
+
+    For a state, the walk remembers each mutable object, to find objects that are referenced from
+    two places.
+    """
 
     def __init__(self, *, is_state: bool, keeps_more: bool = False) -> None:
         self.is_state: Final = is_state
         self.keeps_more: Final = keeps_more
-        """Whether to write what needs feature level 7, such as zones, and ints in floats."""
+        """True if the walk may write data of feature level 7, such as zones or ints in floats."""
         self.has_kept_more = False
-        """Whether it has, so that a voter below that level would not read the same."""
+        """True if the walk wrote something that a voter below level 7 would read differently."""
         self._ids: set[int] = set()
         self._columns: list[Column] = []
-        """They keep the objects alive, so that no id is used again."""
+        """The noted columns, which keep the objects alive, so that no id is used again."""
 
     def note(self, column: Column) -> None:
         """Raise :class:`Unfaithful` if one of these objects has been noted before."""
         if not self.is_state:
             return
-        # Counting is quick. Only if an id was there already is it worth looking for it.
+        # Counting is quick. Search for the repeated id only if the count shows a repeat.
         expected = len(self._ids) + len(column)
         self._ids.update(map(id, column))
         if len(self._ids) < expected:
@@ -92,7 +99,7 @@ class Walk:
 
 
 class StoredForm(msgspec.Struct, frozen=True, array_like=True):
-    """What the bytes of one type mean: see ``layout``. ``parts`` are kinds, or their numbers."""
+    """What the bytes of one type mean (see ``layout``). ``parts`` has kinds, or their numbers."""
 
     sort: str
     name: str = ""
@@ -101,28 +108,31 @@ class StoredForm(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ValueKind(ABC):
-    """One part of an annotation."""
+    """The type of one part of an annotation, which packs and unpacks the values there."""
 
     name: str
     classes: tuple[type, ...]
-    """The classes that its values have, exactly."""
+    """The exact classes that the values may have."""
     wire: Any
     """The annotation of the wire form."""
     wire_classes: tuple[type, ...] = ()
-    """The classes of the wire form once it is decoded, unless it is a single value."""
+    """The classes of the decoded wire form. May be empty for a single value."""
     parts: Sequence[ValueKind] = ()
-    """The kinds directly within it, such as those of a dict's keys and values."""
+    """The kinds directly within this kind, such as the kinds of a dict's keys and values."""
     is_mutable = False
-    """Whether it matters that a value stands in two places. A restore would make two of it."""
+    """True if sharing a value between two places matters, since a restore would make two copies."""
 
     @property
     def is_plain(self) -> bool:
-        """Whether a decoded wire form is the value itself."""
+        """True if a decoded wire form is already the value, and needs no unpacking."""
         return False
 
     @abstractmethod
     def pack(self, column: Column, walk: Walk) -> Column:
-        """The wire forms of ``column``, or the same list. Raises :class:`Unfaithful`."""
+        """The wire forms of ``column``.
+
+        May return ``column`` itself. Raises :class:`Unfaithful`.
+        """
 
     @abstractmethod
     def unpack(self, column: Column) -> Column:
@@ -130,26 +140,29 @@ class ValueKind(ABC):
 
     @abstractmethod
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """The value that something of another type stands for, such as a dict for a dataclass. New
-        objects are made by their classes, with all hooks. Raises if there is no such value."""
+        """Convert ``loose``, a value of another type, such as a dict for a dataclass.
+
+        New objects are created by their classes, with all hooks. Raises if ``loose`` cannot be
+        converted.
+        """
 
     @abstractmethod
     def forms(self) -> list[StoredForm]:
         """The forms that a value may have."""
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:  # noqa: ARG002
-        """Each part, with what the values in ``column`` have there."""
+        """The kind of each part, with the values that ``column`` has in that part."""
         return ()
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
-        """Learn from a value that the user's code has made which dicts are more than dicts."""
+        """Learn which dicts are subclasses, such as defaultdicts, from a user's ``sample``."""
         if type(sample) in self.classes:
             for part, values in self.inner([sample]):
                 if part.has_dicts:
                     part.adopt(next(iter(values), None))
 
     def within(self) -> list[ValueKind]:
-        """This kind and each one inside it, once."""
+        """This kind and all kinds nested in it, without repeats."""
         found: list[ValueKind] = [self]
         for kind in found:  # the list grows meanwhile
             for part in kind.parts:
@@ -159,17 +172,17 @@ class ValueKind(ABC):
 
     @cached_property
     def has_dicts(self) -> bool:
-        """Whether a value may hold a dictionary."""
+        """True if a value may hold a dictionary."""
         classes = chain.from_iterable(kind.classes for kind in self.within())
         return any(issubclass(cls, dict) for cls in classes)
 
     @cached_property
     def has_defaultdicts(self) -> bool:
-        """Whether a value may hold a ``defaultdict``. Ask only after :meth:`adopt`."""
+        """True if a value may hold a ``defaultdict``. Read this only after :meth:`adopt`."""
         return any(defaultdict in kind.classes for kind in self.within())
 
     def check(self, column: Column, walk: Walk) -> None:
-        """Raise :class:`Unfaithful` for a value of another class, or in a second place."""
+        """Raise :class:`Unfaithful` for a value of another class, or a shared mutable value."""
         if not set(map(type, column)).issubset(self.classes):
             at = next(at for at, each in enumerate(column) if type(each) not in self.classes)
             raise self.misfit(at, column[at])
@@ -187,7 +200,7 @@ class ValueKind(ABC):
         return Unfaithful(at, f"{fault}. Convert it, or name its class in the annotation")
 
     def _classes_like(self, value: object) -> list[type]:
-        """Those of :attr:`classes` that a user may have taken ``value`` for, the closest first."""
+        """The :attr:`classes` with which a user may have confused ``value``, the closest first."""
         similar = [cls for cls in self.classes if isinstance(value, cls)]
         if isinstance(value, _ALIKE):
             similar += [cls for cls in self.classes if cls in _ALIKE]
@@ -197,14 +210,14 @@ class ValueKind(ABC):
 
 
 def with_article(cls: type) -> str:
-    """The name of a class with its article."""
+    """The name of a class, preceded by "a" or "an"."""
     name = cls.__name__
     article = "an" if name[0] in "AEIOaeio" else "a"  # without U: a UUID, a User
     return f"{article} {name}"
 
 
 def shown(key: object) -> str:
-    """A key, short enough for a path."""
+    """The repr of a key, shortened for use in a path."""
     try:
         return reprlib.repr(key)
     except ValueError:  # an int with too many digits
@@ -220,16 +233,19 @@ class ScalarKind(ValueKind):
         self.classes = tuple(dict.fromkeys(classes))
         self.is_mutable = bytearray in self.classes or memoryview in self.classes
         self.as_is: Final = frozenset(self.classes) - _TIMES - {bytearray}
-        """The classes of which each value is its own wire form."""
+        """The classes whose values are their own wire forms."""
 
     @property
     def is_plain(self) -> bool:
-        """Always."""
+        """Always true: msgspec decodes these values directly."""
         return True
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Unless the walk keeps more, an int in a float is written as a float, so that it has the
-        bytes of a restored one."""
+        """Check the values, and convert those that msgspec cannot write directly.
+
+        Unless ``walk.keeps_more``, an int in a place annotated ``float`` is written as a float, so
+        that the bytes are the same before and after a restore.
+        """
         as_is = self.as_is
         if as_is.issuperset(map(type, column)):
             return column
@@ -272,20 +288,22 @@ class ScalarKind(ValueKind):
 
     @cached_property
     def keeps_ints(self) -> bool:
-        """Whether it has floats, and nothing that is written as an integer. So an integer in a
-        state is an int in a float."""
+        """True if this kind has floats, and nothing that is written as an integer.
+
+        A stored integer is then an int in a place annotated ``float``.
+        """
         sorts = {form.sort for form in self.forms()}
         return float in self.classes and not sorts & {"int", "enum of int"}
 
     def _check_limits(self, column: Column) -> None:
-        """Decoding checks the limits of a float only for floats."""
+        """Check the ints in ``column`` against the float's limits. Decoding checks only floats."""
         if self.wire is float:
             return
         ints = [each for each in column if type(each) is int]
         with suppress(msgspec.ValidationError):
             msgspec.convert(ints, GenericAlias(list, self.wire))
             return
-        # One of them is out of its limits. Only now is it worth finding out which.
+        # One of the ints is out of range. Only now is the slow search for that int worthwhile.
         for at, each in enumerate(column):
             try:
                 if type(each) is int:
@@ -294,11 +312,11 @@ class ScalarKind(ValueKind):
                 raise Unfaithful(at, f"is not of the type {self.name}: {error}") from None
 
     def unpack(self, column: Column) -> Column:
-        """The same list."""
+        """Return ``column`` unchanged."""
         return column
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """What msgspec makes of it."""
+        """Convert ``loose`` with msgspec."""
         if type(loose) in self.classes:
             return loose
         if is_json:
@@ -310,7 +328,7 @@ class ScalarKind(ValueKind):
         return msgspec.msgpack.Decoder(self.wire)
 
     def forms(self) -> list[StoredForm]:
-        """One for each class. That of an enum has its members."""
+        """One form for each class. The form of an enum lists the members."""
         return [_form_of(cls) for cls in self.classes]
 
 
@@ -324,14 +342,14 @@ def _form_of(cls: type) -> StoredForm:
 
 
 def _is_float(value: int) -> bool:
-    """Whether a float holds this integer exactly."""
+    """True if a float can hold this integer exactly."""
     with suppress(OverflowError):
         return float(value) == value
     return False
 
 
 def _has_plain_zone(time: dt.time) -> bool:
-    """Whether it has no zone, or an offset of whole minutes. msgspec keeps no other."""
+    """True if ``time`` has no zone, or an offset of whole minutes. msgspec keeps no other zone."""
     offset = time.utcoffset()  # None for a zone with summer time, which needs a date
     if offset is None:
         return time.tzinfo is None
@@ -339,13 +357,13 @@ def _has_plain_zone(time: dt.time) -> bool:
 
 
 def _would_lose_zone(value: AnyTime) -> bool:
-    """Whether it would come back otherwise from the bytes that an argument has."""
+    """True if ``value`` would come back changed from the encoding that arguments use."""
     zone: Any = value.tzinfo
     if zone is None:
         return False
-    if isinstance(value, dt.datetime):  # msgspec writes it as a moment in UTC
+    if isinstance(value, dt.datetime):  # msgspec writes a datetime as a moment in UTC
         return zone is not dt.UTC or bool(value.fold)
-    # A time keeps its offset, but not the name that a second argument has given to that.
+    # A time keeps the offset, but not the name that timezone(offset, name) gave to the offset.
     is_offset = type(zone) is dt.timezone and len(zone.__getinitargs__()) == 1  # type: ignore[attr-defined]
     return not (is_offset and _has_plain_zone(value))
 
@@ -375,7 +393,7 @@ def _own_classes(path_class: type) -> list[type]:
 
 
 def _attributes_of(path: PurePath) -> dict[str, object]:
-    """Those that a subclass has added, without caches."""
+    """The attributes that a subclass of ``PurePath`` has added to ``path``, without caches."""
     cls = type(path)
     members = (each for base in _own_classes(cls) for each in vars(base).items())
     slots = [name for name, member in members if isinstance(member, MemberDescriptorType)]
@@ -397,7 +415,7 @@ class TextKind(ValueKind):
         self._text_of = text_of
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Their texts."""
+        """Pack each value as a text."""
         self.check(column, walk)
         texts, cls = list(map(self._text_of, column)), self.classes[0]
         if walk.is_state and issubclass(cls, PurePath) and _own_classes(cls):
@@ -407,13 +425,13 @@ class TextKind(ValueKind):
         return texts
 
     def unpack(self, column: Column) -> Column:
-        """The values of texts."""
+        """Create each value from its text."""
         return list(map(self.classes[0], column))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401, ARG002
-        """The value of a text."""
+        """Convert a text to a value. Anything else is returned unchanged."""
         return self.unpack([loose])[0] if type(loose) is str else loose
 
     def forms(self) -> list[StoredForm]:
-        """By the name of the class."""
+        """One form, named after the class."""
         return [StoredForm(self.name, self.name)]

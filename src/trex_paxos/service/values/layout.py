@@ -1,8 +1,8 @@
 """What the numbers and positions in a snapshot mean, and whether another class reads them alike.
 
-A snapshot has an enum's member as its value, a named tuple's fields by position, a date as text.
-So it also holds its *layout*: a table with the forms of each part of each annotation. A class that
-would give other meanings to the same bytes must not load it.
+A snapshot has an enum's member as its value, a named tuple's fields by position, a date as text. So
+a snapshot also holds a *layout*: a table with the forms of each part of each annotation. A class
+that would give other meanings to the same bytes must not load the snapshot.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import decode_untyped, encode_unsorted
 
 _Table = list[list[StoredForm]]
-"""The forms of each kind, by its number. Number 0 is the service, and 1 a SQLite connection."""
+"""The forms of each kind, by the kind's number.
+
+Number 0 is the service, and 1 a SQLite connection.
+"""
 
 _NUMBERS: Final = ("int", "float")
-"""Some other types take these, too."""
+"""The sorts whose stored values some other types would accept too."""
 _WITH_FIELDS: Final = ("object", "array", "as_", "typed dict")
 
 
 class StateLayout:
-    """The layout of a class whose attributes have these kinds; None for a SQLite connection."""
+    """The layout of a class whose ``attributes`` have these kinds. A SQLite connection has None."""
 
     def __init__(self, attributes: Mapping[str, ValueKind | None]) -> None:
         self._kinds: list[ValueKind | None] = [None, None]
-        """By their numbers. The first two numbers have no kind."""
+        """The kinds, indexed by their numbers. The first two numbers have no kind."""
 
         def number_of(kind: ValueKind | None) -> int:
             if kind not in self._kinds:
@@ -49,23 +52,26 @@ class StateLayout:
             if kind is not None:
                 self._table.append(list(map(numbered, kind.forms())))
         self.data: Final = encode_unsorted(self._table)
-        """The bytes for a snapshot."""
+        """The encoded layout, as a snapshot stores it."""
 
     def shape(self, level: int) -> bytes:
         """A hash that is equal for classes of this ``level`` that write states as equal bytes."""
         return hashlib.blake2b(b"%d %b" % (level, self.data), digest_size=8).digest()
 
     def faults(self, title: str, written: bytes, *, is_newer: bool, only: str = "") -> list[str]:
-        """How the class ``title`` would misread a state with the layout ``written``. The writer
-        ``is_newer`` if it may have added what this class does not know. It may be asked for
-        ``only`` one attribute. Raises ``ValueError``."""
+        """The ways in which the class ``title`` would misread a state with the layout ``written``.
+
+        ``is_newer`` means that the writer may have added what this class does not know. ``only``
+        limits the check to one attribute. Raises ``ValueError``.
+        """
         if not written or written == self.data:
             return []
         theirs = StoredLayout(written).table
         older, newer = (self._table, theirs) if is_newer else (theirs, self._table)
 
         # Both tables are walked side by side, from the service down. A pair has the number of a
-        # kind in each. It is visited once, by its shortest path, because a type may hold itself.
+        # kind in each table. Each pair is visited once, by the shortest path, because a type may be
+        # recursive.
         faults: list[str] = []
         paths = {(0, 0): title}
         pairs = list(paths)
@@ -90,7 +96,10 @@ class StateLayout:
         return list(dict.fromkeys(faults))
 
     def classes(self) -> Iterator[tuple[str, dict[str, ValueKind]]]:
-        """The name of each class with fields, and their kinds. The service has the name ""."""
+        """The name of each class with fields, and the fields' kinds.
+
+        The service has the name "".
+        """
         for name, numbers in _classes_in(self._table):
             kinds = {key: self._kinds[number] for key, number in numbers.items()}
             yield name, {key: kind for key, kind in kinds.items() if kind is not None}
@@ -101,7 +110,7 @@ class StateLayout:
         kind = self._kinds[number]
         if kind is None or not added:
             return
-        for inner in kind.within():  # it may be a union, which has the class as a member
+        for inner in kind.within():  # the kind may be a union with the class as a member
             if isinstance(inner, ObjectKind) and inner.name == new.name:
                 for key in filter(inner.has_varying_default, added):
                     yield (
@@ -116,7 +125,7 @@ class StoredLayout:
     def __init__(self, written: bytes) -> None:
         self.table: Final = msgspec.convert(decode_untyped(written), _Table)
         self.classes: Final = dict(_classes_in(self.table))
-        """By the name of a class, the number of each field's kind. The service has the name ""."""
+        """The number of each field's kind, by class name and field. The service has the name ""."""
         self._retyped: dict[tuple[int, ValueKind], bool] = {}
 
     def named(self) -> dict[str, StoredForm]:
@@ -129,10 +138,13 @@ class StoredLayout:
         return " | ".join(form.name for form in self.table[number])
 
     def is_retyped(self, number: int, kind: ValueKind) -> bool:
-        """Whether ``kind`` would misread values of the kind ``number``. The objects and members
-        among them do not count, since each has a class that answers for it."""
+        """True if ``kind`` would misread stored values of the kind ``number``.
+
+        Objects and enum members among the values do not count, since each is checked against its
+        own class.
+        """
         if (number, kind) not in self._retyped:
-            self._retyped[number, kind] = False  # a type may hold itself
+            self._retyped[number, kind] = False  # a type may be recursive
             self._retyped[number, kind] = self._is_retyped(self.table[number], kind)
         return self._retyped[number, kind]
 
@@ -157,14 +169,14 @@ def _classes_in(table: _Table) -> Iterator[tuple[str, dict[str, int]]]:
 
 
 def is_read_alike(old: StoredForm, new: StoredForm, value: object) -> bool:
-    """Whether the stored ``value`` of an enum is still that member. Flags may be several."""
+    """True if the stored ``value`` of an enum still means the same member, or the same flags."""
     if value not in old.members.values():
         return old.members.items() <= new.members.items()
     return value in new.members.values() and not any(_changed_members(old, new, [value]))
 
 
 def _common_parts(old: StoredForm, new: StoredForm) -> Iterator[tuple[str, tuple[int, int]]]:
-    """Each step that both forms have, with the numbers of the kinds that it leads to."""
+    """Each step that both forms have, with the numbers of the kinds to which the step leads."""
     for step, old_number in old.parts.items():
         if step in new.parts:
             yield step, (old_number, new.parts[step])
@@ -176,7 +188,7 @@ def _dropped_form(
     """The fault, if any, of a form that was among ``olds``, and is not among ``news``.
 
     A union may lose a member: if the state still has such a value, decoding finds a misfit. But a
-    new member might take the value for its own, and so might any member if it is a number.
+    new member might take the value as its own, and so might any member if the value is a number.
     """
     is_narrowed = news.keys() <= {form.sort for form in olds}
     if old.sort != "NoneType" and (old.sort in _NUMBERS or not is_narrowed):
@@ -188,7 +200,7 @@ def _dropped_form(
 
 
 def _changes(path: str, old: StoredForm, new: StoredForm) -> Iterator[str]:
-    """The faults of two forms of the same sort, without those of their parts."""
+    """The faults of two forms of the same sort, without the faults of their parts."""
     if old.sort.startswith("enum"):
         yield from _changed_members(old, new)
         return
@@ -216,7 +228,7 @@ def _changed_members(
 ) -> Iterator[str]:
     """The fault of the first stored value of an enum that would be read as another member. If
     ``values`` are given, only these count."""
-    old_names: dict[Any, list[str]] = {}  # with aliases, a value has several
+    old_names: dict[Any, list[str]] = {}  # with aliases, a value has several names
     for name, value in old.members.items():
         if not values or value in values:
             old_names.setdefault(value, []).append(name)
@@ -227,7 +239,7 @@ def _changed_members(
         kept = {new.members[name] for name in names if name in new.members}  # their values now
         is_taken = value in new_name
         if is_taken and isinstance(value, str):
-            # A text says what it means, so its member may get a name that was not in use.
+            # A text explains itself, so the member may be renamed to a name that was not in use.
             is_taken = new_name[value] in old.members
         if kept != {value} and (kept or is_taken):
             read = f"{new.name}.{new_name[value]}" if value in new_name else "no member"

@@ -12,7 +12,7 @@ from trex_paxos.service.values.kinds import Column, TextKind, Unfaithful, Walk
 
 _MAKERS: Final[dict[str, Callable[[], object]]] = {"Lock": threading.Lock, "RLock": threading.RLock}
 _NAMES: Final = {type(make()): name for name, make in _MAKERS.items()}
-"""The classes of locks. ``threading`` has functions under their names."""
+"""The name of each class of locks. In ``threading``, these names may be factory functions."""
 
 
 class LocalKind(TextKind):
@@ -20,7 +20,7 @@ class LocalKind(TextKind):
 
 
 class LockKind(LocalKind):
-    """A ``threading.Lock`` or ``RLock``. It comes back new and unlocked."""
+    """A ``threading.Lock`` or ``RLock``. A restore creates a new, unlocked lock."""
 
     def __init__(self) -> None:
         super().__init__(object, lambda lock: _NAMES[type(lock)])
@@ -29,21 +29,21 @@ class LockKind(LocalKind):
         self.is_mutable = True  # one lock in two places would come back as two
 
     def unpack(self, column: Column) -> Column:
-        """New locks."""
+        """Create a new lock for each stored name."""
         if not _MAKERS.keys() >= set(column):
             raise ValueError('a lock is "Lock" or "RLock"')
         return [_MAKERS[name]() for name in column]
 
 
 class LoggerKind(LocalKind):
-    """A ``logging.Logger``, by its name."""
+    """A ``logging.Logger``, which is stored by name."""
 
     def __init__(self) -> None:
         super().__init__(logging.Logger)
         self.classes = logging.Logger, logging.RootLogger
 
     def pack(self, column: Column, walk: Walk) -> Column:  # noqa: ARG002
-        """Their names."""
+        """Pack each logger as its name."""
         for at, each in enumerate(column):
             if not isinstance(each, logging.Logger):
                 raise self.misfit(at, each)
@@ -54,7 +54,7 @@ class LoggerKind(LocalKind):
         return [each.name for each in column]
 
     def unpack(self, column: Column) -> Column:
-        """The loggers of this process."""
+        """Look up this process's logger for each stored name."""
         return list(map(logging.getLogger, column))
 
 
@@ -68,7 +68,10 @@ def local_kind(annotation: object) -> LocalKind | None:
 
 
 def locks_in(value: object) -> dict[int, Any]:
-    """The locks within ``value`` by their ids: a memo with which ``deepcopy`` passes them by."""
+    """The locks within ``value``, by id.
+
+    As the memo of ``deepcopy``, the result makes the copy share the locks.
+    """
     found = {id(value): value}
     todo = [value]
     while todo:

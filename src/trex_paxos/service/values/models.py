@@ -23,18 +23,20 @@ from trex_paxos.service.values.validation import spend_for_validation
 _of_model: Final = msgspec.msgpack.Decoder(
     tuple[list[str], dict[str, bytes], dict[str, bytes], dict[str, bytes]]
 )
-"""What a model holds beside its fields: the fields that were not set, and its extra, private and
-other attributes."""
+"""Decodes what a model holds besides the fields: the names of the fields that were not set, and the
+extra, private and other attributes.
+"""
 _EXTRA: Final = "__pydantic_extra__"
-"""A state has this among the other attributes if ``model_validate(extra=...)`` has overruled the
-class: an empty dict if the model takes extra fields, and else None."""
+"""A state has this key among the other attributes if ``model_validate(extra=...)`` has overruled
+the class. The value is an empty dict if the model takes extra fields, and else None.
+"""
 
 
 def pydantic_kind(cls: type[Any]) -> ObjectKind:
     """The incomplete kind of a model or dataclass of pydantic."""
     is_model = hasattr(cls, "model_rebuild")
     if is_model:
-        cls.model_rebuild()  # its annotations may name classes that were defined after it
+        cls.model_rebuild()  # the annotations may name classes that were defined later
     is_root = getattr(cls, "__pydantic_root_model__", False)
     fields = []
     for name, info in cls.__pydantic_fields__.items():
@@ -48,20 +50,23 @@ def pydantic_kind(cls: type[Any]) -> ObjectKind:
 
 
 class ShownModel:
-    """The JSON ``content`` of a model in an argument, which is written as in a result: without
-    aliases, and with the members of unions wrapped. pydantic cannot read that."""
+    """The JSON ``content`` of a model in an argument, written in the format of a result.
+
+    That format has no aliases, and wraps the members of unions, so pydantic cannot read the content
+    directly.
+    """
 
     def __init__(self, content: object) -> None:
         self.content: Final[Any] = content
 
 
 def config_of(cls: type) -> Any:  # noqa: ANN401
-    """The configuration of a model or dataclass of pydantic. It is empty for any other class."""
+    """The configuration of a pydantic model or dataclass. Empty for any other class."""
     return getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
 
 
 def alias_of(cls: Any, field: str) -> object:  # noqa: ANN401
-    """Under what pydantic looks for a field: a text, which may be its name, or a path."""
+    """The key under which pydantic looks for a field: an alias, the field's name, or a path."""
     alias = cls.__pydantic_fields__[field].validation_alias
     if alias and config_of(cls).get("validate_by_alias", True):
         return alias
@@ -69,10 +74,10 @@ def alias_of(cls: Any, field: str) -> object:  # noqa: ANN401
 
 
 class ValidatedKind(ObjectKind):
-    """One of pydantic's dataclasses."""
+    """The kind of a pydantic dataclass, and the base of the kind of a model."""
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """By pydantic's validation."""
+        """Convert ``loose`` by pydantic's validation."""
         if isinstance(loose, ShownModel):
             return super().made(self._validated(loose), is_json=False)
         if not isinstance(loose, self.cls):
@@ -85,7 +90,10 @@ class ValidatedKind(ObjectKind):
         return super().made(loose, is_json=False)
 
     def _validated(self, shown: ShownModel) -> object:
-        """Each field is made first, so that a member of a union keeps its class."""
+        """Validate ``shown``.
+
+        Each field is converted first, so that a union's member keeps its class.
+        """
         validate = self.cls.__pydantic_validator__.validate_python
         if getattr(self.cls, "__pydantic_root_model__", False):
             return validate(self.parts[0].made(shown.content, is_json=True))
@@ -102,21 +110,24 @@ class ValidatedKind(ObjectKind):
 
 
 class ModelKind(ValidatedKind):
-    """One of pydantic's models. It also holds which fields were set, extra fields, and private
-    attributes."""
+    """The kind of a pydantic model.
+
+    Besides the fields, a model holds the names of the fields that were set, extra fields, and
+    private attributes.
+    """
 
     def __init__(self, cls: type[Any], fields: Sequence[FieldSpec], *, is_frozen: bool) -> None:
         super().__init__(cls, fields, is_frozen=is_frozen)
         self._is_open = cls.model_config.get("extra") == "allow"
-        if self._has_setters:  # that of a deprecated field raises
+        if self._has_setters:  # the setter of a deprecated field raises
             self.assign = set_stored
 
     def _have_only_fields(self, column: Column) -> bool:  # noqa: ARG002
-        """Never for sure: each model also knows which of its fields were set."""
+        """Always false, because each model also records which fields were set."""
         return False
 
     def _hidden_of(self, value: Any, walk: Walk) -> object:  # noqa: ANN401
-        """The bytes for :data:`_of_model`, or UNSET if all its parts are empty."""
+        """The bytes for :data:`_of_model`, or UNSET if all four parts are empty."""
         unset = self._names - value.__pydantic_fields_set__
         extra = value.__pydantic_extra__
         private = value.__pydantic_private__
@@ -139,7 +150,7 @@ class ModelKind(ValidatedKind):
         return encode_unsorted(hidden) if any(hidden) else UNSET
 
     def unpack(self, column: Column) -> Column:
-        """From shadows. A field that is missing counts as not set."""
+        """Build the models from shadows. A field that is missing counts as not set."""
         models = super().unpack(column)
         for field, getter in zip(self.fields, self._getters, strict=True):
             if any(map(is_, map(getter, column), repeat(UNSET))):
@@ -152,7 +163,10 @@ class ModelKind(ValidatedKind):
         return True
 
     def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
-        """Set what pydantic's ``__init__`` sets beside the fields. No model works without it."""
+        """Set what pydantic's ``__init__`` sets besides the fields.
+
+        No model works without these attributes.
+        """
         cls = self.cls
         fields_set = set(self._names)
         extra: dict[str, object] = {}
@@ -171,7 +185,7 @@ class ModelKind(ValidatedKind):
             self._add_others(new, others)
 
         self.assign(new, "__pydantic_fields_set__", fields_set)
-        # A root model has None for the other two in its class.
+        # In a root model, the extra and private attributes are None in the class.
         is_root = cls.__pydantic_root_model__
         if not is_root:
             self.assign(new, _EXTRA, extra if is_open else None)
@@ -194,5 +208,8 @@ def _private_defaults(cls: type[Any]) -> dict[str, object]:
 
 @lru_cache(maxsize=1024)
 def _only_unset(unset: frozenset[str]) -> object:
-    """The bytes for a model that holds nothing else. Most models of a class share them."""
+    """The hidden bytes of a model that only has ``unset`` fields to record.
+
+    Cached, because most models of a class have the same bytes.
+    """
     return encode_unsorted((sorted(unset), {}, {}, {})) if unset else UNSET

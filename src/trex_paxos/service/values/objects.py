@@ -1,12 +1,12 @@
 """The kinds of objects with fields: dataclasses, attrs classes, msgspec structs and named tuples.
 
-The wire form of an object is its *shadow*: a struct with the same fields, and without hooks. All
-fields are always written, so equal objects have equal bytes. An object is built again without its
-``__init__``. What it holds beside its fields is written under the key ``HIDDEN``.
+The wire form of an object is a *shadow*: a struct with the same fields, and without hooks. All
+fields are always written, so equal objects have equal bytes. An object is built again without
+calling ``__init__``. What an object holds besides the fields is written under the key ``HIDDEN``.
 
-That entry has three states. With bytes, it holds the other attributes. Empty, it says that there
-are none. If it is missing although the class has a ``__post_init__``, an older writer has left them
-to that hook, which then runs on a copy.
+That entry has three states. An entry with bytes holds the other attributes. An empty entry means
+that there are none. If the entry is missing although the class has a ``__post_init__``, an older
+writer has left the other attributes to that hook, which then runs on a copy.
 """
 
 from __future__ import annotations
@@ -54,13 +54,19 @@ _NOTHING: Final = object()
 CHECK_OTHERS: Final[ContextVar[Callable[[type, Collection[str]], None] | None]] = ContextVar(
     "check_others", default=None
 )
-"""While a state is decoded: it gets each class with the stored attributes that are no fields."""
+"""A callback that is set while a state is decoded.
+
+The callback gets each class, with the names of the stored attributes that are not fields.
+"""
 _others: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 
 
 class FieldSpec(NamedTuple):
-    """A field as its class declares it. ``key`` is its name on the wire, and ``argument`` its name
-    in ``__init__``, if it has one. ``default`` gets the object with the fields before this one."""
+    """A field as the class declares it.
+
+    ``key`` is the field's name on the wire, and ``argument`` is the name of the parameter of
+    ``__init__``, if any. ``default`` is called with the object, which has the earlier fields.
+    """
 
     name: str
     annotation: Any
@@ -100,18 +106,18 @@ class ObjectKind(ValueKind):
         self._read: Callable[..., Any] = field_of if self._has_setters else getattr
         self._caches_hash = _caches_hash(cls)
 
-        # What an object may hold beside them.
+        # What an object may hold besides the fields.
         self._has_dict = bool(cls.__dictoffset__)
         self._caches = _names_of(cached_property, members)
         slots = set(_names_of(MemberDescriptorType, members)) - self._names - _NOT_STATE
         self._slots = {name for name in slots if not name.startswith("__")}
-        """The names in ``__slots__`` that are no fields."""
+        """The names in ``__slots__`` that are not fields."""
         is_open = (self._has_dict or self._slots) and not options.get("forbid_unknown_fields")
         hook = members.get("__post_init__") or members.get("__attrs_post_init__")
         self._hook = hook if is_open and not self.is_array else None
-        """It may set attributes that are no fields."""
+        """The class's post-init hook, which may set attributes that are not fields."""
         self._no_others = b"" if self._hook else UNSET
-        """What stands under ``HIDDEN`` for an object that has only its fields."""
+        """The value under ``HIDDEN`` for an object that has only fields."""
 
         # The shadow numbers its fields, because a key need not be an identifier. Their type is
         # a stand-in until complete() is called.
@@ -124,7 +130,7 @@ class ObjectKind(ValueKind):
         self.wire_classes = (self.wire,)
 
     def complete(self, parts: Sequence[ValueKind]) -> None:
-        """Take the kinds of the fields. msgspec reads the shadow's annotations at its first use."""
+        """Set the kinds of the fields. msgspec reads the shadow's annotations only at first use."""
         self.parts = parts
         for at, part in enumerate(parts):
             self.wire.__annotations__[f"f{at}"] = part.wire
@@ -137,20 +143,20 @@ class ObjectKind(ValueKind):
         if self.tag is not None:
             names.insert(0, "tag")
         row: type = namedtuple("Row", names, defaults=[UNSET] * len(self.fields))  # type: ignore[misc]  # noqa: PYI024
-        row.__annotations__ = self.wire.__annotations__  # the same dict: it may be incomplete
+        row.__annotations__ = self.wire.__annotations__  # the same dict, which may be incomplete
         row.__annotations__["tag"] = Literal[self.tag]
         self.wire_classes += (row,)
         return row
 
     def adopt_defaults(self) -> None:
-        """Let each dict learn from its field's default whether it is more than a dict."""
+        """Let each dict field learn the real class, such as defaultdict, from the default."""
         for field, part in zip(self.fields, self.parts, strict=True):
             if field.default and any(issubclass(cls, dict) for cls in part.classes):
-                with suppress(Exception):  # it needs the object
+                with suppress(Exception):  # the default may need the object
                     part.adopt(field.default(None))
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """As shadows."""
+        """Pack the objects as shadows."""
         is_one_argument = len(column) == 1 and not walk.is_state
         if is_one_argument and (shadow := self._packed_alone(column[0])):
             return [shadow]
@@ -170,7 +176,7 @@ class ObjectKind(ValueKind):
 
         if self._have_only_fields(column):
             hidden: Iterable[object] = repeat(self._no_others, len(column))
-        else:  # also for arrays, which have no place for more: it raises for them
+        else:  # also for arrays, which raise if an object has more than fields
             hidden = [self._hidden_at(at, value, walk) for at, value in enumerate(column)]
         if not self.is_array:
             return list(map(self.wire, *packed, hidden))
@@ -179,7 +185,7 @@ class ObjectKind(ValueKind):
         return [self.wire() for _ in column]
 
     def unpack(self, column: Column) -> Column:
-        """From shadows. A field that is missing gets its default.
+        """Build the objects from shadows. A field that is missing gets the default.
 
         ``deque(calls, 0)`` runs the calls of a ``map`` in C, and keeps none of their results.
         """
@@ -207,9 +213,9 @@ class ObjectKind(ValueKind):
         return objects
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """From a mapping, or from an object of another class with the same fields."""
+        """Convert a mapping, or an object of another class with the same fields."""
         pairs = zip(self.fields, self.parts, strict=True)
-        if type(loose) is self.cls:  # its hooks have run, and only its fields may need converting
+        if type(loose) is self.cls:  # the hooks have run; only fields may need converting
             values = []
             for field, part in pairs:
                 value = self._read(loose, field.name)
@@ -235,7 +241,7 @@ class ObjectKind(ValueKind):
         return new
 
     def forms(self) -> list[StoredForm]:
-        """By its tag, and by whether its fields have names or positions."""
+        """One form, named by the tag and by whether the fields have names or positions."""
         sort = "array" if self.is_array else "object"
         if self.tag is not None:
             sort = f"{sort} {self.tag}"
@@ -244,24 +250,24 @@ class ObjectKind(ValueKind):
         return [StoredForm(sort, self.name, parts)]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The fields."""
+        """The kind of each field, with that field's values in ``column``."""
         return [
             (part, map(self._read, column, repeat(field.name), repeat(None)))
             for field, part in zip(self.fields, self.parts, strict=True)
         ]
 
     def has_varying_default(self, key: str) -> bool:
-        """Whether the default of a field differs from one use to the next, as a new UUID does."""
+        """True if the default of a field differs from one use to the next, as a new UUID does."""
         for field, part in zip(self.fields, self.parts, strict=True):
             if field.key == key and field.default:
-                with suppress(Exception):  # it needs the object, or it does not fit
+                with suppress(Exception):  # the default needs the object, or does not fit
                     first = _encoded_alone(part, field.default(None))
                     second = _encoded_alone(part, field.default(None))
                     return first != second
         return False
 
     def takes_others(self, names: Iterable[str]) -> bool:
-        """Whether an object can have these attributes beside its fields."""
+        """True if an object can have these attributes besides the fields."""
         without_slot = set(names) - self._slots
         if not self._has_dict:
             return not without_slot
@@ -277,14 +283,17 @@ class ObjectKind(ValueKind):
         return blanks
 
     def _copy_with(self, original: object, values: Sequence[object]) -> object:
-        """A copy with other values in its fields. The caller's own object must not change."""
+        """A copy of ``original`` with ``values`` in the fields.
+
+        The caller's object must not change.
+        """
         new = copy.copy(original)
         for field, value in zip(self.fields, values, strict=True):
             self.assign(new, field.name, value)
         return new
 
     def _have_only_fields(self, column: Column) -> bool:
-        """Whether surely no object has another attribute, so that none needs a closer check."""
+        """True if it is certain that the objects have only fields, so none needs a check."""
         if self._slots:
             return False
         if not self._has_dict:
@@ -293,7 +302,7 @@ class ObjectKind(ValueKind):
         return self._names.issuperset(attributes)
 
     def _hidden_of(self, value: object, walk: Walk) -> object:
-        """What stands under ``HIDDEN`` for one object."""
+        """The value to write under ``HIDDEN`` for one object."""
         others = self._encoded_others(value, walk)
         if not others:
             return self._no_others
@@ -303,12 +312,12 @@ class ObjectKind(ValueKind):
         return encode_unsorted(others)
 
     def _needs_more(self, hidden: Column) -> bool:
-        """Whether :meth:`_add_hidden` has anything to do for one of these entries."""
+        """True if :meth:`_add_hidden` has anything to do for any of these entries."""
         nothing_to_add = {b"", self._no_others}
         return not nothing_to_add.issuperset(hidden)
 
     def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
-        """The inverse of :meth:`_hidden_of`, for an object that has its fields."""
+        """The inverse of :meth:`_hidden_of`, for an object whose fields are already set."""
         if hidden:
             encoded = _others.decode(hidden)
             if check := CHECK_OTHERS.get():
@@ -321,17 +330,23 @@ class ObjectKind(ValueKind):
 
     @cached_property
     def _as_is(self) -> list[frozenset[type]]:
-        """If all fields hold single values: the classes that each takes as they are. One such
-        object, as most arguments are, is quicker to handle as a row than as columns."""
+        """For each field, the classes that need no packing.
+
+        Empty unless all fields hold single values. Most arguments are one such object, which is
+        quicker to handle as a row than as columns.
+        """
         scalars = [part for part in self.parts if isinstance(part, ScalarKind)]
         if self.is_array or len(scalars) < len(self.parts):
             return []
         return [scalar.as_is - {type(UNSET)} for scalar in scalars]
 
     def _values_of(self, name: str, column: Column) -> Column:
-        """The column of one field. Raises :class:`Unfaithful` for an object that lacks it."""
+        """The column of one field.
+
+        Raises :class:`Unfaithful` for an object that lacks the field.
+        """
         if not self._has_setters:
-            with suppress(AttributeError):  # then the slow way finds out which object it is
+            with suppress(AttributeError):  # then the slow way finds the faulty object
                 return list(map(attrgetter(name), column))
         values = list(map(self._read, column, repeat(name), repeat(_NOTHING)))
         for at, value in enumerate(values):
@@ -340,7 +355,7 @@ class ObjectKind(ValueKind):
         return values
 
     def _packed_alone(self, value: object) -> object:
-        """The shadow of an object whose fields are their own wire forms. Else None."""
+        """The shadow of ``value`` if all field values are their own wire forms, else None."""
         if type(value) is not self.cls or not self._as_is:
             return None
         # A missing field reads as this kind itself, whose class no field takes.
@@ -351,13 +366,17 @@ class ObjectKind(ValueKind):
         return None
 
     def _add_others_early(self, objects: Column, column: Column) -> None:
-        """A descriptor may keep its field in another attribute. With that, it need not run."""
+        """Restore the attributes that are not fields before the fields.
+
+        A descriptor may keep a field in another attribute, and need not run once that attribute is
+        restored.
+        """
         for new, shadow in zip(objects, column, strict=True):
             if hidden := getattr(shadow, "hidden", None):
                 self._add_hidden(new, hidden)
 
     def _unpacked_fields(self, column: Column, objects: Column) -> Iterable[Column]:
-        """The values of each field. A default is made only when its field's turn has come."""
+        """The values of each field. A default is created only after the earlier fields are set."""
         for field, part, getter in zip(self.fields, self.parts, self._getters, strict=True):
             values = list(map(getter, column))
             if not any(map(is_, values, repeat(UNSET))):
@@ -371,12 +390,12 @@ class ObjectKind(ValueKind):
             yield [field.default(new) if each is UNSET else next(given) for new, each in pairs]
 
     def _given(self, loose: Any) -> Mapping[Any, Any]:  # noqa: ANN401
-        """What something of another class has for the fields, by key."""
+        """The field values that ``loose``, an object of another class, provides, by key."""
         is_row = self.is_array and self.tag is None and type(loose) in (list, tuple)
         if is_row and len(loose) <= len(self.fields):
             keys = [field.key for field in self.fields]
             return dict(zip(keys, loose, strict=False))
-        if isinstance(loose, self.cls):  # of a subclass, which would come back as its base
+        if isinstance(loose, self.cls):  # an object of a subclass would come back as the base class
             raise self.misfit(0, loose)
         if not isinstance(loose, Mapping):
             names = field_names(loose)
@@ -399,7 +418,7 @@ class ObjectKind(ValueKind):
             raise
 
     def _others_of(self, value: object) -> dict[str, object]:
-        """The attributes that are no fields."""
+        """The attributes of ``value`` that are not fields."""
         found = dict(getattr(value, "__dict__", ()))
         for name in self._slots:
             with suppress(AttributeError):  # not by getattr, which may fill a cache of attrs
@@ -409,13 +428,15 @@ class ObjectKind(ValueKind):
 
     def _encoded_others(self, value: object, walk: Walk) -> dict[str, bytes]:
         others = self._others_of(value)
-        for name in self._caches:  # a query may have filled it, at one replica
+        for name in self._caches:  # a query may have filled the cache at only one replica
             others.pop(name, None)
         return encode_attributes(others, walk)
 
     def _add_others(self, new: object, others: Mapping[str, object]) -> None:
-        """Set the attributes that are no fields. One for which the class has no place is left
-        out."""
+        """Set the attributes that are not fields.
+
+        An attribute for which the class has no place is left out.
+        """
         for name, value in others.items():
             if name in self._slots:
                 self.assign(new, name, value)
@@ -423,29 +444,35 @@ class ObjectKind(ValueKind):
                 vars(new)[name] = value
 
     def _others_by_hook(self, new: object, hook: Callable[[object], object]) -> dict[str, object]:
-        """An older program or class wrote the fields alone, and left the other attributes to the
-        hook. It runs on a copy, so that it cannot change a field."""
+        """The attributes besides the fields, as the post-init ``hook`` sets them.
+
+        An older program or class wrote only the fields, and left the other attributes to the hook.
+        The hook runs on a copy, so that no field can change.
+        """
         twin = copy.copy(new) if self._has_flat_fields else _deep_copy(new)
         try:
             hook(twin)
         except MemoryError:
             raise
-        except Exception:  # noqa: BLE001, S110 - it may refuse what a command has made of a field
+        except Exception:  # noqa: BLE001, S110 - the hook may refuse a field's later value
             pass
         return self._others_of(twin)
 
     @cached_property
     def _has_flat_fields(self) -> bool:
-        """Whether nothing within the fields can change, so that a shallow copy protects them."""
+        """True if nothing within the fields can change, so that a shallow copy protects them."""
         kinds = chain.from_iterable(part.within() for part in self.parts)
         return not any(kind.is_mutable for kind in kinds)
 
 
 def set_stored(instance: object, name: str, value: object) -> None:
-    """Make an attribute read as ``value`` again, which a snapshot has read from it. A descriptor or
-    ``__setattr__`` would convert it a second time, so it runs only if nothing else helps."""
+    """Restore an attribute to ``value``, which a snapshot has read from that attribute.
+
+    A descriptor or ``__setattr__`` would convert the value a second time, so these run only as a
+    last resort.
+    """
     member = _member_of(type(instance), name)
-    entries = getattr(instance, "__dict__", {})  # without one, it is written in vain
+    entries = getattr(instance, "__dict__", {})  # without a __dict__, writes have no effect
     if isinstance(instance, msgspec.Struct) and name in instance.__struct_fields__:
         msgspec.structs.force_setattr(instance, name, value)
         return
@@ -456,7 +483,7 @@ def set_stored(instance: object, name: str, value: object) -> None:
         member.__set__(instance, value)
         return
     if member is _NOTHING and name not in entries and hasattr(instance, name):
-        setattr(instance, name, value)  # an entry would hide where __getattr__ finds it
+        setattr(instance, name, value)  # an entry would hide the value that __getattr__ finds
         return
     if _set_without_setter(instance, entries, name, value):
         return
@@ -471,8 +498,8 @@ def _set_without_setter(
 ) -> bool:
     """Try to make an attribute read as ``value`` through ``entries``, the instance's dict.
 
-    A getter cannot be inspected, so it is tried: first with a useless entry, then with the right
-    one. The entry stays only if it is what makes the difference.
+    A getter cannot be inspected, so the getter is called twice: first with a useless entry, then
+    with the right entry. The entry stays only if the getter's result depends on the entry.
     """
     before = entries.get(name, _NOTHING)
     entries[name] = _NOTHING
@@ -500,7 +527,7 @@ def _names_of(sort: type, members: Mapping[str, object]) -> list[str]:
 
 
 def _caches_hash(cls: type) -> bool:
-    """Whether attrs has made the class with ``cache_hash=True``, as its ``__hash__`` shows."""
+    """True if attrs has made the class with ``cache_hash=True``, as ``__hash__`` shows."""
     code = getattr(cls.__hash__, "__code__", None)
     return code is not None and _CACHED_HASH in code.co_names
 
@@ -514,12 +541,16 @@ def _member_of(cls: type, name: str) -> Any:  # noqa: ANN401
 
 
 def _has_setter(member: object) -> bool:
-    """Whether setting this attribute runs code. An entry of ``__slots__`` only stores."""
+    """True if setting this attribute runs code. An entry of ``__slots__`` only stores."""
     return hasattr(type(member), "__set__") and not isinstance(member, MemberDescriptorType)
 
 
 def _reads_as(instance: object, name: str, value: object) -> bool:
-    """An equal value will do only if it cannot change: an empty list may be a getter's default."""
+    """True if the attribute reads as ``value``.
+
+    An equal value is enough only if that value is immutable: an empty list may be a getter's
+    default.
+    """
     try:
         found = getattr(instance, name)
         if found is value:
@@ -534,7 +565,7 @@ def _reads_as(instance: object, name: str, value: object) -> bool:
 def _deep_copy(value: object) -> object:
     try:
         return copy.deepcopy(value)
-    except TypeError:  # a lock cannot be copied, so the copy shares it
+    except TypeError:  # a lock cannot be copied, so the copy shares the lock
         return copy.deepcopy(value, locks_in(value))
 
 
@@ -543,13 +574,16 @@ def _encoded_alone(kind: ValueKind, value: object) -> bytes:
 
 
 def _run_in_pieces(calls: Iterator[None]) -> None:
-    """A loop in C holds up all other threads, so it pauses after every few milliseconds."""
+    """Run ``calls``, and pause every few milliseconds: a loop in C holds up all other threads."""
     while deque(islice(calls, 10_000), 1):
         pass
 
 
 def _check_unset(field: FieldSpec, values: Column) -> None:
-    """A field that is UNSET is not written, and so comes back as its default."""
+    """Raise :class:`Unfaithful` if a value is UNSET and the field's default is not.
+
+    An UNSET field is not written, and so comes back as the default.
+    """
     if UNSET not in values:
         return
     comes_back = field.default and field.default(None) is UNSET
@@ -560,8 +594,11 @@ def _check_unset(field: FieldSpec, values: Column) -> None:
 
 
 def blank_struct(cls: type[Any]) -> Any:  # noqa: ANN401 - of the user's class
-    """A msgspec struct whose fields are yet to be set. Making one runs its hook, so a subclass
-    without that makes it. That is slow: make one, and copy it by ``cls.__copy__``."""
+    """A msgspec struct whose fields are yet to be set.
+
+    Creating a struct runs ``__post_init__``, so a subclass without that hook creates the struct.
+    That is slow: create one blank, and copy the blank with ``cls.__copy__``.
+    """
     maker = cls
     if hasattr(cls, "__post_init__"):
         metaclass: Any = type(cls)
@@ -588,7 +625,7 @@ class NamedTupleKind(ObjectKind):
     """A named tuple."""
 
     def unpack(self, column: Column) -> Column:
-        """From shadows. A tuple cannot be filled afterwards, so it is made of its values."""
+        """Build the tuples from shadows. A tuple is immutable, so all values are unpacked first."""
         if not column or not self.fields:
             return [tuple.__new__(self.cls) for _ in column]
         rows = zip(*self._unpacked_fields(column, column), strict=True)

@@ -1,9 +1,9 @@
 """MessagePack as services write it, without regard to annotations.
 
-msgspec does the work. This module adds what it lacks. Sets can be written sorted while dictionaries
-keep their order. Extension 1 is an integer beyond 64 bits (big endian, signed). Extension 2 is a
-date and time, or a time, whose ``fold`` is 1 (ISO 8601). Only a state may have extension 3:
-see ``zones``.
+msgspec does the work. This module adds what msgspec lacks. Sets can be written sorted while
+dictionaries keep their order. Extension 1 is an integer beyond 64 bits (big endian, signed).
+Extension 2 is a date and time, or a time, whose ``fold`` is 1 (ISO 8601). Only a state may have
+extension 3: see ``zones``.
 """
 
 from __future__ import annotations
@@ -25,24 +25,27 @@ from trex_paxos.service.values.zones import ZONED_CODE, ZonedTime, decode_zoned
 DEPTH_MAX: Final = 32
 """How deep the containers and objects in an argument may be nested."""
 HIDDEN: Final = "\x7f+"
-"""The key under which an object has what it holds beside its fields."""
+"""The key under which an object stores what it holds besides the fields."""
 CONTENT: Final = "\x7f="
 """The key under which a wrapper, such as a deque, has the value that a reader wants to see."""
 
 IS_STATE: Final = ContextVar("is_state", default=False)
-"""Whether a state is being unpacked. It may hold more than an argument, which each voter must read
-as 0.2.0 did."""
+"""True while a state is being unpacked.
+
+A state may hold more than an argument, because each voter must read an argument as 0.2.0 did.
+"""
 
 RUNS_SETTERS: Final = ContextVar("runs_setters", default=False)
-"""Whether unpacking runs the descriptor of a field again, as the commands below feature level 7
-expect."""
+"""True if unpacking runs the descriptor of a field again, as the commands below feature level 7
+expect.
+"""
 
 _BIG_CODE, _FOLDED_CODE = 1, 2
 _SMALL: Final = range(-(1 << 63), 1 << 64)
-"""The integers that MessagePack has itself."""
+"""The integers that MessagePack can encode without an extension."""
 _SHORT_MAP, _SHORT_ARRAY, _LONG_ARRAYS = 0x8, 0x9, (0xDC, 0xDD)
 _LONG_MAPS: Final = {0xDE: 3, 0xDF: 5}
-"""MessagePack's first bytes, and the lengths of these headers."""
+"""The length of a long map's header, by MessagePack's first byte."""
 _LONGEST_ARRAY: Final = b"\xdd"
 """The first byte of an array whose length follows in four bytes."""
 
@@ -74,7 +77,7 @@ def _extension(value: object) -> msgspec.msgpack.Ext:
 
 
 def extension_value(code: int, data: memoryview) -> int | dt.datetime | dt.time:
-    """The value of an extension that an argument may have, too."""
+    """Decode an extension that is allowed in arguments as well as in a state."""
     if code == _BIG_CODE:
         return int.from_bytes(data, signed=True)
     if code != _FOLDED_CODE:
@@ -94,7 +97,7 @@ _encoder: Final = msgspec.msgpack.Encoder(enc_hook=_extension)
 _filling: Final = msgspec.msgpack.Encoder(
     enc_hook=lambda value: None if value is msgspec.UNSET else _extension(value)
 )
-"""It writes nil for the fields that an array lacks."""
+"""An encoder that writes nil for the fields that an array lacks."""
 _untyped: Final = msgspec.msgpack.Decoder(ext_hook=extension_value)
 _of_state: Final = msgspec.msgpack.Decoder(ext_hook=_value_in_state)
 _array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -110,7 +113,7 @@ def encode_unsorted(value: object) -> bytes:
 
 
 def encode_again(decoded: object) -> bytes:
-    """As :func:`encode_unsorted`, for a decoded wire form. An array may lack its last fields."""
+    """As :func:`encode_unsorted`, for a decoded wire form. An array may lack the last fields."""
     try:
         return _filling.encode(decoded)
     except OverflowError:
@@ -118,14 +121,18 @@ def encode_again(decoded: object) -> bytes:
 
 
 def encode_sorted(value: object) -> bytes:
-    """Encode a value with its sets sorted."""
+    """Encode a value, with all sets sorted."""
     return _encoder.encode(_plain(value))
 
 
 def decode_as(
     decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, *, has_folds: bool = True
 ) -> Any:  # noqa: ANN401 - a value of the decoder's type
-    """Decode a value, and check its type. msgspec cannot do that if it holds an extension."""
+    """Decode a value, and check the type.
+
+    Data with an extension is first decoded without types, because msgspec's typed decoder refuses
+    such data.
+    """
     try:
         return decoder.decode(data)
     except msgspec.ValidationError:
@@ -147,7 +154,7 @@ def decode_state_as(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryv
 
 @contextmanager
 def unpacking_state() -> Iterator[None]:
-    """Set :data:`IS_STATE`."""
+    """Set :data:`IS_STATE` inside the block."""
     token = IS_STATE.set(True)
     try:
         yield
@@ -164,8 +171,11 @@ def _extensions_in(data: bytes | memoryview) -> set[int]:
 
 
 def check_keys_stay_apart(data: bytes) -> None:
-    """Raise ``ValueError`` if :func:`decode_as` would merge two keys of a dictionary. It reads data
-    with an extension without types first, and an enum's 1 is then equal to True and to 1.0."""
+    """Raise ``ValueError`` if :func:`decode_as` would merge two keys of a dictionary.
+
+    That function reads data with an extension without types first, and an enum's 1 is then equal to
+    True and to 1.0.
+    """
     if not _extensions_in(data):
         return
     values = [data]
@@ -184,7 +194,7 @@ def check_keys_stay_apart(data: bytes) -> None:
 def decode_untyped(
     data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Any] = _untyped
 ) -> object:
-    """Decode a value without its annotation: objects become dictionaries, and sets lists."""
+    """Decode a value without an annotation: objects become dictionaries, and sets become lists."""
     try:
         return decoder.decode(data)
     except msgspec.DecodeError:  # a key may be an object, which a dict cannot stand for
@@ -209,7 +219,7 @@ def _with_any_keys(decoder: msgspec.msgpack.Decoder[Any], data: bytes) -> object
 
 
 class EncodedItems(NamedTuple):
-    """The items of an array, or the keys and values of a map in turn."""
+    """The encoded items of an array, or the alternating keys and values of a map."""
 
     is_map: bool
     items: list[bytes]
@@ -228,7 +238,7 @@ def split(data: bytes) -> EncodedItems | None:
 
 
 def _as_array(encoded_map: bytes) -> bytes:
-    """But for its header, a map is an array of twice as many items."""
+    """Re-encode a map as an array of twice as many items. Only the header differs."""
     first = encoded_map[0]
     if first in _LONG_MAPS:
         header_bytes = _LONG_MAPS[first]
@@ -243,7 +253,10 @@ def _as_array(encoded_map: bytes) -> bytes:
 
 
 def shown_items(data: bytes) -> EncodedItems | bytes | None:
-    """As :func:`split`, without what is ``HIDDEN``. Of a wrapper it is the encoded ``CONTENT``."""
+    """As :func:`split`, without the ``HIDDEN`` entry.
+
+    For a wrapper, returns the encoded ``CONTENT``.
+    """
     if (found := split(data)) is None or not found.is_map:
         return found
     items: list[bytes] = []
@@ -293,7 +306,7 @@ def ranked(values: Iterable[Any]) -> list[Ranked]:
 
 
 def _rank(plain: object) -> tuple[Any, ...]:
-    """Numbers come first, then texts, then tuples, and then all others by their bytes."""
+    """The sort key of a set's element: numbers, texts, tuples, and then all others by bytes."""
     if isinstance(plain, int | float) and plain == plain:  # NaN has no place among the numbers
         return 0, plain
     if isinstance(plain, str):
@@ -318,7 +331,7 @@ def _plain(value: object) -> object:
     if isinstance(value, dict):
         return {_plain(key): _plain(each) for key, each in value.items()}
     if names := field_names(value):
-        # The object may be frozen, and no hook of its class may run.
+        # The object may be frozen, and no hook of the class may run.
         is_struct = isinstance(value, msgspec.Struct)
         assign = msgspec.structs.force_setattr if is_struct else object.__setattr__
         value = copy.copy(value)
@@ -346,7 +359,7 @@ def field_of(value: object, name: str, *default: object) -> Any:  # noqa: ANN401
 
 
 def is_model_field(value: object, name: str) -> bool:
-    """Whether ``value`` is one of pydantic's models, and has this field."""
+    """True if ``value`` is a pydantic model that has the field ``name``."""
     cls: Any = type(value)
     return hasattr(cls, "__pydantic_fields_set__") and name in cls.__pydantic_fields__
 

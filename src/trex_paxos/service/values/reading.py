@@ -1,4 +1,4 @@
-"""Reading an annotation: the :class:`ValueKind` for it, or all the reasons why there is none.
+"""Reading an annotation: the matching :class:`ValueKind`, or all the reasons why there is none.
 
 pydantic and attrs are never imported. Their classes are known by their attributes.
 """
@@ -63,7 +63,7 @@ _ITEMS: Final[dict[object, type]] = {
     abc.Set: set,
     abc.MutableSet: set,
 }
-"""For the annotation of a collection, the class that its values must have."""
+"""The class that the values must have, for each annotation of a collection."""
 _DICTS: Final = (dict, abc.Mapping, abc.MutableMapping)
 _MORE_THAN_DICTS: Final = (collections.defaultdict, collections.OrderedDict, collections.Counter)
 _MAPPINGS: Final = (*_DICTS, *_MORE_THAN_DICTS)
@@ -81,25 +81,30 @@ _VALIDATED_AS: Final = {
 
 
 class AnnotationReader:
-    """Reads one annotation into :attr:`kind`. Raises ``TypeError`` with all its faults. The kinds
-    have the names of :func:`stable_name_of`, unless they are named ``as_written``. Only the kind of
-    an argument gets the constraints of pydantic and annotated_types."""
+    """Reads one annotation into :attr:`kind`.
+
+    Raises ``TypeError`` with all faults found. The kinds have the names of :func:`stable_name_of`,
+    unless they are named ``as_written``. Only the kind of an argument gets the constraints of
+    pydantic and annotated_types.
+    """
 
     def __init__(
         self, annotation: object, *, as_written: bool = False, is_argument: bool = False
     ) -> None:
         self._name_of = name_of if as_written else stable_name_of
         self.is_native = True
-        """Whether msgspec knows all its types, so that TRex took it before feature level 6."""
+        """True if msgspec knows all the types, which TRex then accepted below feature level 6."""
         self._objects: dict[object, ValueKind] = {}
-        """The kinds of the classes met so far. A class that holds itself finds its own here."""
+        """The kinds of the classes met so far. A recursive class finds its own kind here."""
         self._faults: list[str] = []
         self._place = ""
         """The field that is being read, for messages."""
         self._has_enum_values = False
-        """Whether that field is of a model with ``use_enum_values``, which holds no members."""
+        """True if the current field is of a model with ``use_enum_values``, which stores enum
+        values in place of members.
+        """
         self._is_checked = is_argument
-        """Whether constraints count here. Within a class of pydantic, that class checks them."""
+        """True if constraints apply here. Within a pydantic class, that class checks them."""
         self.kind: Final = self._read(annotation)
         if self._faults:
             raise TypeError("; ".join(dict.fromkeys(self._faults)))
@@ -108,12 +113,17 @@ class AnnotationReader:
                 each.adopt_defaults()
 
     def _refuse(self, fault: str) -> ValueKind:
-        """Note a fault. The kind only stands in, so that reading goes on and finds all faults."""
+        """Record a fault, and return a placeholder kind, so that reading goes on and finds all
+        faults.
+        """
         self._faults.append(f"in {self._place}, {fault}" if self._place else fault)
         return ScalarKind(None, (), "")
 
     def _read(self, annotation: Any) -> ValueKind:  # noqa: ANN401
-        """The kind of any annotation. Forms that only wrap another one are taken off first."""
+        """The kind of any annotation.
+
+        Wrappers such as ``Annotated`` and ``Final`` are removed first.
+        """
         origin = get_origin(annotation) or annotation
         args = get_args(annotation)
         name = self._name_of(annotation)
@@ -190,7 +200,7 @@ class AnnotationReader:
         parts = [self._read(each) for each in args if each is not ...]
         if cls is tuple:
             return ItemsKind(tuple, parts[0], name) if ... in args else TupleKind(parts, name)
-        if cls is collections.Counter:  # its annotation names only the keys
+        if cls is collections.Counter:  # a Counter's annotation names only the keys
             parts.append(self._read(int))
         expected = 2 if cls in _MAPPINGS else 1
         if len(parts) != expected:
@@ -203,7 +213,7 @@ class AnnotationReader:
         return DequeKind(parts[0], name)
 
     def _literal(self, values: tuple[Any, ...], name: str) -> ValueKind:
-        """The kind of a ``Literal``. For an enum's member in it, the whole enum stands in."""
+        """The kind of a ``Literal``. If an enum's member is listed, the whole enum is accepted."""
         enums = dict.fromkeys(type(value) for value in values if isinstance(value, enum.Enum))
         plain = tuple(value for value in values if not isinstance(value, enum.Enum))
         members: list[ValueKind] = []
@@ -214,7 +224,7 @@ class AnnotationReader:
         return _merged(members, name)
 
     def _union(self, args: tuple[Any, ...], name: str) -> ValueKind:
-        """The kind of a union. The constraints of its members move to the union as a whole."""
+        """The kind of a union. The constraints of the members move to the union as a whole."""
         kinds = [self._read(member) for member in args if member is not msgspec.UnsetType]
         bare_kinds = list(map(bare_of, kinds))
         union = self._bare_union(bare_kinds, name, is_unset=len(kinds) < len(args))
@@ -242,7 +252,8 @@ class AnnotationReader:
         if scalars:
             members.append(_merged(scalars, name))
 
-        # Packing chooses a member by the class of a value, and unpacking by that of its wire form.
+        # Packing chooses a member by the class of a value, and unpacking by the class of the wire
+        # form.
         classes = [member.classes for member in members]
         wire_classes = [member.wire_classes or member.classes for member in members]
         if _overlap(classes) or _overlap(wire_classes):
@@ -261,7 +272,7 @@ class AnnotationReader:
         if (found := _described(cls, args)) is None:
             return None
         kind, fields = found
-        self._objects[annotation, is_checked] = kind  # before its fields, which may hold it
+        self._objects[annotation, is_checked] = kind  # before the fields, which may recurse
         is_hidden = hasattr(cls, "__attrs_attrs__") and any(name[0] == "_" for name in fields)
         self.is_native &= not is_hidden and not isinstance(kind, ModelKind)
 
@@ -282,7 +293,7 @@ class AnnotationReader:
 
 
 def _flattened(kinds: list[ValueKind]) -> list[ValueKind]:
-    """``kinds``, with the members of each union in its place. An alias may hide a union."""
+    """``kinds``, with each union replaced by its members. An alias may hide a union."""
     members: list[ValueKind] = []
     for kind in kinds:
         if isinstance(kind, UnionKind | ClassUnionKind):
@@ -293,7 +304,7 @@ def _flattened(kinds: list[ValueKind]) -> list[ValueKind]:
 
 
 def _is_untagged(kind: ObjectKind) -> bool:
-    """Whether it is written as a map in which nothing names its class."""
+    """True if an object of ``kind`` is written as a map in which nothing names the class."""
     return not kind.is_array and kind.tag is None
 
 
@@ -303,7 +314,10 @@ def _overlap(groups: list[tuple[type, ...]]) -> bool:
 
 
 def _any_wire(kinds: list[ValueKind]) -> object:
-    """The union of their wire forms. Beside a struct that is a map, an array must be a row."""
+    """The union of the wire forms of ``kinds``.
+
+    If one struct is a map, the structs that are arrays must use their ``row`` form.
+    """
     union: Any = Union
     arrays = [kind for kind in kinds if isinstance(kind, ObjectKind) and kind.is_array]
     wires = [kind.wire for kind in kinds if kind not in arrays]
@@ -319,9 +333,9 @@ def _merged(scalars: list[ValueKind], name: str) -> ValueKind:
 
 
 def _limited(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
-    """``kind``, after adding each ``msgspec.Meta`` to its wire form."""
+    """Add each ``msgspec.Meta`` in ``metadata`` to the wire form of ``kind``. Returns ``kind``."""
     limits = [each for each in metadata if isinstance(each, msgspec.Meta)]
-    is_shared = isinstance(kind, ObjectKind | TypedDictKind)  # by all uses of its class
+    is_shared = isinstance(kind, ObjectKind | TypedDictKind)  # by all uses of the class
     if limits and not is_shared:
         kind.wire = Annotated[(kind.wire, *limits)]
     return kind
@@ -333,8 +347,11 @@ def _limited(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
 def _described(
     cls: type[Any], args: tuple[Any, ...]
 ) -> tuple[ObjectKind | TypedDictKind, dict[str, Any]] | None:
-    """The incomplete kind of a class with fields, and their annotations. None for another class."""
-    if hasattr(cls, "__pydantic_validator__"):  # first, because it may be a dataclass, too
+    """The incomplete kind of a class with fields, and the fields' annotations.
+
+    None for another class.
+    """
+    if hasattr(cls, "__pydantic_validator__"):  # first: such a class may be a dataclass, too
         kind = pydantic_kind(cls)
     elif issubclass(cls, msgspec.Struct):
         kind = _struct_kind(cls, _hints(cls, args))
@@ -406,7 +423,11 @@ def _named_tuple_kind(cls: type[Any], hints: Mapping[str, Any]) -> ObjectKind:
 
 
 def _required_keys(cls: type[Any], hints: Mapping[str, Any]) -> frozenset[str]:
-    """Of a ``TypedDict``, whose own list overlooks marks in annotations that are text."""
+    """The required keys of a ``TypedDict``.
+
+    ``__required_keys__`` alone overlooks ``Required`` and ``NotRequired`` in annotations that are
+    strings.
+    """
     required = {key for key, hint in hints.items() if get_origin(hint) is typing.Required}
     optional = {key for key, hint in hints.items() if get_origin(hint) is typing.NotRequired}
     return frozenset((cls.__required_keys__ | required) - optional)
@@ -415,20 +436,23 @@ def _required_keys(cls: type[Any], hints: Mapping[str, Any]) -> frozenset[str]:
 def _field(
     name: str, hints: Mapping[str, Any], argument: str | None, default: Default
 ) -> FieldSpec:
-    """A field whose key is its name. Without an annotation it is ``Any``, which is refused."""
+    """A field whose key is the field's name.
+
+    A missing annotation means ``Any``, which is refused.
+    """
     return FieldSpec(name, hints.get(name, Any), name, argument, default)
 
 
 def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
-    """The annotations of a class, with its type variables and those of its bases filled in."""
+    """The annotations of a class, with the type variables of the class and the bases filled in."""
     hints = typing.get_type_hints(cls, include_extras=True)
     variables = getattr(cls, "__parameters__", ())
     given = dict(zip(variables, args, strict=False))  # there may be no args
-    names = inspect.get_annotations(cls)  # its own. Since Python 3.14, vars() lacks them
+    names = inspect.get_annotations(cls)  # not inherited; Python 3.14's vars() lacks them
     for name in names:
         hints[name] = _filled(hints[name], given)
 
-    # A TypedDict lists the keys of its bases as its own, so there the bases always decide.
+    # A TypedDict lists inherited keys as its own, so for a TypedDict the bases always decide.
     own = () if issubclass(cls, dict) else names
     for base in vars(cls).get("__orig_bases__", cls.__bases__):
         origin = get_origin(base) or base
@@ -440,7 +464,7 @@ def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
 
 
 def _filled(annotation: Any, given: Mapping[Any, Any]) -> Any:  # noqa: ANN401
-    """An annotation with the ``given`` types in place of its type variables."""
+    """An annotation with the ``given`` types in place of the type variables."""
     if isinstance(annotation, TypeVar):
         return given.get(annotation, annotation)
     if not given or not get_origin(annotation):
@@ -454,7 +478,7 @@ def _filled(annotation: Any, given: Mapping[Any, Any]) -> Any:  # noqa: ANN401
 
 
 def name_of(annotation: object) -> str:
-    """An annotation as its author wrote it."""
+    """An annotation as text, as in the user's source."""
     if annotation is type(None):
         return "None"
     if isinstance(annotation, type):

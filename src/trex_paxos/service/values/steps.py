@@ -1,8 +1,8 @@
 """The budget of steps for reading the arguments of one call.
 
 A small argument can take very long to read: each member of a union may be tried at each level of a
-tree. So all code that reads arguments calls :func:`spend` before it works. Steps are counted, not
-timed, so a call is accepted or refused alike on every machine. Outside a :class:`StepBudget`
+tree. So all code that reads arguments calls :func:`spend` before doing the work. Steps are counted,
+not timed, so a call is accepted or refused alike on every machine. Outside a :class:`StepBudget`
 nothing is counted: a call in the log, a result and a state are never refused.
 """
 
@@ -19,16 +19,19 @@ from trex_paxos.service.values.kinds import ValueKind
 STEPS_MAX: Final = 250_000
 """How many steps the arguments of one call may take."""
 CHARS_PER_STEP: Final = 128
-"""A text costs a further step for so many characters, each time that it is read."""
+"""A text costs one further step per this many characters, each time that the text is read."""
 SPLIT: Final = "Split it into several calls"
 
 _budget: Final[ContextVar[StepBudget | None]] = ContextVar("budget", default=None)
 _PATH: Final = "_trex_path"
-"""The attribute in which an error has the way to the value that caused it."""
+"""The attribute of an error that holds the path to the faulty value."""
 
 
 class TooManyStepsError(Exception):
-    """The budget is used up. It is no ``ValueError``, after which a union would try on."""
+    """The budget is used up.
+
+    This is not a ``ValueError``, after which a union would try the next member.
+    """
 
 
 class StepBudget:
@@ -37,8 +40,10 @@ class StepBudget:
     def __init__(self, steps: float = STEPS_MAX) -> None:
         self.left = steps
         self.failures: Final[dict[tuple[ValueKind, int], tuple[Exception, Any, object]]] = {}
-        """By a union's member and the id of a value that it did not take: the error, its path, and
-        the value, which keeps the id in use."""
+        """The failed attempts, by a union's member and the id of the refused value.
+
+        Each entry has the error, the error's path, and the value, which keeps the id in use.
+        """
 
     def __enter__(self) -> None:
         self._token = _budget.set(_budget.get() or self)
@@ -57,10 +62,10 @@ def spend(steps: int, advice: str = SPLIT) -> None:
 
 
 def steps_for(loose: object) -> int:
-    """The steps for looking at one value, without the values inside it."""
+    """The steps for looking at one value, without the nested values."""
     if isinstance(loose, str):
         return 1 + len(loose) // CHARS_PER_STEP
-    if isinstance(loose, int):  # its digits take quadratic time
+    if isinstance(loose, int):  # finding the digits takes quadratic time
         return 1 + (loose.bit_length() // 512) ** 2
     if isinstance(loose, dict):
         return 1 + len(loose) // 8
@@ -82,8 +87,11 @@ def made_at(step: object, kind: ValueKind, loose: object, *, is_json: bool) -> o
 
 
 def made_by_first(members: Sequence[ValueKind], loose: object, *, is_json: bool) -> object:
-    """What the first member of a union that takes ``loose`` makes of it. If none does, the error
-    is that of the member which got furthest. No member is tried twice on the same value."""
+    """Convert ``loose`` by the first member of a union that accepts the value.
+
+    If no member does, raise the error of the member that got furthest. No member is tried twice on
+    the same value.
+    """
     budget = _budget.get() or StepBudget()
     failures = budget.failures
     errors = []
@@ -97,9 +105,9 @@ def made_by_first(members: Sequence[ValueKind], loose: object, *, is_json: bool)
             except (ValueError, TypeError) as failure:
                 failures[attempt] = failure, path_of(failure), loose
         error, path, _ = failures[attempt]
-        vars(error)[_PATH] = path  # an earlier try has added the way to this union
+        vars(error)[_PATH] = path  # an earlier try has added the path to this union
         errors.append(error)
-    # Backwards, so that of those which got equally far, the last member is reported.
+    # Backwards, so that the last of the members that got equally far is reported.
     furthest = max(reversed(errors), key=lambda each: len(path_of(each)))
     raise furthest.with_traceback(None)
 
@@ -123,8 +131,8 @@ def loose_json(text: str | bytes, value_steps: int = 1) -> Any:  # noqa: ANN401
 def values_in_json(data: bytes) -> int:
     """The number of values in ``data``, if it is JSON and the budget allows so many.
 
-    It builds none of them. Beside the outermost, a value follows each comma, and each opening
-    bracket that is not closed at once. Those within texts must not count.
+    No value is built. Besides the outermost value, a value follows each comma, and each opening
+    bracket that is not closed at once. Commas and brackets within strings must not count.
     """
     unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")  # now each quote borders a text
     between_texts = unescaped.split(b'"', 4 * STEPS_MAX)[::2]
@@ -135,7 +143,7 @@ def values_in_json(data: bytes) -> int:
 
 
 def _token_sizes() -> list[int]:
-    """By its first byte, the size of a MessagePack value, or of the header of an array or map."""
+    """The size of a MessagePack value, or of the header of an array or map, by the first byte."""
     sizes = [1] * 256
     sizes[0xA0:0xC0] = range(1, 33)  # short texts
     sizes[0xCA:0xD9] = 5, 9, 2, 3, 5, 9, 2, 3, 5, 9, 3, 4, 6, 10, 18  # numbers, short extensions
@@ -157,20 +165,20 @@ _LENGTH_BYTES: Final = {
     0xDA: 2,
     0xDB: 4,  # texts
 }
-"""By the first byte of a value: how many bytes follow with the length of its content."""
+"""The size in bytes of the length field, by the first byte of a value."""
 _LONG_MAPS: Final = (0xDE, 0xDF)
 _LONG_EXTENSIONS: Final = (0xC8, 0xC9)
 _CONTAINERS: Final = frozenset((*range(0x80, 0xA0), 0xDC, 0xDD, *_LONG_MAPS))
 
 
 class PackedCounts:
-    """What the MessagePack ``data`` holds. Counting ends after ``values_max`` values."""
+    """Counts of what the MessagePack ``data`` holds. Counting ends after ``values_max`` values."""
 
     def __init__(self, data: bytes, values_max: int) -> None:
         self.containers = 0
-        """The arrays and maps."""
+        """The number of arrays and maps."""
         self.decimal_steps = 0
-        """The steps for making decimals of its large integers, which takes quadratic time."""
+        """The steps for converting the large integers to decimals, which takes quadratic time."""
         self.has_long_map = False
         at = values = 0
         end = len(data)

@@ -26,27 +26,27 @@ from trex_paxos.service.values.steps import made_at, made_by_first
 
 
 class UnionKind(ValueKind):
-    """A union. Its members differ in their classes, and in those of their wire forms."""
+    """A union whose members differ both in their classes and in the classes of their wire forms."""
 
     def __init__(self, members: Sequence[ValueKind], wire: Any, name: str) -> None:  # noqa: ANN401
         self.parts = members
         self.wire = wire
         self.name = name
         self._scalar = next((each for each in members if isinstance(each, ScalarKind)), None)
-        """All single values of a union are merged into one member."""
+        """The one member into which all single values of the union are merged, or None."""
 
     @property
     def classes(self) -> tuple[type, ...]:  # type: ignore[override]
-        """Those of all members."""
+        """The classes of all members."""
         return tuple(cls for member in self.parts for cls in member.classes)
 
     @property
     def is_plain(self) -> bool:
-        """If all members are."""
+        """True if all members are plain."""
         return all(member.is_plain for member in self.parts)
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Each value by its member."""
+        """Pack each value by the member that matches the value's class."""
         members = {cls: member for member in self.parts for cls in member.classes}
         if float in members:  # an int may stand for a float, unless int is a member
             members.setdefault(int, members[float])
@@ -57,35 +57,40 @@ class UnionKind(ValueKind):
         return _by_member(column, chosen, lambda member, values: member.pack(values, walk))
 
     def unpack(self, column: Column) -> Column:
-        """Each value by its member."""
+        """Unpack each value by the member that matches the class of the wire form."""
         members = {cls: member for member in self.parts for cls in member.wire_classes}
         chosen = [members.get(cls, self._scalar) for cls in map(type, column)]
         return _by_member(column, chosen, lambda member, values: member.unpack(values))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """By the member of its class, or else by the first that takes it."""
+        """Convert ``loose`` by the member with the same class, or else by the first member that
+        fits.
+        """
         fitting = [member for member in self.parts if isinstance(loose, member.classes)]
         # The single values are tried first, and the others in their order.
         members = fitting or sorted(self.parts, key=lambda each: each is not self._scalar)
         return made_by_first(members, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
-        """Those of all members."""
+        """The forms of all members."""
         return [form for member in self.parts for form in member.forms()]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """Each member, with all the values."""
+        """Each member, with the whole ``column``."""
         return [(member, column) for member in self.parts]
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
-        """Let each member try."""
+        """Let each member learn from ``sample``."""
         for member in self.parts:
             member.adopt(sample)
 
 
 class ClassUnionKind(ValueKind):
-    """A union of several classes that have no tags. The first is written as it would be alone, so a
-    new version may add classes after it. Each other one is wrapped: ``{"as_Transfer": {...}}``."""
+    """A union of several classes that have no tags.
+
+    The first class is written as if there were no union, so a new version may append classes. Each
+    other class is wrapped: ``{"as_Transfer": {...}}``.
+    """
 
     def __init__(self, members: Sequence[ObjectKind]) -> None:
         self.parts = members
@@ -96,16 +101,19 @@ class ClassUnionKind(ValueKind):
         if len({each.name for each in members}) < len(members):
             raise TypeError(f"two classes in {self.name} have the same name")
         self._places: Final = {each: f"as{at}" for at, each in enumerate(self.keys)}
-        """Their names in the wire form. A key is no identifier if its model is generic."""
+        """The wire form's field name for each later class.
 
-        # The wire form is that of the first class, with one more field for each other class.
+        The key cannot serve as that name, because the key of a generic model is not an identifier.
+        """
+
+        # The wire form is the first class's wire form, with one more field for each other class.
         fields = [(name, member.wire, UNSET) for member, name in self._places.items()]
         keys = {name: self.keys[member] for member, name in self._places.items()}
         self.wire = msgspec.defstruct(self.name, fields, bases=(self._first.wire,), rename=keys)
         self.wire_classes = (self.wire,)
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Each value by its class."""
+        """Pack each value by the member for the value's class."""
 
         def packed(member: ObjectKind, values: Column) -> Column:
             shadows = member.pack(values, walk)
@@ -120,14 +128,17 @@ class ClassUnionKind(ValueKind):
         return _by_member(column, chosen, packed)
 
     def wrapped(self, member: ValueKind, shadow: msgspec.Struct) -> object:
-        """The decoded wire form of the union, for that of one ``member``."""
+        """The decoded wire form of the union, given the ``shadow`` of one ``member``."""
         for later, place in self._places.items():
             if later is member:
                 return self.wire(**{place: shadow})
         return self.wire(*msgspec.structs.astuple(shadow))
 
     def unpack(self, column: Column) -> Column:
-        """Each value by its key. Without one, it is of the first class."""
+        """Unpack each value by the class that its wrapping key names.
+
+        An unwrapped value is of the first class.
+        """
         chosen = [self._first] * len(column)
         shadows = column.copy()
         for member, place in self._places.items():
@@ -138,19 +149,19 @@ class ClassUnionKind(ValueKind):
         return _by_member(shadows, chosen, lambda member, values: member.unpack(values))
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
-        """By its class or its key, or else by the first class that takes it."""
+        """Convert ``loose`` by its wrapping key or class, or else by the first class that fits."""
         for member, key in self.keys.items():
             if isinstance(loose, Mapping) and loose.keys() == {key}:
                 return made_at(key, member, loose[key], is_json=is_json)
         if isinstance(loose, ShownModel):  # any other class would be wrapped
             return self._first.made(loose, is_json=is_json)
         if isinstance(loose, self.classes) and type(loose) not in self.classes:
-            raise self.misfit(0, loose)  # of a subclass, which would come back as its base
+            raise self.misfit(0, loose)  # a subclass would come back as the base class
         fitting = [each for each in self.parts if type(loose) in each.classes]
         return made_by_first(fitting or self.parts, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
-        """That of the first class, whose name now matters, and one for each key."""
+        """The form of the first class, whose name matters in a union, and a form for each key."""
         (first,) = self._first.forms()
         forms = [StoredForm(first.sort, first.name, first.parts, {"is_named": True})]
         for member, key in self.keys.items():
@@ -159,12 +170,12 @@ class ClassUnionKind(ValueKind):
         return forms
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """Each class, with all the values."""
+        """The kind of each class, with the whole ``column``."""
         return [(member, column) for member in self.parts]
 
 
 def _by_member(column: Column, chosen: list[Any], work: Callable[[Any, Column], Column]) -> Column:
-    """``column``, with each value replaced by what ``work`` gives for the member chosen for it."""
+    """``column``, with each value replaced by the result of ``work`` for the ``chosen`` member."""
     members = dict.fromkeys(chosen)
     if len(members) == 1:
         return work(chosen[0], column)

@@ -1,7 +1,7 @@
 """Attributes that have no annotation, such as those that a ``__post_init__`` adds to the fields.
 
-They are kept if they hold plain values. Each value is written with the name of its class. In a
-state they may hold locks and loggers, too.
+Such attributes are kept if they hold plain values. Each value is written with the name of its
+class. In a state the attributes may hold locks and loggers, too.
 """
 
 from __future__ import annotations
@@ -31,14 +31,17 @@ SCALARS: Final = {
     cls.__name__: (ScalarKind(cls, [cls], cls.__name__), msgspec.msgpack.Decoder(cls))
     for cls in (*_SINGLE, dt.datetime, dt.date, dt.time, dt.timedelta)
 }
-"""By the name of a class of single values: its kind, and its decoder."""
+"""The kind and the decoder for each class of single values, by the name of the class."""
 CONTAINERS: Final[dict[str, Any]] = {
     cls.__name__: cls for cls in (tuple, list, set, frozenset, dict)
 }
 LOCALS: Final = {kind.name: kind for kind in (LockKind(), LoggerKind())}
 _named: Final = msgspec.msgpack.Decoder(tuple[str, list[bytes]])
-"""The name of a class, and the encoded value. A container has its items there, and a dict its keys
-and values in turn."""
+"""Decodes a pair of a class name and a list of encoded values.
+
+The list has the single value, the items of a container, or the alternating keys and values of a
+dict.
+"""
 _EXTENSION_STARTS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
 """The first bytes of MessagePack's extensions."""
 
@@ -64,7 +67,7 @@ def decode_attributes(encoded: Mapping[str, bytes]) -> dict[str, object]:
 
 
 def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
-    """One value with the name of its class. ``depth`` more containers may follow within it."""
+    """Encode one value with the name of its class. Containers may be nested ``depth`` deep."""
     cls = type(value)
     name = cls.__name__
     # A user's class may have the same name as one of ours, so the class is compared, too.

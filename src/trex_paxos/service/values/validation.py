@@ -1,8 +1,8 @@
-"""The steps that pydantic will take to validate a caller's JSON, and the text of its errors.
+"""The steps that pydantic will take to validate a caller's JSON, and the text of pydantic's errors.
 
-pydantic validates in native code, which nothing can interrupt, and which holds up all threads. It
-tries each member of a union at each level of a tree, also if the tree is valid. So its schema is
-followed here first, and the steps are spent in advance.
+pydantic validates in native code, which nothing can interrupt, and which holds up all threads.
+pydantic tries each member of a union at each level of a tree, even if the tree is valid. So this
+module first walks pydantic's schema, and spends the steps in advance.
 """
 
 from __future__ import annotations
@@ -20,8 +20,11 @@ from trex_paxos.service.values.steps import SPLIT, loose_json, spend, steps_for
 VALUE_STEPS: Final = 7
 """The steps for each try of one value."""
 _COPIED_PER_STEP: Final = 4
-"""An error, and a validator in Python, get a copy of their value. So many single values are a step,
-and so is one array or object."""
+"""How many single values are copied in one step.
+
+An array or object costs a whole step. pydantic copies a value for each error, and for each
+validator written in Python.
+"""
 _DISCRIMINATE: Final = (
     "pydantic tries each member of each union in it. Give the unions a discriminator, as in "
     'Field(discriminator="kind"), or send less at once'
@@ -39,8 +42,11 @@ def spend_for_validation(cls: type[Any], loose: object) -> None:
 
 
 def fault_in(error: BaseException) -> tuple[tuple[object, ...], str]:
-    """The place and the text of an error. Of pydantic's, which may list thousands of faults with
-    their values, it is the fault that lies deepest."""
+    """The place and the text of an error.
+
+    A pydantic error may list thousands of faults with their values, so only the most deeply nested
+    fault is returned.
+    """
     if type(error).__module__.partition(".")[0] != "pydantic_core" or not hasattr(error, "errors"):
         return (), str(error)
     faults = error.errors(include_url=False, include_context=False, include_input=False)
@@ -50,21 +56,28 @@ def fault_in(error: BaseException) -> tuple[tuple[object, ...], str]:
 
 
 class _Rehearsal:
-    """One walk through a value along pydantic's core schema. ``unions`` is the number of unions
-    around a value, each of which makes its errors longer."""
+    """One walk through a value along pydantic's core schema.
+
+    ``unions`` is the number of unions around a value, each of which makes the value's errors
+    longer.
+    """
 
     def __init__(self) -> None:
         self._definitions: dict[str, _Schema] = {}
         self._sizes: dict[int, tuple[int, object]] = {}
-        """By the id of a value: its size, and the value, which keeps the id in use."""
+        """The size of each value, by id.
+
+        The entry also holds the value, which keeps the id in use.
+        """
 
     def visit(self, schema: _Schema, value: Any, unions: int) -> None:  # noqa: ANN401
-        """Spend the steps for ``value`` and all in it."""
+        """Spend the steps for ``value`` and all nested values."""
         schema = self._unwrapped(schema, value)
         sort = schema["type"]
         if sort == "union":
             for choice in schema["choices"]:
-                member = choice[0] if isinstance(choice, tuple) else choice  # it may have a label
+                # A choice may have a label.
+                member = choice[0] if isinstance(choice, tuple) else choice
                 self.visit(member, value, unions + 1)
             return
         steps = VALUE_STEPS + 2 * max(0, unions - 1)
@@ -73,7 +86,7 @@ class _Rehearsal:
         for inner, item in self._parts(schema, value):
             is_leaf = False
             self.visit(inner, item, unions)
-        if is_leaf:  # it may fail here, and its error then gets a copy
+        if is_leaf:  # validation may fail here, and the error then gets a copy
             self._copy(value)
             spend(steps_for(value) - 1)
         elif sort in ("set", "frozenset") or "keys_schema" in schema:
@@ -81,7 +94,7 @@ class _Rehearsal:
             self._check_keys(key_schema, value)
 
     def _unwrapped(self, schema: _Schema, value: object) -> _Schema:
-        """The schema within that looks at ``value`` itself."""
+        """Unwrap ``schema`` down to the schema that examines ``value`` itself."""
         while True:
             sort = schema["type"]
             inner = schema.get("schema") or schema.get("json_schema") or schema.get("lax_schema")
@@ -107,7 +120,7 @@ class _Rehearsal:
             case "tagged-union", _:
                 return [(each, value) for each in self._chosen(schema, value)]
             case "tuple", list() if row := schema["items_schema"]:
-                last = len(row) - 1  # in tuple[int, ...], it stands for all further items
+                last = len(row) - 1  # in tuple[int, ...], the last stands for all further items
                 return [(row[min(at, last)], each) for at, each in enumerate(value)]
             case _, list() if "items_schema" in schema and schema["type"] != "tuple":
                 return [(schema["items_schema"], each) for each in value]
@@ -142,7 +155,7 @@ class _Rehearsal:
                 self._copy(value)
 
     def _chosen(self, schema: _Schema, value: object) -> list[_Schema]:
-        """The member of a union that its discriminator chooses, if any."""
+        """The member of a union that the discriminator chooses, if any."""
         discriminator = schema["discriminator"]
         if callable(discriminator):
             self._copy(value)
@@ -153,7 +166,10 @@ class _Rehearsal:
         return [each for key, each in choices if tag in (key, getattr(key, "value", key))]
 
     def _check_keys(self, schema: _Schema | None, keys: Any) -> None:  # noqa: ANN401
-        """Make the keys as pydantic will, one by one: it reads numbers in many spellings."""
+        """Convert the keys one by one as pydantic will, and check their hashes.
+
+        pydantic reads numbers in many spellings.
+        """
         if len(keys) <= EQUAL_HASHES_MAX or schema is None or schema["type"] == "str":
             return
         definitions = list(self._definitions.values())
@@ -163,7 +179,7 @@ class _Rehearsal:
         for key in keys:
             with suppress(ValueError):
                 made.append(validator.validate_json(msgspec.json.encode(key), strict=False))
-        with suppress(TypeError):  # they have no hash, and pydantic will say so
+        with suppress(TypeError):  # unhashable keys, which pydantic will report
             check_hashes(made)
 
     def _copy(self, value: object) -> None:
@@ -171,7 +187,7 @@ class _Rehearsal:
         spend(self._size(value) // _COPIED_PER_STEP)
 
     def _size(self, value: object) -> int:
-        """The size of ``value`` with all in it. It is remembered, because each level asks again."""
+        """The size of ``value`` with all nested values. Cached, because each level asks again."""
         if not isinstance(value, list | dict):
             return steps_for(value)
         if id(value) not in self._sizes:
@@ -182,14 +198,14 @@ class _Rehearsal:
 
 
 def _paths(alias: Any) -> list[list[Any]]:  # noqa: ANN401
-    """An alias is a key, a path of keys and indexes, or several paths."""
+    """The paths of an ``alias``, which is a key, a path of keys and indexes, or several paths."""
     if isinstance(alias, str):
         return [[alias]]
     return alias if isinstance(alias[0], list) else [alias]
 
 
 def _first_at(paths: list[list[Any]], value: Any) -> object:  # noqa: ANN401
-    """What the first of the ``paths`` that exists in ``value`` leads to."""
+    """The value at the first of the ``paths`` that exists in ``value``."""
     for path in paths:
         with suppress(LookupError, TypeError):
             found = value

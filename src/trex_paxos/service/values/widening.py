@@ -1,7 +1,7 @@
 """The wire form of a state, in which an ``int`` may stand for a ``float``.
 
-msgspec would make a float of it, as arguments need it. So a state is decoded by a copy of the wire
-form's annotation that has ``int | float`` for each ``float``.
+msgspec would convert such an int to a float, which is right for arguments. So a state is decoded by
+a copy of the wire form's annotation that has ``int | float`` for each ``float``.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from trex_paxos.service.values.kinds import ScalarKind, ValueKind
 
 
 def state_wire(kind: ValueKind) -> Any:  # noqa: ANN401 - an annotation
-    """The annotation by which a state of this kind is decoded. The kinds within it learn their new
-    wire classes."""
+    """The annotation by which a state of this kind is decoded.
+
+    As a side effect, the nested kinds learn their new wire classes.
+    """
     kinds = kind.within()
     if not any(isinstance(each, ScalarKind) and each.keeps_ints for each in kinds):
         return kind.wire
@@ -31,7 +33,7 @@ def state_wire(kind: ValueKind) -> Any:  # noqa: ANN401 - an annotation
 
 
 def _widened(wire: Any, copies: dict[type, type]) -> Any:  # noqa: ANN401
-    """A copy of an annotation, with ``int | float`` for each ``float`` in it."""
+    """A copy of an annotation, with ``int | float`` for each ``float``."""
     union: Any = Union
     origin, args = get_origin(wire), get_args(wire)
     if _bare(wire) is float:
@@ -43,7 +45,8 @@ def _widened(wire: Any, copies: dict[type, type]) -> Any:  # noqa: ANN401
         has_ints = any(map(_is_int, args))
         members = []
         for member in args:
-            stays = has_ints and _bare(member) is float  # an integer has its member already
+            # The union already has a member for integers.
+            stays = has_ints and _bare(member) is float
             members.append(member if stays else _widened(member, copies))
         return union[tuple(members)]
     if origin in (list, tuple, dict):
@@ -54,7 +57,10 @@ def _widened(wire: Any, copies: dict[type, type]) -> Any:  # noqa: ANN401
 
 
 def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
-    """The copy is known before its fields are read: they may hold the class itself."""
+    """A widened copy of a class with fields.
+
+    The copy is registered before the fields are read, because they may hold the class itself.
+    """
     copy: Any
     if issubclass(cls, msgspec.Struct):
         fields = msgspec.structs.fields(cls)
@@ -81,12 +87,15 @@ def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
 
 
 def _bare(wire: object) -> Any:  # noqa: ANN401
-    """An annotation without its limits."""
+    """An annotation without the limits in ``Annotated``."""
     return get_args(wire)[0] if get_origin(wire) is Annotated else wire
 
 
 def _is_int(wire: object) -> bool:
-    """Whether its values are written as integers. A union can have only one such member."""
+    """True if the values of ``wire`` are written as integers.
+
+    A union can have only one such member.
+    """
     bare = _bare(wire)
     if get_origin(bare) is Literal:
         return int in map(type, get_args(bare))

@@ -18,14 +18,18 @@ import msgspec
 AnyTime: TypeAlias = dt.datetime | dt.time
 
 ZONED_CODE: Final = 3
-"""The extension of MessagePack for it."""
+"""The code of the MessagePack extension for a :class:`ZonedTime`."""
 _CLASSES: Final[dict[int, Any]] = {10: dt.datetime, 6: dt.time}
-"""By the length of the local time."""
+"""The class of a time, by the length of the encoded local time."""
 MICROSECOND: Final = dt.timedelta(microseconds=1)
 
 
 class StoredZone(msgspec.Struct, array_like=True):
-    """A zone by the name of its class. ``name`` is the key of a ``ZoneInfo``."""
+    """A stored time zone.
+
+    ``sort`` is the name of the zone's class, and ``name`` is the key of a ``ZoneInfo`` or the name
+    of a ``timezone``.
+    """
 
     sort: str
     offset_us: int = 0
@@ -37,20 +41,20 @@ decode_zone: Final = msgspec.msgpack.Decoder(StoredZone).decode
 
 
 class ZonedTime(bytes):
-    """The wire form of a time with its zone. Unlike an extension, it can be the key of a dict."""
+    """The wire form of a time with a zone. Unlike an extension object, this can be a dict's key."""
 
     __slots__ = ()
 
 
 def zoned(value: AnyTime, zone: bytes) -> ZonedTime:
     """The wire form of a time. ``zone`` is from :func:`encode_zone`."""
-    # The first argument by which pickle would make it. From protocol 4 on, that includes fold.
+    # The first argument that pickle would pass to the class. From protocol 4 on, it includes fold.
     local: bytes = value.__reduce_ex__(4)[1][0]  # type: ignore[assignment]
     return ZonedTime(b"%c%b%b" % (len(local), local, zone))
 
 
 def encode_zone(zone: Any) -> bytes:  # noqa: ANN401 - of any class
-    """The bytes of a zone. None of them if it would not come back as it is."""
+    """The bytes of a zone, or b"" if the zone would not be decoded unchanged."""
     cls = type(zone)
     if cls is dt.timezone:
         return _encoded_offset("timezone", *zone.__getinitargs__())  # tzname() invents a name
@@ -58,19 +62,22 @@ def encode_zone(zone: Any) -> bytes:  # noqa: ANN401 - of any class
         return _encoded_offset("TzInfo", zone.utcoffset(None))
     if cls is ZoneInfo and zone.key:
         with suppress(LookupError, ValueError):
-            if ZoneInfo(zone.key) is zone:  # else it may have other rules, read from a file
+            if ZoneInfo(zone.key) is zone:  # else the zone may have other rules, from a file
                 return _encode(StoredZone("ZoneInfo", name=zone.key))
     return b""
 
 
 @lru_cache(maxsize=1024)
 def _encoded_offset(sort: str, offset: dt.timedelta, name: str | None = None) -> bytes:
-    """Each time that was parsed from a text has a zone of its own."""
+    """Encode a zone with a constant offset.
+
+    Cached, because each time that was parsed from a text has a separate zone object.
+    """
     return _encode(StoredZone(sort, offset // MICROSECOND, name))
 
 
 def zone_of(stored: StoredZone) -> dt.tzinfo:
-    """The zone itself. Raises ``ValueError``."""
+    """The ``tzinfo`` for a stored zone. Raises ``ValueError``."""
     offset = stored.offset_us * MICROSECOND
     if stored.sort == "timezone":
         if stored.name is None:
@@ -105,7 +112,7 @@ def decode_zoned(data: bytes) -> AnyTime:
 
 
 def split_zoned(data: bytes) -> tuple[AnyTime, bytes]:
-    """As :func:`decode_zoned`, but the local time and the bytes of its zone."""
+    """As :func:`decode_zoned`, but return the local time and the still encoded zone."""
     length = data[0]
     end = 1 + length
     return _CLASSES[length](data[1:end]), data[end:]

@@ -1,1 +1,4 @@
-"""Results for callers that do not have the class."""
+"""Results for callers that do not have the service's class.
+
+Start with ``results``, which converts a result to JSON. ``hiding`` masks secrets first.
+"""

@@ -1,7 +1,8 @@
-"""A result as a caller without the class may see it: what pydantic would hide is not in it.
+"""A result as a caller without the class may see it, without what pydantic would hide.
 
-That is the text of a ``SecretStr``, and each field with ``exclude`` or ``exclude_if``. A serializer
-in one of pydantic's classes may mask a value too, so its field is what the serializer returns.
+Hidden are the text of a ``SecretStr``, and each field with ``exclude`` or ``exclude_if``. A
+serializer in a pydantic class may mask a value too, so such a field shows what the serializer
+returns.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ _ALONE: Final = Walk(is_state=False)
 
 
 def is_secret(kind: ValueKind) -> bool:
-    """Whether its values are masked."""
+    """True if the values of ``kind`` are secrets, which are masked."""
     return isinstance(kind, TextKind) and hasattr(kind.classes[0], "get_secret_value")
 
 
 def is_serialized(kind: ValueKind) -> bool:
-    """Whether a serializer of its class writes the whole value."""
+    """True if a pydantic serializer writes the whole value of this ``kind``."""
     if not isinstance(kind, ValidatedKind):
         return False
     has_own = bool(kind.cls.__pydantic_decorators__.model_serializers)
@@ -43,7 +44,7 @@ def is_serialized(kind: ValueKind) -> bool:
 
 
 def field_rules(kind: ValueKind) -> dict[str, FieldRule]:
-    """By their keys, the fields of a class that are not shown as they are."""
+    """The rule for each field of a class that is not shown unchanged, by the field's key."""
     if isinstance(kind, ValidatedKind):
         rules = {it.key: _rule_in_model(kind.cls, it.name) for it in kind.fields}
         return {key: rule for key, rule in rules.items() if rule}
@@ -58,7 +59,10 @@ def field_rules(kind: ValueKind) -> dict[str, FieldRule]:
 
 
 class ResultMask:
-    """Hides what there is to hide in the values of ``kind``. It is false if there is nothing."""
+    """Hides secrets and excluded fields in values of ``kind``.
+
+    A mask is falsy if there is nothing to hide.
+    """
 
     def __init__(self, kind: ValueKind) -> None:
         self._kind = kind
@@ -72,7 +76,10 @@ class ResultMask:
         return bool(self._hiding)
 
     def encode(self, value: object) -> bytes:
-        """A decoded result, encoded for ``json_of_result``. Raises what a serializer raises."""
+        """Mask a decoded result, and encode it for ``json_of_result``.
+
+        Raises what a serializer raises.
+        """
         return encode_unsorted(self._shown(self._kind, value))
 
     def _shown(self, kind: ValueKind, value: Any) -> object:  # noqa: ANN401
@@ -147,7 +154,7 @@ def _rule_in_model(cls: type[Any], name: str) -> FieldRule | None:
 
 
 def _has_serializer(annotation: object) -> bool:
-    """Whether it has one, outside the fields of other classes."""
+    """True if ``annotation`` has a serializer. The fields of other classes are not searched."""
     found: list[Any] = [annotation]
     for each in found:  # the list grows meanwhile
         is_alias = type(each).__name__ == "TypeAliasType"
@@ -157,7 +164,7 @@ def _has_serializer(annotation: object) -> bool:
 
 
 def _own_marks(annotation: Any) -> Iterator[object]:  # noqa: ANN401
-    """What ``Annotated`` says of a field itself, also within ``NotRequired``."""
+    """The ``Annotated`` metadata of a field itself, also within ``NotRequired``."""
     for each in (annotation, *get_args(annotation)):
         yield from getattr(each, "__metadata__", ())
 

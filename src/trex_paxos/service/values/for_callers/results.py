@@ -1,4 +1,7 @@
-"""A method's encoded result as JSON, for callers without the class. ``schemas`` describes it."""
+"""A method's encoded result as JSON, for callers without the class.
+
+``schemas`` describes the JSON.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,10 @@ from trex_paxos.service.values.packing import decode_untyped, shown_items
 
 
 def json_of_result(data: bytes) -> str:
-    """An encoded value as JSON. Bytes become base64, and NaN, the infinities and all keys text.
+    """An encoded value as JSON. Bytes become base64. NaN, the infinities and all keys become text.
 
     Containers are taken apart and never built, because a key may be an object that Python cannot
-    hash without its class, and the nesting may be deeper than a recursion could follow.
+    hash without the object's class, and the nesting may be deeper than a recursion could follow.
     """
     written: list[str] = []
     todo: list[str | bytes] = [data]
