@@ -1,6 +1,6 @@
 """Keeps a fork from acting on the world, since the program's code runs in the fork too.
 
-This guards against accidents, as a log that is rotated twice. Native code is not seen.
+This guards against accidents, such as a log that is rotated twice. Native code is not seen.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _EVENTS: Final = _CHANGING | _TEMPORARY | {"exec", "import"}
 
 
 def is_deployed(file: str, since_s: float) -> bool:
-    """Whether ``file`` was changed or deleted after the time ``since_s``."""
+    """True if ``file`` was changed or deleted after the time ``since_s``."""
     try:
         return Path(file).stat().st_ctime > since_s
     except OSError as error:  # a module may also be in a zip file
@@ -30,7 +30,9 @@ def confine(
     since_s: float, on_write: Callable[[str], None], on_import: Callable[[str], None]
 ) -> None:
     """From now on, call ``on_write`` before this process changes a file, except a temporary file
-    of its own. Call ``on_import`` before it runs a file that was deployed after ``since_s``."""
+    that the process has created. Call ``on_import`` before the process runs a file that was
+    deployed after ``since_s``.
+    """
     pid, own = os.getpid(), [os.devnull]
     sys.dont_write_bytecode = True
     with suppress(OSError):  # if memory runs out, Linux shall kill this process and not the voter

@@ -1,4 +1,4 @@
-"""Warnings about what a restart would lose, and about what a trial cannot check."""
+"""Warnings about what a restart would lose, and about what a verification cannot check."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trex_paxos.service.snapshots.verify.attributes import NATIVE_DATA, Attribut
 from trex_paxos.service.snapshots.verify.views import package_of
 
 _LOSSES_MAX: Final = 6
-"""So many lost attributes get a warning, which leaves room for other warnings."""
+"""At most this many lost attributes get a warning, which leaves room for other warnings."""
 
 
 class Losses:
@@ -31,7 +31,9 @@ class Losses:
         """The places that the warning of each library names."""
 
     def warn_of(self, attributes: Iterable[Attribute]) -> None:
-        """Warn of the ``attributes`` that a trial has not found equal, unless in ``not_state``."""
+        """Warn of the ``attributes`` that a verification has not found equal, unless in
+        ``not_state``.
+        """
         not_state = self._service.not_state
         found: dict[str, set[str]] = {}
         for attribute in attributes:

@@ -1,9 +1,9 @@
-"""What both forms of a state have in common: its pieces, and its SQLite databases.
+"""What both forms of a state have in common: the pieces, and the SQLite databases.
 
 The bytes of a state are pieces (``metadata.encoding``), each a MessagePack array of a name, some
-data, and the names of the fields within that data's type. The name is that of an attribute, or one
-of the constants here. Each piece is quick to encode and decode, so a thread that does it leaves the
-interpreter to the voter's loop in between.
+data, and the names of the fields within that data's type. The name is an attribute's name, or one
+of the constants here. Each piece is quick to encode and decode, so a thread that works on pieces
+leaves the interpreter to the voter's loop in between.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from trex_paxos.service.snapshots.sqlite_pages import scrubbing
 from trex_paxos.service.values.packing import encode_unsorted
 
 LAYOUT: Final = ""
-"""The name in the first piece of a moving bucket, which holds its layout."""
+"""The name of the first piece of a moving bucket. That piece holds the bucket's layout."""
 NEEDS_LEVEL_7: Final = "\x7f7"
-"""The name in an empty piece of a moving bucket that no group below that level may take."""
+"""The name of an empty piece that keeps groups below feature level 7 from taking a bucket."""
 OBJECTS: Final = "\x7fobjects"
-"""The name in the pieces of the object form."""
+"""The name of the pieces of the object form."""
 
 NamedPiece: TypeAlias = tuple[str, memoryview, frozenset[str]]
 
@@ -50,8 +50,10 @@ def unwritable(service: Service, name: str, fault: str, error: BaseException) ->
 
 
 def image_of(service: Service, name: str, database: Any) -> bytes:  # noqa: ANN401 - of sqlite3
-    """The bytes of a SQLite database; none for an empty one, which cannot be serialised. Call this
-    in the thread of the connection. Raises ``StateUnwritable``."""
+    """The bytes of a SQLite database, or b"" for an empty database, which cannot be serialised.
+
+    Call this in the thread of the connection. Raises ``StateUnwritable``.
+    """
     path = f"{service.cls.__name__}.{name}"
     try:
         why = why_lost(path, settings_of(database), service.initial.settings[name])
@@ -66,7 +68,7 @@ def image_of(service: Service, name: str, database: Any) -> bytes:  # noqa: ANN4
 
 
 def database_pieces(service: Service, name: str, image: bytes) -> Iterator[bytes]:
-    """The piece for :func:`image_of`."""
+    """The chunks that store an ``image`` from :func:`image_of`."""
     try:
         for scrubbed in scrubbing(image):
             if scrubbed is not None:

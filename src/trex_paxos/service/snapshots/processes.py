@@ -3,9 +3,9 @@
 A new interpreter would import whatever a deployment has put on the disk meanwhile, would run the
 module of an embedding program again, and could not find a class of ``__main__`` or of a function.
 
-A child holds none of its parent's descriptors: it only opens the program's files again. It ends
-when the parent closes its *lifeline*, a pipe without data. The kernel does that too, however the
-parent ends.
+A child holds none of the parent's descriptors, and only opens the program's files again. A child
+ends when the parent closes the child's *lifeline*, a pipe without data. The kernel closes the
+lifeline too, however the parent ends.
 """
 
 from __future__ import annotations
@@ -50,30 +50,35 @@ from trex_paxos.service.snapshots.confinement import confine, is_deployed
 LIMIT_S = 60.0
 """A child that gives no answer for this long, plus LIMIT_S_PER_MIB, counts as hanging."""
 LIMIT_S_PER_MIB = 1.0
-"""For each MiB of this process's peak of memory, which grows with the state."""
+"""The extra time for each MiB of this process's peak memory, which grows with the state."""
 HANG_S = 2.0
-"""A child that waits so long for a lock or a thread, and does no work, lacks that thread."""
+"""A child that waits this long for a lock or a thread, and does no work, is taken to wait for a
+thread that the fork lacks.
+"""
 UNFORKED_S = 15.0
-"""So long commands wait at most while the replica itself captures a state."""
+"""The longest time that commands wait while the replica captures a state without a fork."""
 SLOW_S = 10.0
 """A wait for a child that lasts longer is logged, once in the life of the process."""
 RESERVE_BYTES: Final = 32 << 20
-"""A trial leaves this much memory to the replica."""
+"""A verification leaves this much memory to the replica."""
 
 _WAIT: Final = struct.pack("ll", 0, 5000)
-"""A ``timeval``: how long a reader waits before it gives its caller a turn."""
+"""A ``timeval``: how long a reader waits before yielding to the caller."""
 _WATCH_S: Final = 0.05
-"""How often a parent that waits looks at its child, and at the memory."""
+"""How often a waiting parent checks the child and the free memory."""
 _IDLE_TICKS: Final = 2
 """A wait that wakes up now and then uses this much processor time within HANG_S."""
 _START_MS: Final = 1000
 _FORKS_MAX: Final = 4
-"""So often a process forks for one child, if the forks do not start in time."""
+"""The most forks that are tried for one child, if the forks do not start in time."""
 _HEAD: Final = struct.Struct("?Q")
-"""Of a message: whether it is pickled, and its size."""
+"""The header of a message: whether the message is pickled, and the size."""
 _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
-"""A terminal or systemd sends these to all processes. A stopping voter still needs its children."""
+"""Signals that children ignore.
+
+A terminal or systemd sends these to all processes, but a stopping voter still needs its children.
+"""
 _VOTERS_FILE: Final = re.compile(r"^\d{16}\b|\.journal\b")
 """The name of a segment of the journal, or of a snapshot."""
 _MORE_MEMORY: Final = "Give this replica more memory"
@@ -83,18 +88,18 @@ _is_worker = False
 
 
 class TrialAborted(StateUnwritable):
-    """A process of the trial has failed. That says nothing about the state or its form."""
+    """A process of the verification has failed, which says nothing about the state or the form."""
 
     @classmethod
     def is_cause_of(cls, error: BaseException | None) -> bool:
-        """Whether ``error`` comes from such a failure, or from a lack of memory."""
+        """True if ``error`` comes from such a failure, or from a lack of memory."""
         while error is not None and not isinstance(error, cls | MemoryError):
             error = error.__cause__
         return error is not None
 
     @classmethod
     def of(cls, error: BaseException) -> Self:
-        """For an ``error`` that is no verdict."""
+        """Wrap an ``error`` that says nothing about the state."""
         if isinstance(error, MemoryError):
             return cls(f"the trial of the snapshot ran out of memory. {_MORE_MEMORY}")
         if isinstance(error, OSError):
@@ -110,8 +115,10 @@ class UnfitForFork(TrialAborted, CaptureAgain):
 
 
 def check_memory(needed_bytes: int = 0) -> None:
-    """Raise :class:`TrialAborted` unless a trial can take ``needed_bytes`` more. If Linux had to
-    kill a fork, Kubernetes would end the replica too."""
+    """Raise :class:`TrialAborted` unless a verification can take ``needed_bytes`` more.
+
+    If Linux had to kill a fork, Kubernetes would end the replica too.
+    """
     if (left := vitals.memory_left()) < (needed := needed_bytes + RESERVE_BYTES):
         raise TrialAborted(
             f"the trial of the snapshot does not fit into memory: it needs at least {needed >> 20} "
@@ -148,11 +155,14 @@ class Channel:
     def __init__(self, end: socket.socket) -> None:
         self.socket: Final = end
         self.waited_s = 0.0
-        """How long this end has waited for messages: about the time that the other has worked."""
+        """How long this end has waited for messages: about the other end's working time."""
         end.setblocking(True)  # the program may have set a default timeout
 
     def send(self, message: object) -> None:
-        """Send anything that can be pickled. The receiver raises a ``StateUnwritable``."""
+        """Send anything that can be pickled.
+
+        If the message is a ``StateUnwritable``, the receiver raises it.
+        """
         data = message if type(message) is bytes else pickle.dumps(message)
         try:
             self.socket.sendall(_HEAD.pack(data is not message, len(data)), _NO_SIGPIPE)
@@ -162,7 +172,7 @@ class Channel:
             raise _ended() from None
 
     def receiving(self) -> Generator[bytes, None, Any]:
-        """Returns the next message. While it waits, it yields empty chunks."""
+        """Return the next message, and yield empty chunks while waiting."""
         is_pickled, size = _HEAD.unpack((yield from self._reading(_HEAD.size)))
         data = yield from self._reading(size)
         message = pickle.loads(data) if is_pickled else data  # noqa: S301 - from a fork of ours
@@ -196,7 +206,7 @@ class Channel:
                 raise _ended()
             size -= len(parts[-1])
         if len(parts) > 1:
-            yield b""  # joining copies a large message once more, which is a step of its own
+            yield b""  # joining copies a large message once more, so pause first
         return b"".join(parts)
 
     def _watch(self, waited_s: float) -> None:
@@ -204,8 +214,11 @@ class Channel:
 
 
 class Child(Channel):
-    """The parent's end. The child ends when this is closed or dropped. ``start`` gets the child's
-    end and its lifeline, and returns its id if it is a child of this very process."""
+    """The parent's end of the channel to a child process.
+
+    The child ends when this object is closed or dropped. ``start`` gets the child's end and the
+    lifeline, and returns the child's process id if the child is a direct child of this process.
+    """
 
     def __init__(self, start: Callable[[int, int], int | None]) -> None:
         self._pids: list[int] = []
@@ -220,7 +233,7 @@ class Child(Channel):
                     keep_from_children(ours.fileno())
                     keep_from_children(kept)
                     self._pids += filter(None, [start(theirs.fileno(), lifeline)])
-                    # Until it has started, the child holds this process's ports and locks.
+                    # Until the child has started, the child holds this process's ports and locks.
                     poll = select.poll()
                     poll.register(ours, select.POLLIN)
                     self._is_late = not poll.poll(_START_MS)
@@ -230,16 +243,16 @@ class Child(Channel):
         except OSError as error:
             raise TrialAborted.of(error) from None
         self._pid = 0
-        """The child's first message."""
+        """The child's process id, which is the child's first message."""
         self._watched_s = self._worked_s = 0.0
         self._ticks = math.inf
 
     @classmethod
     def forked(cls, work: Callable[[Channel], None], keep: Collection[int] = ()) -> Self:
-        """A fork of this process, which does ``work``. It also has the descriptors ``keep``."""
+        """A fork of this process, which runs ``work``. The fork keeps the descriptors ``keep``."""
         start = partial(_fork, work, keep)
-        # A fork hangs on a lock that another thread held at that moment. Only now can another one
-        # take its place, since the caller's state has not changed yet.
+        # A fork hangs on a lock that another thread held at that moment. Only now can a new fork
+        # replace a hanging one, since the caller's state has not changed yet.
         for _ in range(_FORKS_MAX - 1):
             child = cls(start)
             if not child._is_late:
@@ -249,11 +262,11 @@ class Child(Channel):
 
     @property
     def is_running(self) -> bool:
-        """Whether it is a running child of this very process."""
+        """True if the child is running, and is a direct child of this process."""
         return any(map(_is_running, self._pids))
 
     def receiving(self) -> Generator[bytes, None, Any]:
-        """As for any channel."""
+        """As :meth:`Channel.receiving`, but first wait for the child to start."""
         yield from self._starting()
         return (yield from super().receiving())
 
@@ -331,7 +344,7 @@ def _leave_parent(keep: Collection[int]) -> None:
     for number in _IGNORED:
         signal.signal(number, signal.SIG_IGN)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    # They are replaced and not closed, because the parent's objects still have their numbers.
+    # The descriptors are replaced, not closed, because the parent's objects still have the numbers.
     nothing = os.open(os.devnull, os.O_RDWR)
     for descriptor in map(int, os.listdir("/proc/self/fd" if IS_LINUX else "/dev/fd")):  # noqa: PTH208
         if descriptor not in keep and not _has_reopened(descriptor):
@@ -341,8 +354,11 @@ def _leave_parent(keep: Collection[int]) -> None:
 
 
 def _has_reopened(descriptor: int) -> bool:
-    """Give a file that ``__init__`` may read its own offset and locks. Left out are logs and files
-    that are only written, and a voter's, whose space must be free once it deletes them."""
+    """Reopen a file that ``__init__`` may read, so that the child has a separate offset and locks.
+
+    Returns False for logs and write-only files, and for a voter's files, whose space must be free
+    once the voter deletes them.
+    """
     try:
         flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
         is_file = stat.S_ISREG(os.fstat(descriptor).st_mode)
@@ -379,7 +395,7 @@ def _hold(lifeline: int) -> None:
 
 
 def _answering(channel: Channel, work: Callable[[], object]) -> None:
-    """Do ``work``, and send what it raises."""
+    """Run ``work``, and send any exception to the parent."""
     try:
         work()
     except StateUnwritable as error:
@@ -390,7 +406,10 @@ def _answering(channel: Channel, work: Callable[[], object]) -> None:
 
 
 def _confine(channel: Channel, since_s: float) -> None:
-    """This process ends before it acts on the world. The user's code could catch an exception."""
+    """Make this process exit before it changes a file or imports newly deployed code.
+
+    An exception would not do, because the user's code could catch the exception.
+    """
 
     def end(error: TrialAborted) -> None:
         with suppress(TrialAborted):
@@ -413,7 +432,7 @@ class Worker(Child):
     """A fork of a :class:`Template`."""
 
     def call(self, function: Callable[..., _T], *args: object) -> _T:
-        """``function(subject, *args)``, run there. All but the subject is pickled."""
+        """Run ``function(subject, *args)`` in the worker. Everything but the subject is pickled."""
         try:
             deque(self._starting(), 0)  # sending to a worker that never starts would block
             self.send((function, args))
@@ -425,7 +444,10 @@ class Worker(Child):
 
 
 class Unforked:
-    """Stands for a child whose work this process has done itself, and keeps what that has sent."""
+    """A stand-in for a child, when this process does the work itself.
+
+    Queues the work's messages.
+    """
 
     waited_s = 0.0
 
@@ -441,28 +463,34 @@ class Unforked:
 
 
 class Template:
-    """An idle fork of this process, made before any command. So the variables of its classes and
-    modules are as at a start, and it has exactly the running code. Its workers get ``subject``."""
+    """An idle fork of this process, made before any command.
+
+    So the template has exactly the running code, and the variables of classes and modules are as at
+    a start. The template's workers get ``subject``.
+    """
 
     def __init__(self, subject: object) -> None:
         self._subject = subject
         self._began_s, self._modules = time.time(), set(sys.modules)
         self._unforked: threading.Thread | None = None
         self.unfit: list[str] = []
-        """Why the latest forks of the replica, one after the other, could capture no state."""
+        """Why each of the replica's latest consecutive forks could not capture the state."""
         self._child: Child | None = None
-        with suppress(TrialAborted):  # each snapshot tries again, and reports it
+        with suppress(TrialAborted):  # each snapshot tries again, and reports a failure
             self.process()
 
     def process(self) -> Child:
-        """The template's process. One that has ended, or is another process's, is replaced."""
+        """The template's process, which is forked again if it has ended or has another parent."""
         if (child := self._child) is None or not child.is_running:
             child = self._child = Child.forked(partial(_fork_workers, self._subject, self._began_s))
         return child
 
     def fork_replica(self, work: Callable[[Child, Channel], None]) -> Child:
-        """A fork of this process. At its first message it does ``work``, which gets a template's
-        process. So queued snapshots do not work at the same time."""
+        """Fork this process.
+
+        The fork runs ``work``, which gets a template's process, only after a first message arrives.
+        So queued snapshots do not work at the same time.
+        """
         process = self.process()
 
         def when_asked(channel: Channel) -> None:
@@ -498,14 +526,17 @@ class Template:
         result.result()
 
     def _lacks_replaced_module(self) -> bool:
-        """Whether a module was imported after the template's start, and its file has changed."""
+        """True if a module was imported after the template's start, and the file has changed."""
         late = (sys.modules[name] for name in sys.modules.keys() - self._modules)
         files = [each.__dict__.get("__file__") for each in late if type(each) is ModuleType]
         return any(is_deployed(each, self._began_s) for each in files if isinstance(each, str))
 
 
 def worker_of(template: Child) -> Worker:
-    """A new worker of a template's process. A fork that has kept its socket may ask too."""
+    """A new worker of a template's process.
+
+    A fork that has kept the template's socket may call this too.
+    """
 
     def start(end: int, lifeline: int) -> None:
         socket.send_fds(template.socket, [b"."], [end, lifeline])
@@ -514,7 +545,7 @@ def worker_of(template: Child) -> Worker:
 
 
 def _fork_workers(subject: object, since_s: float, channel: Channel) -> None:
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps them
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the workers
     while descriptors := socket.recv_fds(channel.socket, 1, 2)[1]:
         end, lifeline = descriptors
         with socket.socket(fileno=end) as theirs:
@@ -527,15 +558,16 @@ def _fork_workers(subject: object, since_s: float, channel: Channel) -> None:
 
 
 def is_in_worker() -> bool:
-    """Whether this process is a :class:`Worker`, whose objects are only copies."""
+    """True if this process is a :class:`Worker`, whose objects are only copies."""
     return _is_worker
 
 
 def _serve(subject: object, since_s: float, channel: Channel) -> None:
-    global _is_worker  # noqa: PLW0603 - it belongs to the process
+    global _is_worker  # noqa: PLW0603 - the flag belongs to the process
     _is_worker = True
     _confine(channel, since_s)
-    # The lifeline ends this, or an error. After half a message, the sender would block otherwise.
+    # The lifeline or an error ends this loop. If the worker went on after half a message, the
+    # sender would block.
     while True:
         function, args = channel.receive()
         channel.send(function(subject, *args))

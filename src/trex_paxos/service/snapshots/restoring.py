@@ -1,4 +1,4 @@
-"""From the bytes of a state, in either form, to an instance that has it.
+"""Decoding the bytes of a state, in either form, and restoring them into an instance.
 
 The functions that return generators work in steps. Each item is a chance for the thread to pause.
 """
@@ -45,20 +45,26 @@ Steps: TypeAlias = Generator[None, None, _T]
 
 
 class StoredObjects:
-    """A state in the object form. The writer ``is_newer`` if it knew a higher level."""
+    """A state in the object form.
+
+    ``is_newer`` means that the writer knew a higher service level.
+    """
 
     def __init__(self, *, is_newer: bool) -> None:
         self.is_newer: Final = is_newer
         self.retyped: set[tuple[str, str]] = set()
-        """The annotated attributes whose types have changed, each with the name of its class."""
+        """The annotated attributes whose types have changed, as (class name, attribute)."""
         self.table = ObjectTable()
         self.images: Final[dict[str, bytes]] = {}
         self.instance: object = None
-        """It may have been made in advance, in place of the table."""
+        """The restored instance, if that was built in advance.
+
+        The instance then replaces the table.
+        """
         self.is_read_once = False
-        """If so, the table is freed while the instance grows."""
+        """True if the table is read only once, and so can be freed while the instance grows."""
         self.numbers: Mapping[int, int] = {}
-        """Of the objects in the newest instance, by their ids."""
+        """The number of each object in the newest restored instance, by id."""
 
 
 Loaded: TypeAlias = dict[str, Any] | StoredObjects | bytes
@@ -84,10 +90,12 @@ def decoding(
     layout: bytes = b"",
     is_of_level_9: bool = False,
 ) -> Steps[Loaded]:
-    """Decode a state, in any thread. Raises ``StateError``. For a bucket in the log,
-    ``bucket_level`` is the feature level of the group that takes it. A snapshot has its ``layout``
-    in its head, and a bucket in a piece. A snapshot ``is_of_level_9`` if it was written at that
-    feature level or a later one."""
+    """Decode a state, in any thread.
+
+    Raises ``StateError``. For a bucket in the log, ``bucket_level`` is the feature level of the
+    group that takes it. A snapshot has the ``layout`` in the head, and a bucket has the layout in a
+    piece. ``is_of_level_9`` means that the snapshot was written at feature level 9 or later.
+    """
     level = OBJECTS_LEVEL if bucket_level is None else bucket_level
     of_attributes: list[NamedPiece] = []
     objects: StoredObjects | None = None
@@ -129,9 +137,12 @@ def decoding(
 
 
 def restoring(service: Service, loaded: Loaded, new: object = None) -> Steps[Any]:
-    """A new instance with a decoded state. What that lacks stays as ``__init__`` made it. Raises
-    ``StateError``, or whatever the user's code raises. ``new`` is that instance, if the caller has
-    made it already."""
+    """A new instance with a decoded state.
+
+    Attributes that the state lacks keep their values from ``__init__``. Raises ``StateError``, or
+    whatever the user's code raises. ``new`` is the instance to fill, if the caller has created one
+    already.
+    """
     if isinstance(loaded, StoredObjects):
         if loaded.instance is not None:
             return loaded.instance
@@ -164,7 +175,7 @@ def _from_objects(service: Service, stored: StoredObjects, new: object) -> Steps
 def _read_objects(
     migrator: Migrator, stored: StoredObjects, new: object = None
 ) -> Steps[tuple[object, bytes]]:
-    """A new instance. If the hook has had a part in it, also a hash of its state."""
+    """A restored instance, and a hash of the state if the migration hook was called."""
     service = migrator.service
     instance = service.cls() if new is None else new
     for name, image in stored.images.items():
@@ -203,8 +214,11 @@ def _digest_of(service: Service, instance: object) -> Steps[bytes]:
 
 
 def _held(service: Service, instance: object, table: ObjectTable) -> dict[str, object]:
-    """The attributes whose objects must stay, because something that stays holds them. That may
-    also be an attribute which this version has added."""
+    """The attributes whose objects must keep their identity, because something else holds them.
+
+    The holder is something that a restore does not replace, such as an attribute that this version
+    has added.
+    """
     declared, held = service.initial.declared, set(service.initial.held)
     values = {name: getattr(instance, name, None) for name in declared}
     stored = table.shapes[table.rows[OBJECT][0][0]].attributes
@@ -216,9 +230,11 @@ def _held(service: Service, instance: object, table: ObjectTable) -> dict[str, o
 
 
 def before_all_time(steps: Iterator[None]) -> Iterator[None]:
-    """``steps``, in which ``current.time`` is 0. A cache that has the log's clock may read it while
-    it is restored, and must not find that anything has expired. Each step has the same room on the
-    stack at every replica."""
+    """Run ``steps`` with ``current.time`` set to 0.
+
+    A cache that uses the log's clock may read the time while being restored, and must not find that
+    anything has expired. Each step has the same room on the stack at every replica.
+    """
     context = Context()
     context.run(MOMENT.set, CommandMoment(0, 1, 0))
     while with_room(context.run, next, steps, steps) is None:

@@ -1,4 +1,4 @@
-"""The size of a state without writing it, and freeing a large one."""
+"""Estimating the size of a state without writing it, and freeing a large state."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from trex_paxos.service.values.locks import local_kind
 from trex_paxos.service.values.packing import encode_unsorted, field_names, field_of
 
 SAMPLE_ITEMS: Final = 32
-"""Number of a collection's items from which its size is estimated."""
+"""The number of items from which the size of a collection is estimated."""
 _SAMPLES: Final = (SAMPLE_ITEMS, 8, 8, 4, 4, 4)
-"""The same for objects without types, at each depth."""
+"""The sample size for objects without types, at each depth."""
 _SMALL_BYTES: Final = 4
 
 
@@ -40,18 +40,23 @@ def estimated_bytes(service: Service, instance: object, level: int) -> int:
 
 
 def least_bytes(service: Service, instances: Iterable[object], level: int) -> int:
-    """As :func:`estimated_bytes`, for all ``instances``; 0 if they have no estimate. A sample can
-    be far too large, so this is at most the peak of this process's memory, as Linux counts it."""
+    """As :func:`estimated_bytes`, for all ``instances``; 0 if they have no estimate.
+
+    A sample can be far too large, so the result is at most the peak of this process's memory, as
+    Linux counts it.
+    """
     try:
         size = sum(estimated_bytes(service, each, level) for each in instances)
-    except Exception:  # noqa: BLE001 - the trial names the fault of such a state
+    except Exception:  # noqa: BLE001 - the verification names the fault of such a state
         return 0
     return min(size, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10)
 
 
 def items_in(service: Service, instance: object) -> list[object]:
-    """The items of an instance's large collections. They outlast it in this list, so that it is
-    freed quickly."""
+    """The items of an instance's large collections.
+
+    The list keeps the items alive, so that the instance itself is freed quickly.
+    """
     items: list[object] = []
     for name in service.initial.declared:
         value: Any = getattr(instance, name, None)
@@ -65,7 +70,7 @@ def _of_typed(value: object) -> int:
     if not isinstance(value, (dict, *COLLECTIONS)):
         try:
             return len(encode_unsorted(value))
-        except TypeError:  # msgspec alone does not know it
+        except TypeError:  # msgspec alone cannot encode the value
             fields = field_names(value)
             is_text = type(value).__str__ is not object.__str__ or local_kind(type(value))
             if not fields and not is_text:

@@ -1,8 +1,8 @@
 """The pages of a serialised SQLite database, with their unused bytes set to zero.
 
-SQLite leaves old data there. Which data depends on its build, on earlier rollbacks and on whether
-the database was restored, so equal replicas would write different snapshots. The format is that of
-https://sqlite.org/fileformat2.html.
+SQLite leaves old data there. Which data depends on SQLite's build, on earlier rollbacks and on
+whether the database was restored, so equal replicas would write different snapshots. The format is
+that of https://sqlite.org/fileformat2.html.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ _PAUSE_BYTES: Final = 1 << 18
 
 def scrubbing(image: bytes) -> Iterator[bytes | None]:
     """Yield the same database, with the same bytes at every replica that ran the same statements.
-    Each None before it is only a chance for the reader to pause."""
+
+    Each None before the result is only a chance for the reader to pause.
+    """
     return _Pages(image).scrubbing() if image else iter([image])
 
 
@@ -46,7 +48,7 @@ class _Pages:
         return int.from_bytes(self._old[at : at + length])
 
     def _page_named(self, at: int) -> int:
-        """The start of the page whose number stands at ``at``; negative for none."""
+        """The offset of the page whose number is stored at ``at``. Negative for no page."""
         return (self._number(at) - 1) * self._size
 
     def _copy(self, start: int, length: int) -> None:
@@ -63,7 +65,10 @@ class _Pages:
         return pages
 
     def _copy_pointer_maps(self) -> set[int]:
-        """Only a database with ``auto_vacuum`` has these."""
+        """Copy the pointer maps, which only a database with ``auto_vacuum`` has.
+
+        Returns their pages.
+        """
         if not self._number(52):
             return set()
         starts = range(self._size, len(self._old), (self._usable // 5 + 1) * self._size)
@@ -104,7 +109,7 @@ class _Pages:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number at ``at``, and where it ends."""
+    """The varint at ``at``, and the offset of its end."""
     if data[at] < 0x80:
         return data[at], at + 1
     value = 0

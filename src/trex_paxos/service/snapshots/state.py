@@ -1,4 +1,4 @@
-"""A service's state in a snapshot: what the machine and the tools ask for."""
+"""Capturing and restoring a service's state: the entry points for the machine and the tools."""
 
 from __future__ import annotations
 
@@ -44,22 +44,29 @@ _AS_OBJECTS, _CONVERTED = "kept as objects", "converted"
 _OWN, _UNTRIED = "own snapshot", "untried"
 """The keys of warnings."""
 _UNFIT_MAX: Final = 2
-"""After so many forks in a row that could not capture the state, the replica does that itself. One
-fork may just have met a lock that another thread held."""
+"""After so many forks in a row that could not capture the state, the replica captures the state
+without a fork. One fork may just have met a lock that another thread held.
+"""
 _COPIES: Final = 3
-"""A trial holds at least so many times the bytes of a state: written, received and restored."""
+"""A verification holds at least this many copies of a state: written, received and restored."""
 
 _T = TypeVar("_T")
 _templates: Final[WeakValueDictionary[Service, Template]] = WeakValueDictionary()
 
 
 class StateWriter:
-    """Writes the states of one replica's instances, each after its trial. Its warnings go to
-    ``notices``, or those about copy hooks to ``losses``. Make it before the first command."""
+    """Writes and verifies the states of one replica's instances.
+
+    Warnings go to ``notices``, but warnings about copy hooks go to ``losses``, if given. Create the
+    writer before the first command.
+    """
 
     forks: ClassVar[bool] = True
-    """False only in a process that serves nobody and tries thousands of small states, as those of
-    ``check_deterministic`` do. Forks would make that many times slower."""
+    """True if states are captured in forks.
+
+    False only in a process that serves nobody and verifies thousands of small states, as the
+    processes of ``check_deterministic`` do. Forks would make that many times slower.
+    """
 
     def __init__(self, service: Service, notices: Notices, losses: Notices | None = None) -> None:
         self._service: Final = service
@@ -69,16 +76,19 @@ class StateWriter:
         _templates[service] = self._template
         self._has_own_difference = False
         self.may_fall_back = True
-        """Whether a state that fails in its typed form is kept as objects."""
+        """True if a state that fails in the typed form is kept as objects."""
         self.capturing: Final = threading.RLock()
-        """No state is captured while another thread holds this."""
+        """No state is captured while another thread holds this lock."""
 
     def captured(
         self, instances: Sequence[object], level: int, *, is_bucket: bool = False
     ) -> list[Iterator[bytes]]:
-        """The chunks of each instance as it is now, at the feature level ``level``. Any thread may
-        read them, in this order. That raises ``StateUnwritable`` unless they bring back the same
-        state. An empty chunk is a chance for the reader to pause."""
+        """The chunks of each instance's current state, at the feature level ``level``.
+
+        Any thread may read the iterators, in the order of the list. Reading raises
+        ``StateUnwritable`` unless the chunks restore the same state. An empty chunk is a chance for
+        the reader to pause.
+        """
         if not instances:
             return []
         service = self._service
@@ -95,13 +105,16 @@ class StateWriter:
     def of_bucket(self, instance: object, level: int) -> Iterator[bytes]:
         """As :meth:`captured`, for a frozen bucket."""
         if self._service.has_own_snapshot:
-            yield _own_snapshot(self._service, instance)  # the group that receives it tries it
+            yield _own_snapshot(self._service, instance)  # the receiving group tries to restore it
         else:
             yield from self.captured([instance], level, is_bucket=True)[0]
 
     def run_apart(self, function: Callable[..., _T], *args: object) -> _T:
-        """``function(service, *args)`` in a process that is as at a start, where a restore cannot
-        reach live objects. Raises ``TrialAborted``."""
+        """Run ``function(service, *args)`` in a worker of the template.
+
+        That process is as at a start, so a restore there cannot reach live objects. Raises
+        ``TrialAborted``.
+        """
         worker = worker_of(self._template.process())
         try:
             return worker.call(function, *args)
@@ -111,7 +124,10 @@ class StateWriter:
     def _forked(
         self, work: Callable[[Trial, Channel | Unforked], None], size: Callable[[], int]
     ) -> Child | Unforked:
-        """What does ``work`` on the states as they are now. ``size`` gives their bytes."""
+        """The child, or a stand-in, that runs ``work`` on the current states.
+
+        ``size`` returns the estimated bytes of the states.
+        """
 
         def in_fork(template: Child, channel: Channel) -> None:
             check_memory(_COPIES * size())
@@ -129,7 +145,7 @@ class StateWriter:
         return done
 
     def _capture(self, lives: list[LiveState], trial: Trial, channel: Channel | Unforked) -> None:
-        """In the fork."""
+        """Write and verify each state, and send the chunks. This normally runs in the fork."""
         for live in lives:
             chunks, passed = trial.run(live, may_fall_back=self.may_fall_back)
             channel.send((passed, _changed_variables(self._service), len(chunks)))
@@ -159,7 +175,7 @@ class StateWriter:
     def _warn(self, key: str, fault: str, sentences: str) -> None:
         if fault:
             self._notices.add(key, sentences.format(fault))
-        elif not self._service.keys:  # else another bucket may have it
+        elif not self._service.keys:  # else another bucket may still have the fault
             self._notices.remove(key)
 
     def _warn_of_trial(self, passed: Passed) -> None:
@@ -172,7 +188,10 @@ class StateWriter:
         self._losses.warn_of(passed.findings.lost)
 
     def _own(self, instances: Sequence[object]) -> list[Iterator[bytes]]:
-        """The class's ``snapshot`` runs in this process: it may use its threads and files."""
+        """Capture states by the class's own ``snapshot`` method.
+
+        That method runs in this process, because it may use the program's threads and files.
+        """
         service = self._service
         snapshots = [_own_snapshot(service, each) for each in instances]
 
@@ -203,8 +222,10 @@ class StateWriter:
 def _in_turn(
     template: Template, child: Child | Unforked, sources: list[Iterator[bytes]]
 ) -> list[Iterator[bytes]]:
-    """``sources``, of which the first lets ``child`` begin. It ends with the last, or when the
-    reader stops."""
+    """Wrap ``sources``, so that reading the first source lets ``child`` begin.
+
+    The child ends with the last source, or when the reader stops.
+    """
 
     def read(source: Iterator[bytes]) -> Iterator[bytes]:
         before_s = child.waited_s
@@ -236,9 +257,13 @@ def _own_basis(service: Service, data: bytes) -> BasisChunk:
 
 
 def _changed_variables(service: Service) -> dict[str, str]:
-    """A warning for each, by its title. While no snapshot is written, the journal keeps what such a
-    variable holds. Only a warning is given for a library's or a module's, which the program around
-    may use too, and for a typed class, whose annotations say what its state is."""
+    """A warning for each changed class or module variable, by the variable's title.
+
+    For a variable of the service's own classes in the object form, this raises ``StateUnwritable``
+    instead: while no snapshot is written, the journal keeps what the variable holds. A warning
+    suffices for a variable of a library or a module, which the surrounding program may use too, and
+    for a typed class, whose annotations define the state.
+    """
     warnings = {}
     for variable in service.shared_variables.changed():
         kind = "class" if isinstance(variable.owner, type) else "module"
@@ -273,9 +298,11 @@ def why_not_restorable(
     *,
     may_fall_back: bool = False,
 ) -> str:
-    """Why a snapshot in the form that its class has chosen would not bring ``instance`` back as it
-    is; "" if it would. If it ``may_fall_back``, the object form will do, too. ``losses`` gets the
-    warnings about copy hooks. Raises ``TrialAborted``."""
+    """Why a snapshot in the class's chosen form would not restore ``instance`` exactly, or "".
+
+    With ``may_fall_back``, the object form is accepted too. ``losses`` gets the warnings about copy
+    hooks. Raises ``TrialAborted``.
+    """
     writer = StateWriter(service, Notices(), losses)
     writer.may_fall_back = may_fall_back
     while True:  # after _UNFIT_MAX rounds there is no fork
@@ -284,7 +311,7 @@ def why_not_restorable(
 
 
 def faults_of(service: Service, instance: object, names: list[str]) -> list[str]:
-    """Why the typed form cannot be written, for each of these attributes that has a reason."""
+    """A message for each attribute in ``names`` whose typed form cannot be written."""
 
     def why(some: list[str]) -> str:
         return _why_not(lambda: _typed_parts(service, instance, some))
@@ -314,8 +341,10 @@ def _typed_parts(
 
 
 def parts_of(service: Service, instance: object) -> Iterator[tuple[str, bytes]]:
-    """The encoded parts of a new instance, each with the name of its attribute. An attribute that
-    has no typed form is left out."""
+    """The encoded parts of a new instance, each with the attribute's name.
+
+    An attribute that has no typed form is left out.
+    """
     for name, codec in service.attributes.items():
         with suppress(StateUnwritable):
             parts = list(_typed_parts(service, instance, [name], keeps_more=False))
@@ -332,8 +361,11 @@ def decoded(
     layout: bytes = b"",
     is_of_level_9: bool = False,
 ) -> Loaded:
-    """Decode a state, in any thread. Raises ``StateError``. The writer ``is_newer`` if it knew a
-    higher level. For a bucket in the log, ``bucket_level`` is the feature level of this group."""
+    """Decode a state, in any thread.
+
+    Raises ``StateError``. ``is_newer`` means that the writer knew a higher level of the service.
+    For a bucket in the log, ``bucket_level`` is the feature level of this group.
+    """
     if service.has_own_snapshot:
         return data
     steps = decoding(
@@ -352,7 +384,10 @@ def decoded(
 
 
 def restored(service: Service, loaded: Loaded) -> Any:  # noqa: ANN401 - of the user's class
-    """A new instance with a decoded state. What that lacks stays as ``__init__`` made it."""
+    """A new instance with a decoded state.
+
+    Attributes that the state lacks keep their values from ``__init__``.
+    """
     return finished(restoring(service, loaded))
 
 

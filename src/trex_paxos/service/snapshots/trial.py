@@ -1,11 +1,12 @@
-"""The trial of a snapshot. It counts once its bytes have been restored into a new instance, as a
-start does it, and the verifier has found that instance the same as the live one.
+"""The verification (``Trial``) of a snapshot.
 
-The state is captured in a fork of the replica, and restored in a worker of its template. So no hook
-of the user's can reach the replica's own objects, and commands wait only for the fork.
+A snapshot counts only once the bytes have been restored into a new instance, as at a start, and the
+verifier has found that instance the same as the live instance. The state is captured in a fork of
+the replica, and restored in a worker of the replica's template. So no hook of the user's can reach
+the replica's own objects, and commands wait only for the fork.
 
-A state gets the first form that passes: the typed one, unless its class asks for objects; then
-objects. Which that is depends only on the state, so equal replicas write equal bytes.
+A state gets the first form that passes: first the typed form, unless the class asks for objects,
+and then the object form. The choice depends only on the state, so equal replicas write equal bytes.
 """
 
 from __future__ import annotations
@@ -68,26 +69,29 @@ _APART: Final = (
     "connection in the method that uses it, and not once for the module"
 )
 _ALONE: Final = 2
-"""The references to the value of an attribute that nothing else holds, while they are counted."""
+"""What ``sys.getrefcount`` gives for an attribute's value that nothing else holds."""
 
 _T = TypeVar("_T")
 
 
 class Passed(NamedTuple):
-    """What there is to say of a state that has passed its trial."""
+    """The findings for a state that has passed verification."""
 
     findings: Findings = Findings("", [])
     why_not_typed: str = ""
-    """Why the typed form of a class that does not ask for objects has failed, if it has."""
+    """Why the typed form has failed for a class that does not ask for objects, or ""."""
     own_difference: str = ""
     """What a class's own ``snapshot`` and ``restore`` do not bring back."""
     why_untried: str = ""
-    """Why the state could not be restored for its trial."""
+    """Why the state could not be restored for verification, or ""."""
 
 
 class LiveState:
-    """A live instance of a group at the feature level ``level``, whose state is to be written. Make
-    this in the thread that applies, to which the databases belong. Raises ``StateUnwritable``."""
+    """A live instance of a group at the feature level ``level``, whose state is to be written.
+
+    Create this object in the thread that applies commands, to which the databases belong. Raises
+    ``StateUnwritable``.
+    """
 
     def __init__(self, service: Service, instance: object, level: int, *, is_bucket: bool) -> None:
         self.service: Final = service
@@ -109,12 +113,12 @@ class LiveState:
 
     @cached_property
     def given(self) -> dict[str, object]:
-        """What the state may refer to by name."""
+        """The objects that the state may refer to, by name."""
         return self.service.initial.given_in(self.instance) | constants_of(self.service).unchanged()
 
     @cached_property
     def held(self) -> Held:
-        """Ask for this before a copy hook runs."""
+        """What the objects with copy hooks hold. Read this before any copy hook runs."""
         return held_in(self.instance, Views(self.service.object_rules.plain, {}))
 
 
@@ -128,16 +132,19 @@ def _side(
 # --- in a worker of the template ------------------------------------------------------------
 
 _restored: Final[list[object]] = []
-"""The instances of all buckets stay, as they do after a start."""
+"""The restored instances. Those of all buckets stay alive, as they do after a start."""
 
 
 class _NoInstanceLeft(TrialAborted):
-    """This worker cannot make another instance. A new worker has one."""
+    """This worker cannot create another instance. A new worker has an unused instance."""
 
 
 def _new_instance(service: Service) -> object:
-    """``__init__`` may open logs, start threads, or need the program's connections and pools. So a
-    worker first takes its copy of the unused instance that the replica has made at its start."""
+    """An instance to restore into.
+
+    ``__init__`` may open logs, start threads, or need the program's connections and pools. So a
+    worker first takes its copy of the unused instance that the replica created at startup.
+    """
     instance = service.initial.instance
     has_unused = is_in_worker() and not service.has_own_snapshot
     if not has_unused or any(each is instance for each in _restored):
@@ -154,7 +161,7 @@ def _new_instance(service: Service) -> object:
 
 
 def _lacks_a_socket(error: BaseException | None) -> bool:
-    """Whether ``error`` comes from the use of a socket of the program."""
+    """True if ``error`` comes from using one of the program's sockets, which a fork lacks."""
     while error is not None and getattr(error, "errno", None) != errno.ENOTSOCK:
         error = error.__cause__ or error.__context__
     return error is not None
@@ -163,7 +170,7 @@ def _lacks_a_socket(error: BaseException | None) -> bool:
 def _verify(
     service: Service, chunks: list[bytes], given: Sequence[str], record: Record, level: int
 ) -> Findings:
-    """Restore ``chunks``, and compare. Raises ``StateUnwritable``."""
+    """Restore ``chunks``, and compare the result with ``record``. Raises ``StateUnwritable``."""
     constants = constants_of(service).unchanged()
     instance = _new_instance(service)
     try:
@@ -200,7 +207,10 @@ def _own_side(service: Service, instance: object) -> TrialSide:
 
 
 def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
-    """The class says what its state is, so a difference is only a warning."""
+    """Verify a class's own snapshot.
+
+    The class defines the state, so a difference is only a warning.
+    """
     instance = _new_instance(service)
     try:
         finished(restoring(service, data, instance))
@@ -215,7 +225,7 @@ def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
         return Passed(compare(record, _own_side(service, instance))) if record else Passed()
     except Difference as difference:
         return Passed(own_difference=str(difference))
-    except Exception:  # noqa: BLE001 - it may hold anything, such as objects of other threads
+    except Exception:  # noqa: BLE001 - the state may hold objects of other threads
         return Passed()
 
 
@@ -228,12 +238,12 @@ class _Form(ABC):
     def __init__(self, live: LiveState) -> None:
         self._live = live
         self.ranks: Mapping[int, int] = {}
-        """For the verifier, once the chunks have been read."""
+        """The objects' numbers by id, for the verifier. Set once the chunks have been read."""
         self.held: Held = {}
 
     @property
     def drops_caches(self) -> bool:
-        """Whether the chunks that have been read leave out values of a ``cached_property``."""
+        """True if the chunks that have been read leave out values of a ``cached_property``."""
         return False
 
     @abstractmethod
@@ -308,9 +318,11 @@ def _forms_for(live: LiveState, *, may_fall_back: bool) -> Iterator[_Form]:
 
 
 class Trial:
-    """The trial of all states in one snapshot, by workers of the process ``template``. For a
-    service in its place, this process restores them. Once there is a ``why_untried``, states are
-    only written."""
+    """The verification of all states in one snapshot, by workers of the process ``template``.
+
+    If ``template`` is a ``Service`` instead, this process restores the states. Once there is a
+    ``why_untried``, states are written without verification.
+    """
 
     def __init__(self, template: Child | Service, why_untried: str = "") -> None:
         self._template = template
@@ -318,8 +330,11 @@ class Trial:
         self._worker: Worker | None = None
 
     def run(self, live: LiveState, *, may_fall_back: bool) -> tuple[list[bytes], Passed]:
-        """The chunks of the first form that passes. If none does: ``StateUnwritable``. Unless it
-        ``may_fall_back``, a typed class gets only its typed form."""
+        """The chunks of the first form that passes.
+
+        Raises ``StateUnwritable`` if no form passes. Without ``may_fall_back``, a typed class gets
+        only the typed form.
+        """
         why_not_typed = fault = ""
         for form in _forms_for(live, may_fall_back=may_fall_back):
             try:
@@ -328,7 +343,7 @@ class Trial:
                 findings = self._verified(live, form, chunks)
                 if findings is not None:
                     return chunks, Passed(findings, why_not_typed)
-                if not form.drops_caches:  # only a trial shows that they can be computed again
+                if not form.drops_caches:  # only a verification shows that caches can be recomputed
                     return chunks, Passed(
                         why_not_typed=why_not_typed, why_untried=self._why_untried
                     )
@@ -341,10 +356,10 @@ class Trial:
         raise StateUnwritable(_why(live, why_not_typed, fault))
 
     def run_own(self, service: Service, instance: object | None, data: bytes) -> Passed:
-        """For a class's own snapshot. Without an ``instance``, it is only restored."""
+        """Verify a class's own snapshot. Without an ``instance``, ``data`` is only restored."""
         record = None
         if instance is not None and not self._why_untried:
-            with suppress(Exception):  # it may hold anything, such as objects of other threads
+            with suppress(Exception):  # the state may hold objects of other threads
                 record = record_of(_own_side(service, instance), {})
         return self._ask(_verify_own, data, record) or Passed(why_untried=self._why_untried)
 

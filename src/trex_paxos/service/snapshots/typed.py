@@ -1,7 +1,7 @@
-"""The typed form of a state: each attribute is encoded by its annotation.
+"""The typed form of a state: each attribute is encoded according to the annotation.
 
 A large dict, list or set takes several pieces. Packing refuses what the annotation does not
-describe. Whether the rest comes back as it was is for the trial to say.
+describe. The verification decides whether the rest is restored unchanged.
 """
 
 from __future__ import annotations
@@ -35,8 +35,10 @@ LARGE: Final = (*DICTS, list, set, frozenset, deque)
 
 
 class TypedPart(NamedTuple):
-    """A part of an attribute that no command can change any more. Of a large set it is a run of
-    packed items, which are yet to be sorted."""
+    """A part of an attribute, copied so that no command can change it any more.
+
+    For a large set, ``data`` is a run of packed items, which are yet to be sorted.
+    """
 
     name: str
     data: bytes | tuple[Any, ...]
@@ -75,7 +77,7 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
     codec, value = service.attributes[name], getattr(instance, name)
     assert codec is not None, "a database is not packed"
     cls: Any = type(value)
-    # It may be bound to the instance, as in defaultdict(self.new_row).
+    # The default_factory may be bound to the instance, as in defaultdict(self.new_row).
     is_own = cls is defaultdict and name in service.initial.factories
     if is_own:
         factory, selves = service.initial.factories[name], (instance, service.initial.instance)
@@ -103,7 +105,7 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
                 index, _, rest = fault.path[1:].partition("]")
                 fault.path = f"[{at + int(index)}]{rest}"
             raise
-        data = encode_unsorted(packed)  # also of a set, so that a fault is raised with its name
+        data = encode_unsorted(packed)  # also for a set, so that a fault names the attribute
         yield TypedPart(name, packed if cls in (set, frozenset) else data)
 
 
@@ -130,8 +132,10 @@ def _told(service: Service, instance: object, name: str, fault: Unfaithful, fail
 def pieces_of(
     service: Service, parts: Iterable[TypedPart], *, is_below_6: bool = False
 ) -> Iterator[bytes]:
-    """The piece for each part. A bucket ``is_below_6`` if it moves below that feature level.
-    Raises ``StateUnwritable``."""
+    """The piece for each part.
+
+    ``is_below_6`` is for a bucket that moves below feature level 6. Raises ``StateUnwritable``.
+    """
     for name, data in in_order(parts):
         if (codec := service.attributes[name]) is None:
             yield from database_pieces(service, name, data)
@@ -190,9 +194,12 @@ class UnfitError(StateError):
 
 
 class TypedState:
-    """The decoded attributes of a state. If a newer version of the class wrote it, attributes and
-    fields that this one lacks are ignored: nothing has changed them yet. A bucket in the log may be
-    one that ``is_below_6``."""
+    """The decoded attributes of a state.
+
+    If a newer version of the class wrote the state, attributes and fields that this version lacks
+    are ignored: nothing has changed them yet. ``is_below_6`` is for a bucket that was logged below
+    feature level 6.
+    """
 
     def __init__(self, service: Service, *, is_newer: bool, is_below_6: bool = False) -> None:
         self.service: Final = service
@@ -224,21 +231,24 @@ class TypedState:
             raise UnfitError(service, name, error) from error
 
     def values(self) -> dict[str, Any]:
-        """The value of each attribute, after the last piece. That of a database is its image."""
+        """The value of each attribute, after the last piece.
+
+        A database's value is the serialised image.
+        """
         parts, self._parts = self._parts, {}
         return {name: joined(each) for name, each in parts.items()}
 
 
 def fill(service: Service, instance: object, values: Mapping[str, Any]) -> None:
-    """Give an ``instance`` that has just been made these values. The others stay as they are."""
+    """Set ``values`` on a newly created ``instance``. Other attributes stay unchanged."""
     for name, value in values.items():
         made: Any = getattr(instance, name, None)
         if name in service.initial.databases:
-            if value:  # into this connection, so that its pragmas and functions stay
+            if value:  # into the existing connection, to keep the pragmas and functions
                 load_pages(made, value)
             continue
         if type(value) is type(made) is defaultdict:
-            value.default_factory = made.default_factory  # it may be bound to the instance
+            value.default_factory = made.default_factory  # may be bound to the instance
         if name in service.initial.held and type(value) is type(made):
             class_info_of(type(made)).transplant(value, made)
             continue
@@ -253,7 +263,7 @@ def fill(service: Service, instance: object, values: Mapping[str, Any]) -> None:
 
 
 def joined(values: list[Any]) -> object:
-    """The value of an attribute, from those of its pieces."""
+    """The value of an attribute, joined from the ``values`` of the attribute's pieces."""
     whole = values[0]
     if len(values) == 1:
         return whole

@@ -15,14 +15,19 @@ _CGROUPS: Final = {
     "": ("sys/fs/cgroup", "memory.max", "memory.current", ""),
     "memory": ("sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
 }
-"""By the controller, for v2 and v1: the folder, the files of the limit and of the use, and the
-prefix of the counts in ``memory.stat``."""
+"""The cgroup paths by controller, for v2 and v1.
+
+Each entry has the folder, the files of the limit and of the usage, and the prefix of the counts in
+``memory.stat``.
+"""
 _NO_LIMIT: Final = 1 << 60
 
 
 def memory_left() -> float:
-    """The bytes that this process can still get, from the machine and from each of its cgroups.
-    Infinite if the system does not say."""
+    """The bytes that this process can still get, from the machine and from each enclosing cgroup.
+
+    Infinite if the system does not say.
+    """
     left = [math.inf]
     with suppress(OSError):
         available = re.findall(r"MemAvailable: *(\d+)", (ROOT / "proc/meminfo").read_text())
@@ -49,8 +54,10 @@ def _left_in(group: Path, controller: str) -> float:
 
 
 def ticks_while_waiting(pid: int) -> float:
-    """The processor time that the process has used, in ticks, if it now waits for a lock or a
-    thread. Infinite if it does anything else, such as sleeping or reading."""
+    """The processor time of process ``pid`` in ticks, if the process waits for a lock or a thread.
+
+    Infinite if the process does anything else, such as sleeping or reading.
+    """
     with suppress(OSError):
         if "futex" in Path(f"/proc/{pid}/wchan").read_text():
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

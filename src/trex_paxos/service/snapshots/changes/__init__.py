@@ -1,1 +1,4 @@
-"""States that other code has written: what has changed since, and the service's hook for that."""
+"""Restoring states that other code has written: what has changed, and the ``@migration`` hook.
+
+Start with ``record``, which has the changes and errors, and ``hook``, which calls the hook.
+"""

@@ -1,7 +1,7 @@
-"""Whether today's code would see a stored attribute, by what that code names.
+"""Deciding from the names in the current code whether that code would see a stored attribute.
 
-A snapshot does not say which code wrote it. So each rule here must also let an unchanged class
-take its own objects, whatever attributes they have.
+A snapshot does not say which code wrote it. So each rule here must also let an unchanged class load
+its own objects, whatever attributes they have.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from trex_paxos.service.definition.class_info import ClassInfo, class_info_of
 from trex_paxos.service.definition.service import Service
 
 _DYNAMIC: Final = frozenset(("setattr", "__setattr__", "__dict__", "vars", "exec", "eval"))
-"""Code that names one of these can set an attribute whose name it does not contain."""
+"""Code that uses one of these names can set an attribute whose name is not in the code."""
 _WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func")
 _ABSENT: Final = object()
 
 
 class ClassCode:
-    """What the methods of a class and of its bases do with ``self``. Use :func:`code_of`."""
+    """What the methods of a class and the base classes do with ``self``. Use :func:`code_of`."""
 
     def __init__(self, cls: type) -> None:
         self._cls = cls
@@ -46,7 +46,7 @@ class ClassCode:
 
     @cached_property
     def order(self) -> list[str]:
-        """The attributes in the order in which ``__init__``, and what it calls, sets them."""
+        """The attributes in the order in which ``__init__`` and its callees set them."""
         return list(dict.fromkeys(self._set_by("__init__", self._cls.__mro__, set())))
 
     def _set_by(self, method: str, bases: tuple[type, ...], met: set[object]) -> Iterator[str]:
@@ -70,14 +70,17 @@ code_of: Final[Callable[[type], ClassCode]] = lru_cache(maxsize=1024)(ClassCode)
 
 
 def in_usual_order(cls: type, attributes: dict[str, Any]) -> dict[str, Any]:
-    """``attributes`` as a new object has them. Their order shows in a snapshot, and another replica
-    may have made this object with the new code."""
+    """``attributes`` in the order that a new object has.
+
+    The order shows in a snapshot, and another replica may have created this object with the new
+    code.
+    """
     first = {name: attributes[name] for name in code_of(cls).order if name in attributes}
     return first | attributes
 
 
 def why_hidden(info: ClassInfo, name: str) -> str:
-    """Why an object of this class cannot have the attribute ``name``; "" if it can."""
+    """Why an object of this class cannot have the attribute ``name``, or "" if it can."""
     title = info.cls.__name__
     if name in info.slots:
         return ""
@@ -90,15 +93,18 @@ def why_hidden(info: ClassInfo, name: str) -> str:
 
 
 def taken_by_setstate(cls: type) -> tuple[str, ...]:
-    """The names in the ``__setstate__`` of ``cls``. If it ran, it has dealt with these."""
+    """The names in the ``__setstate__`` of ``cls``. If that method ran, these count as handled."""
     code = getattr(getattr(cls, "__setstate__", None), "__code__", None)
     return (*_texts_in(code), *code.co_names) if code else ()
 
 
 @lru_cache(maxsize=1024)
 def keys_of_setstate(cls: type) -> frozenset[str]:
-    """The texts in the ``__setstate__`` of ``cls``, and in the functions and tables that it names.
-    It knows such keys of a state. That it sets an attribute of this name says nothing."""
+    """The strings in the ``__setstate__`` of ``cls``, and in the functions and tables named there.
+
+    These are the keys of a state that the method knows. Merely setting an attribute of the same
+    name does not count.
+    """
     todo: list[Any] = [vars(base).get("__setstate__") for base in cls.__mro__]
     met: set[int] = set()
     for each in todo:  # the list grows meanwhile
@@ -120,8 +126,11 @@ def keys_of_setstate(cls: type) -> frozenset[str]:
 
 
 def is_still_used(info: ClassInfo, name: str, *, has_new: bool = False) -> bool:
-    """Whether a class uses an attribute that its ``__init__`` no longer sets. If it ``has_new``
-    ones, it must set it somewhere: a line that only reads it may be left from a rename."""
+    """True if a class uses an attribute that ``__init__`` no longer sets.
+
+    If the class has new attributes (``has_new``), the class must also set ``name`` somewhere: a
+    line that only reads the attribute may be left over from a rename.
+    """
     member = inspect.getattr_static(info.cls, name, _ABSENT)
     if member is _ABSENT or name in info.slots:
         code = code_of(info.cls)
@@ -131,8 +140,11 @@ def is_still_used(info: ClassInfo, name: str, *, has_new: bool = False) -> bool:
 
 
 def renamed_to(service: Service, cls: type, name: str, stored: Collection[str]) -> list[str]:
-    """What an attribute that was set outside ``__init__`` may be called now. Only if no code can
-    have set ``name``, and the class sets others that are not among the ``stored``."""
+    """The possible new names of an attribute that was set outside ``__init__``.
+
+    Empty unless no code can have set ``name``, and the class sets other attributes that are not
+    among the ``stored``.
+    """
     code = code_of(cls)
     if name in code.used or name in class_info_of(cls).fields or hasattr(cls, name):
         return []
@@ -145,15 +157,18 @@ def renamed_to(service: Service, cls: type, name: str, stored: Collection[str]) 
 
 
 def is_named(service: Service, name: str) -> bool:
-    """Whether any listed code has an attribute of this name."""
+    """True if any listed code mentions an attribute of this name."""
     listed = filter(service.object_rules.names.is_listed, list(sys.modules))
     return name in _names_in(service, frozenset(listed))
 
 
 @lru_cache(maxsize=1024)
 def _uses_entry(info: ClassInfo, name: str) -> bool:
-    """Whether a descriptor keeps its value in the ``__dict__``, under its own name. Its code cannot
-    be read for that, so it is tried on an object that belongs to no state."""
+    """True if a descriptor keeps the value in the ``__dict__``, under the descriptor's own name.
+
+    The descriptor's code does not reliably show that, so the descriptor is tried on an object that
+    belongs to no state.
+    """
     member = inspect.getattr_static(info.cls, name)
     if not hasattr(type(member), "__get__"):
         return True
@@ -181,8 +196,10 @@ def _outcome(probe: object, name: str) -> str:
 
 
 def _steps_on_self(code: CodeType, this: str = "") -> Iterator[tuple[str, str]]:
-    """Each attribute of its first argument that ``code`` would "set" or "get", in order. A call of
-    a base's method is "inherited"."""
+    """Each attribute of ``self`` (the first argument) that ``code`` would "set" or "get", in order.
+
+    A call of a base's method is "inherited".
+    """
     this = this or (code.co_varnames[0] if code.co_argcount else "")
     steps = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
     is_after_super = False
@@ -214,7 +231,7 @@ def _functions_in(members: Iterable[object]) -> Iterator[FunctionType]:
             yield each
             todo += [vars(each).get("__wrapped__")]
             for cell in each.__closure__ or ():
-                with suppress(ValueError):  # it is empty
+                with suppress(ValueError):  # the cell is empty
                     todo.append(cell.cell_contents)
         elif hasattr(type(each), "__get__"):
             todo += [getattr(each, name, None) for name in _WRAPPED]
@@ -234,7 +251,10 @@ def _codes_of(modules: Iterable[str]) -> Iterator[CodeType]:
 
 @lru_cache(maxsize=64)
 def _names_in(_service: Service, modules: frozenset[str]) -> set[str]:
-    """Cached for each service, since a module may be loaded again with another one."""
+    """The names in the code of ``modules``.
+
+    Cached per service, since a module may be loaded again with another service.
+    """
     return _names_within(_codes_of(modules))
 
 

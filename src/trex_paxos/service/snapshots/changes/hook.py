@@ -1,4 +1,4 @@
-"""Asking a service's ``@migration`` function, and checking what it does."""
+"""Calling a service's ``@migration`` function (the hook), and checking the results."""
 
 from __future__ import annotations
 
@@ -14,9 +14,12 @@ from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots.changes.record import RECORD, Change, DeclinedError, MisreadError
 
 FIELDS_SET: Final = "__pydantic_fields_set__"
-"""Where a model of pydantic notes which of its fields were set. A new one has its own."""
+"""The attribute in which a pydantic model records which fields were set.
+
+A new model has its own record.
+"""
 _WATCHED_MAX: Final = 1000
-"""The calls for each class that are watched for clocks and chance. A watch is slow."""
+"""How many calls per class are watched for clocks and randomness. Watching is slow."""
 _ABSENT: Final = object()
 _SAME_INPUT: Final = "Each replica runs it by itself, so let it use nothing but its argument"
 
@@ -30,7 +33,7 @@ class Migrator:
         self.is_always_asked = service.migration is not None and service.migration.always
         self.changes: Final[Counter[Change]] = Counter()
         self.calls: Final[Counter[str]] = Counter()
-        """By the name of the stored class."""
+        """The number of calls of the hook, by the name of the stored class."""
 
     def asked(self, old: StoredObject, fault: MisreadError) -> Any:  # noqa: ANN401
         """What the hook returns for ``old``, which has ``fault``. Raises :class:`MisreadError`."""
@@ -57,11 +60,11 @@ class Migrator:
         except DeclinedError:
             if misfit:
                 raise
-            del self.calls[old.name]  # so that the restore is not repeated for it
+            del self.calls[old.name]  # so that a declined call does not repeat the restore
         return fault
 
     def check_repeated(self, first: object, second: object) -> None:
-        """Raise :class:`MisreadError` unless two runs of a migration have given the same."""
+        """Raise :class:`MisreadError` unless two runs of a migration have given the same result."""
         if first != second:
             raise MisreadError(
                 f"the @migration function gives another result each time, for "
@@ -132,7 +135,11 @@ def _check_nothing_forgotten(old: StoredObject, new: object, fault: MisreadError
 
 
 def is_same(found: object, stored: object) -> bool:
-    """A constructor may have copied it. The typed form may have stored objects in it."""
+    """True if ``found`` is or equals ``stored``.
+
+    A constructor may have copied the value, and in the typed form the value may contain stored
+    objects.
+    """
     try:
         return found is stored or bool(found == stored)
     except Exception:  # noqa: BLE001 - whatever the user's __eq__ raises

@@ -1,4 +1,4 @@
-"""What a restore has changed in a stored state, and the error for what it cannot take."""
+"""What a restore has changed in a stored state, and the error for data that cannot be loaded."""
 
 from __future__ import annotations
 
@@ -10,9 +10,12 @@ from typing import Final, Literal, NamedTuple
 
 
 class Change(NamedTuple):
-    """What has happened to an attribute of a class; to the whole object if that is "". It was
-    "added" by a default, or "migrated", "renamed" or "removed" by the hook. Without the hook, it
-    was "dropped", or "converted" by a ``__setstate__``. A stored function may be "edited"."""
+    """What has happened to an attribute of a class, or to the whole object if ``attribute`` is "".
+
+    The attribute was "added" by a default, or "migrated", "renamed" or "removed" by the hook.
+    Without the hook, the attribute was "dropped", or "converted" by a ``__setstate__``. A stored
+    function may be "edited".
+    """
 
     action: Literal["added", "migrated", "renamed", "removed", "dropped", "converted", "edited"]
     cls: str
@@ -34,8 +37,11 @@ def recording() -> Iterator[Counter[Change]]:
 
 
 class MisreadError(Exception):
-    """This code would give stored objects another meaning. If a hook can convert them, ``name`` is
-    that of their class, and ``example`` a line for the hook. The class is of ``package``."""
+    """The current code would give stored objects another meaning.
+
+    If a hook can convert the objects, ``name`` is the name of their class, and ``example`` is a
+    line for the hook. ``package`` is the package of the class.
+    """
 
     def __init__(self, fault: str, name: str = "", example: str = "", package: str = "") -> None:
         super().__init__(f"{fault}. {way_on(name, example)}" if example else fault)
@@ -45,7 +51,7 @@ class MisreadError(Exception):
         self.package: Final = package
 
     def but(self, outcome: str) -> MisreadError:
-        """The same fault, with what the hook has made of it."""
+        """A copy of this error that also states the ``outcome`` of calling the hook."""
         fault = f"{self.fault}, and the @migration function {outcome}"
         return MisreadError(fault, self.name, self.example, self.package)
 
@@ -66,7 +72,7 @@ def example_for(lost: Sequence[str], new: Sequence[str]) -> str:
     """A line of a hook, for a class that has ``lost`` some attributes and has ``new`` ones."""
     if len(lost) == len(new) == 1:
         return f'old.rename("{lost[0]}", "{new[0]}"); return old'
-    if lost and new:  # only the user knows which has become which
+    if lost and new:  # only the user knows which name has become which
         names = f"gone: {', '.join(lost)}; new: {', '.join(new)}"
         return f'old.rename("GONE", "NEW"); return old  # {names}'
     steps = [f'del old.attributes["{name}"]' for name in lost]

@@ -38,7 +38,7 @@ def check_layout(service: Service, layout: bytes, *, is_newer: bool) -> None:
 
 
 def retyped_in(service: Service, layout: bytes) -> set[tuple[str, str]]:
-    """The fields that have another type than in ``layout``, each with the name of its class."""
+    """The fields whose type has changed since ``layout``, as pairs of class name and field."""
     if not layout or layout == service.layout.data:
         return set()
     stored = StoredLayout(layout)
@@ -61,7 +61,7 @@ def typed_values(
     title = service.cls.__qualname__
     migrator.is_always_asked &= may_always_ask
     if migrator.is_always_asked:
-        layout = layout or service.layout.data  # a trial gives none
+        layout = layout or service.layout.data  # a verification passes no layout
     can_migrate = migrator.has_hook and bool(layout)
     if not can_migrate:
         check_layout(service, layout, is_newer=is_newer)
@@ -79,7 +79,7 @@ def typed_values(
     values = {name: value for name, value in state.values().items() if name not in unfit}
     lacking = [name for name in service.attributes if name not in names]
     if lacking and (unknown := sorted(state.dropped.difference(service.not_state))):
-        # A newer class that also lacks something has not only added: it may have renamed.
+        # A newer class that also lacks an attribute has not only added: it may have renamed one.
         if not can_migrate:
             fault = f"{title} has no attribute {unknown[0]!r}, and the snapshot no {lacking[0]!r}"
             raise MisreadError(fault, title, example_for(unknown, lacking))
@@ -96,7 +96,7 @@ def typed_values(
 
 
 def _add_checked(state: TypedState, piece: NamedPiece, check: Callable[..., None]) -> None:
-    """Decode ``piece``, and ``check`` what its objects have beside their fields."""
+    """Decode ``piece``, and ``check`` the attributes that the objects have besides their fields."""
     token = CHECK_OTHERS.set(None if state.is_newer else lambda cls, names: check(cls, (*names,)))
     try:
         state.add(*piece)
@@ -111,7 +111,11 @@ def _migrated(
     unfit: Collection[str],
     layout: StoredLayout,
 ) -> Generator[None, None, dict[str, Any]]:
-    """All values, after two runs of the hook. It may change any, so each run has its own."""
+    """The values of all attributes after the migration.
+
+    The hook runs twice, to compare the results. The hook may change any value, so each run gets
+    separate copies.
+    """
     service = migrator.service
     results: list[dict[str, object]] = []
     for each_run in (migrator, Migrator(service)):
@@ -148,7 +152,7 @@ def _faults_of(service: Service, layout: bytes, *, is_newer: bool, only: str = "
 
 
 def _example_for(service: Service, layout: bytes, fault: str) -> tuple[str, str]:
-    """The name of a class that has changed since ``layout``, and a line of a hook for it."""
+    """The name of a class that has changed since ``layout``, and an example line for the hook."""
     stored = StoredLayout(layout)
     for name, kinds in service.layout.classes():
         before = stored.classes.get(name, {})

@@ -1,8 +1,8 @@
 """Migrating a state of the typed form.
 
 The stored bytes are read by their own layout, as plain data with a :class:`StoredObject` for each
-object and member. That is written again by today's annotations, and the hook is asked for what does
-not fit them. The result is decoded like any state.
+object and member. That data is encoded again by the current annotations, and the hook is called for
+whatever does not fit them. The result is decoded like any state.
 """
 
 from __future__ import annotations
@@ -69,17 +69,17 @@ _single: Final = msgspec.msgpack.Decoder(ext_hook=_extension)
 
 
 class _Stored(StoredObject):
-    """With what its bytes say beside the fields."""
+    """A stored object, with what the bytes say besides the fields."""
 
     form: StoredForm
     hidden: bytes | None = None
-    """What an object has under ``HIDDEN``, unless that is among its attributes."""
+    """The object's data under ``HIDDEN``, unless that data was moved into ``attributes``."""
     value: object = None
-    """Of an enum's member."""
+    """The stored value, if this is an enum's member."""
 
 
 class _Misfit(MisreadError):  # noqa: N818
-    """A value is not of today's type. The object that holds it may still be migrated."""
+    """A value is not of the current type. The object that holds the value may still be migrated."""
 
 
 class TypedMigration:
@@ -93,7 +93,7 @@ class TypedMigration:
     # --- reading by the stored layout -------------------------------------------------------
 
     def attribute(self, name: str, data: bytes) -> object:
-        """A piece of the service's attribute ``name``, as plain data. A database is its bytes."""
+        """A piece of the service's attribute ``name``, as plain data. A database stays as bytes."""
         number = self._layout.classes[""][name]
         return data if self._layout.table[number][0].sort == "sqlite" else self.plain(number, data)
 
@@ -111,7 +111,7 @@ class TypedMigration:
             return _SEQUENCES[form.sort](self.plain(form.parts["[]"], each) for each in items)
         if form.sort.startswith("tuple"):
             return tuple(map(self.plain, form.parts.values(), items))
-        if form.sort != "array":  # its first item is a tag, which selects the class
+        if form.sort != "array":  # the first item is a tag, which selects the class
             form = forms[f"array {decode_untyped(items.pop(0))}"]
         return self._plain_object(form, zip((step[1:] for step in form.parts), items, strict=False))
 
@@ -125,7 +125,7 @@ class TypedMigration:
             items = (self.plain(form.parts["[]"], each) for each in _items_in(entries[CONTENT]))
             return deque(items, _single.decode(entries[HIDDEN]))
         first = next(iter(entries), "")
-        if form.sort.startswith("object "):  # its first entry is a tag, which selects the class
+        if form.sort.startswith("object "):  # the first entry is a tag, which selects the class
             form = forms[f"object {decode_untyped(entries.pop(first))}"]
         elif first.startswith("as_") and first in forms:  # a later class of a union is wrapped
             form, inner = forms[first], iter(_items_in(entries[first]))
@@ -174,7 +174,9 @@ class TypedMigration:
     def _fields(
         self, old: _Stored, kinds: Mapping[str, ValueKind], names: Iterable[str]
     ) -> tuple[dict[str, bytes], MisreadError | None]:
-        """The bytes of the attributes that fit their kinds, and the fault of one that does not."""
+        """The bytes of the attributes that fit their kinds, and the fault of the first that does
+        not.
+        """
         done, fault = {}, None
         numbers = {_name_of(step[1:]): number for step, number in old.form.parts.items()}
         for name in (name for name in names if name in kinds):
@@ -201,7 +203,7 @@ class TypedMigration:
     def _make_new(
         self, old: StoredObject, kinds: Mapping[str, ValueKind], done: Mapping[str, bytes]
     ) -> None:
-        """Replace the plain data of these attributes by today's objects."""
+        """Replace the plain data of the attributes in ``done`` by objects of current classes."""
         for name, data in done.items():
             kind = kinds[name]
             if kind not in self._decoders:
@@ -227,7 +229,10 @@ class TypedMigration:
         raise misfit
 
     def _by_parts(self, kind: ValueKind, wrapper: str, value: Any) -> bytes | None:  # noqa: ANN401
-        """As :meth:`_encoded`, for a kind that is no union. None if the value is not of it."""
+        """As :meth:`_encoded`, for a kind that is not a union.
+
+        None if ``value`` is of another kind.
+        """
         if isinstance(kind, TextKind) and type(value) is str:
             return encode_unsorted(value)
         if isinstance(kind, DictKind) and isinstance(value, dict):
@@ -244,7 +249,7 @@ class TypedMigration:
             if isinstance(kind, DequeKind):
                 return _named({CONTENT: items, HIDDEN: encode_unsorted(value.maxlen)})
             return items
-        if isinstance(kind, ObjectKind | TypedDictKind):  # the hook has put stored objects into it
+        if isinstance(kind, ObjectKind | TypedDictKind):  # the hook has put stored objects inside
             own = value if type(value) is dict else class_info_of(type(value)).attributes(value)
             found = {name: it for name, it in own.items() if not name.startswith("__")}
             for field in kind.fields if isinstance(kind, ObjectKind) else ():
@@ -283,8 +288,11 @@ class TypedMigration:
     def _replaced(
         self, kind: ValueKind, stored: _Stored, fault: MisreadError, *, is_alone: bool
     ) -> bytes:
-        """The bytes of what the hook returns. If nothing like the object is left in ``kind``, it
-        ``is_alone``, and the hook may convert the object that holds it instead."""
+        """The bytes of what the hook returns for ``stored``.
+
+        ``is_alone`` means that ``kind`` has nothing like the stored object any more. The hook may
+        then convert the enclosing object instead.
+        """
         old = _Stored(stored.name)
         vars(old).update(vars(stored), attributes=dict(stored.attributes), _renamed={})
         try:
@@ -306,7 +314,7 @@ class TypedMigration:
         raise fault.but(f"returns nothing of the type {kind.name}")
 
     def _migrated(self, kind: ObjectKind | TypedDictKind, wrapper: str, old: _Stored) -> bytes:
-        """The bytes of an object as the hook has left it."""
+        """The bytes of an object that the hook has edited."""
         if fault := self._fault_of(kind, old):
             raise fault.but("leaves it so")
         kinds = _kinds_of(kind)
@@ -348,7 +356,7 @@ class TypedMigration:
                 entries[field.key] = done[name]
                 continue
             self._migrator.changes[Change("added", kind.name, name)] += 1
-            if kind.is_array and field.default:  # else the decoder gives it its default
+            if kind.is_array and field.default:  # else the decoder supplies the default
                 entries[field.key] = self._encoded(part, field.default(None))
         if others := {name: it for name, it in sorted(old.attributes.items()) if name not in done}:
             entries[HIDDEN] = encode_unsorted(encode_unsorted(encode_attributes(others, _walk())))
@@ -359,14 +367,17 @@ class TypedMigration:
 
 
 def check_others(migrator: Migrator, cls: type, names: Iterable[str]) -> None:
-    """Raise :class:`MisreadError` unless ``cls`` would see these attributes beside its fields."""
+    """Raise :class:`MisreadError` unless ``cls`` would see these attributes besides the fields."""
     info = class_info_of(cls)
     stored = StoredNames((*info.fields, *names), tuple(info.fields))
     ClassChange(migrator.service, info, stored, is_newer=False)
 
 
 def _with_new_names(old: _Stored, fields: Collection[str]) -> bytes:
-    """What a model of pydantic holds beside its ``fields``. It begins with those that are unset."""
+    """The hidden bytes of a pydantic model, with the unset fields renamed as the hook did.
+
+    The hidden data begins with the list of unset fields. Only names among ``fields`` are kept.
+    """
     if not old.hidden:
         return b""
     stored, *rest = _items_in(old.hidden)
@@ -409,7 +420,7 @@ def _name_of(key: str) -> str:
 
 
 def _members_of(kind: ValueKind) -> Iterator[tuple[ValueKind, str]]:
-    """Each kind that a value of ``kind`` may have, and the key that it is wrapped in, if any."""
+    """Each kind that a value of ``kind`` may have, and the wrapping key, if any."""
     if isinstance(kind, ClassUnionKind):
         keys: dict[Any, str] = kind.keys
         yield from ((member, keys.get(member, "")) for member in kind.parts)
@@ -420,7 +431,7 @@ def _members_of(kind: ValueKind) -> Iterator[tuple[ValueKind, str]]:
 
 
 def _successor(old: _Stored, members: list[tuple[ValueKind, str]]) -> tuple[ValueKind, str] | None:
-    """The one of ``members`` that stands for the stored class. Names count only in a union."""
+    """The member that stands for the stored class, or None. Class names matter only in a union."""
     for member, wrapper in members:
         is_tagged = getattr(member, "tag", None) is not None
         if member.name == old.name or (is_tagged and member.forms()[0].sort == old.form.sort):

@@ -26,8 +26,10 @@ from trex_paxos.service.snapshots.comparing.rows import batches_in
 from trex_paxos.service.snapshots.processes import TrialAborted
 
 CONTENT_BYTES_MAX: Final = 1 << 20
-"""The objects of at most this many bytes are hashed, for all buckets together. That may take a
-second or two, by which it delays a snapshot."""
+"""The restored objects are hashed only for up to this many bytes, for all buckets together.
+
+Hashing may take a second or two, and delays the snapshot by that time.
+"""
 
 _SINGLE: Final = frozenset((type(None), bool, float, complex, str, bytes))
 _SETS: Final = (set, frozenset)
@@ -39,8 +41,11 @@ _WITHOUT_DATA: Final = (
 
 
 def own_chunks(cls: type, data: bytes, basis: Callable[[], BasisChunk]) -> tuple[bytes, ...]:
-    """``data``, which ``snapshot`` of the class ``cls`` gave, between the empty chunks by which
-    replicas compare it. ``basis`` runs :func:`basis_of` in another process."""
+    """``data`` between the empty chunks by which replicas compare the state.
+
+    ``data`` is the result of the ``snapshot`` method of ``cls``. ``basis`` runs :func:`basis_of` in
+    another process.
+    """
 
     def compute(earlier_bytes: int) -> list[BasisChunk]:
         if earlier_bytes + len(data) <= CONTENT_BYTES_MAX:
@@ -52,7 +57,7 @@ def own_chunks(cls: type, data: bytes, basis: Callable[[], BasisChunk]) -> tuple
 
 
 def basis_of(cls: type, data: bytes) -> BasisChunk:
-    """What ``data`` means. This restores it twice."""
+    """The chunk with the hash of the objects that ``data`` stands for. Restores ``data`` twice."""
     try:
         first, second = _RestoredObjects(cls, data), _RestoredObjects(cls, data)
     except Exception:  # noqa: BLE001 - an object without a copy protocol, or too deep
@@ -64,24 +69,29 @@ def basis_of(cls: type, data: bytes) -> BasisChunk:
 
 
 def _only_bytes(cls: type, data: bytes) -> BasisChunk:
-    """If the objects are not hashed, only equal bytes prove anything."""
+    """The chunk for objects that are not hashed. Only equal bytes then prove anything."""
     return BasisChunk(object_versions(cls), content=data, is_loose=True)
 
 
 class _RestoredObjects:
-    """The hash of the attributes that ``restore`` changes in a new instance. The others may differ
-    between replicas, as the time of ``__init__`` does."""
+    """The hash of the attributes that ``restore`` changes in a new instance.
+
+    The other attributes may differ between replicas, as the time of ``__init__`` does.
+    """
 
     def __init__(self, cls: Any, data: bytes) -> None:  # noqa: ANN401 - the user's class
         if cls.__new__ is not object.__new__:
             raise TypeError("a subclass of dict, for example, holds more than its attributes")
         self.has_cycle = False
         self.modules: Final[set[str]] = set()
-        """Those of the classes and functions that it has met."""
+        """The modules of the classes and functions that were met while hashing."""
         self._known: dict[int, tuple[object, bytes]] = {}
-        """Each object is kept with its hash, so that its id is not used again."""
+        """The hash of each object, by id.
+
+        The object is kept too, so that the id is not used again.
+        """
         self._path: dict[int, int] = {}
-        """The depth of each object that is being hashed, by its id."""
+        """The depth of each object that is being hashed, by id."""
         self._instance: Final = cls()
         before = self._attributes()
         self._instance.restore(data)
@@ -134,7 +144,7 @@ class _RestoredObjects:
         return list(map(_hashed, batches_in(database.serialize() if size_of(database) else b"")))
 
     def _reduced(self, value: Any) -> object:  # noqa: ANN401
-        """What ``copy`` and ``pickle`` would make the object of."""
+        """The hashes of the parts from which ``copy`` and ``pickle`` would rebuild ``value``."""
         reducer = copyreg.dispatch_table.get(type(value))
         reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
         if isinstance(reduced, str):

@@ -1,7 +1,8 @@
-"""What a SQLite database holds, whatever its pages look like.
+"""Comparing the content of SQLite databases, whatever their pages look like.
 
-Two versions of SQLite fill their pages differently. That lasts when all replicas have the same
-version again, because a restore keeps the pages. So replicas compare the schema and the rows.
+Two versions of SQLite fill their pages differently. The difference remains when all replicas have
+the same version again, because a restore keeps the pages. So replicas compare the schema and the
+rows.
 """
 
 from __future__ import annotations
@@ -24,12 +25,14 @@ _BATCH_ROWS: Final = 200
 
 def database_chunks(image: bytes, piece: bytes) -> tuple[bytes, ...]:
     """``piece``, which holds the serialised database ``image``, between the empty chunks by which
-    replicas compare it. They can be pickled, and use SQLite only in the process that asks."""
+    replicas compare the database. The chunks can be pickled, and use SQLite only in the process
+    that evaluates them.
+    """
     return LazyChunks(partial(_basis, image)), piece, BasisChunk()
 
 
 def _basis(image: bytes, _earlier_bytes: int) -> Iterator[bytes]:
-    """Each empty chunk before the last is a chance for the reader to pause."""
+    """Hash the database ``image``. Each empty chunk before the last lets the reader pause."""
     import sqlite3
 
     digest = hashlib.blake2b()
@@ -58,8 +61,11 @@ def batches_in(image: bytes) -> Iterator[list[Any]]:
 
 
 def _selects(database: Connection) -> Iterator[str]:
-    """Left out are the statistics and the inner tables of full-text and R-tree indexes. SQLite
-    writes these itself, each version in its own way."""
+    """The queries that read a database's schema and rows.
+
+    The statistics and the inner tables of full-text and R-tree indexes are left out, because each
+    version of SQLite writes them differently.
+    """
     tables = (
         "from pragma_table_list where schema = 'main' and type != 'shadow' "
         "and name != 'sqlite_schema' and name not glob 'sqlite_stat*'"

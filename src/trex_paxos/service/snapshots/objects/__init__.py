@@ -1,5 +1,5 @@
-"""The object form of a state. It holds any graph of objects, and needs no annotations.
+"""The object form of a state, which holds any graph of objects and needs no annotations.
 
-It is not pickle. Equal graphs have equal bytes, a graph may have any depth, and only listed names
-are ever loaded. ``table`` has the format.
+The form is not pickle. Equal graphs have equal bytes, a graph may have any depth, and only listed
+names are ever loaded. Start with ``table``, which has the format.
 """

@@ -1,4 +1,4 @@
-"""Objects that another version of their class has written: what it may add, and what not."""
+"""Loading objects that another version of their class has written: which changes are allowed."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ __all__ = ["ClassChange", "MisreadError", "StoredNames"]
 
 
 class StoredNames(NamedTuple):
-    """The ``attributes`` of some stored objects, and those that the writer's class ``declared``.
-    The hook has given them the ``migrated`` ones, and their ``__setstate__`` has ``taken`` some."""
+    """The attribute names of some stored objects.
+
+    The objects have ``attributes``, and the writer's class had ``declared``. The hook has added the
+    ``migrated`` attributes, and ``__setstate__`` has handled the ``taken`` attributes.
+    """
 
     attributes: tuple[str, ...]
     declared: tuple[str, ...]
@@ -30,7 +33,7 @@ class StoredNames(NamedTuple):
     taken: tuple[str, ...] = ()
 
     def after_hook(self, attributes: Collection[str]) -> StoredNames:
-        """Of such an object that has these ``attributes`` now."""
+        """The names for such an object after the hook has left the object with ``attributes``."""
         removed = set(self.attributes).difference(attributes)
         declared = tuple(name for name in self.declared if name not in removed)
         migrated = tuple(name for name in attributes if name not in self.attributes)
@@ -38,9 +41,11 @@ class StoredNames(NamedTuple):
 
 
 class ClassChange:
-    """What to do with ``stored`` objects for today's class, which may be that of the ``service``.
-    The writer ``is_newer`` if it may have added what this class does not know. Raises
-    :class:`MisreadError`."""
+    """How to load ``stored`` objects into the current class, which may be the service's class.
+
+    ``is_newer`` means that the writer may have added what this class does not know. Raises
+    :class:`MisreadError`.
+    """
 
     def __init__(
         self, service: Service, info: ClassInfo, stored: StoredNames, *, is_newer: bool
@@ -54,11 +59,12 @@ class ClassChange:
         self.added: Final[dict[str, Default]] = {}
         known = {*stored.declared, *stored.attributes}
         self.new: Final = [name for name in self._declared if name not in known]
-        """The attributes that the class has got since."""
+        """The attributes that the class has gained since the objects were stored."""
         for name in stored.attributes:
             if name in ignored or (name in stored.taken and name not in self._declared):
                 continue
-            # A newer class that also lacks something has not only added: it may have renamed.
+            # A newer class that also lacks an attribute has not only added: it may have renamed
+            # one.
             if is_newer and not self.new and self._is_lost(name):
                 self.dropped.append(name)
             else:
@@ -88,7 +94,7 @@ class ClassChange:
             raise self._error(fault, [], [name])
 
     def _is_lost(self, name: str) -> bool:
-        """Whether the class has had this attribute, and no longer has."""
+        """True if the class once had this attribute, and no longer has it."""
         stored, info = self._stored, self.info
         if name in self._declared or name not in (*stored.declared, *stored.migrated):
             return False
@@ -131,7 +137,7 @@ def _differs_each_time(make: Any, new: object) -> bool:  # noqa: ANN401
     try:
         one, other = make(new), make(new)
     except Exception:
-        if new is None:  # it needs the object
+        if new is None:  # the default needs the object
             return False
         raise
     compare: object = type(one).__eq__
@@ -139,6 +145,6 @@ def _differs_each_time(make: Any, new: object) -> bool:  # noqa: ANN401
 
 
 def _is_in_class(info: ClassInfo, name: str) -> bool:
-    """Whether an object without the attribute gets a default or a property from its class."""
+    """True if the class gives an object without the attribute a default or a property."""
     found = inspect.getattr_static(info.cls, name, info)
     return found is not info and name not in info.slots

@@ -1,7 +1,7 @@
 """Objects that a module makes when it is imported, such as ``MISSING = object()``.
 
-Code compares them with ``is``, so a copy would not do. A state refers to them by their names, for
-as long as no command has changed them.
+Code compares such constants with ``is``, so a copy would not do. A state refers to the constants by
+name, for as long as no command has changed them.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots.objects.writing import ObjectWriter, UnwritableError
 
 _PIECES_MAX: Final = 2
-"""A larger object is data, which a state holds a copy of."""
+"""An object that takes more pieces than this is data, and a state holds a copy."""
 
 
 def is_constant(value: object, names: Names) -> bool:
-    """Whether ``value`` is such an object, if a module or class has it."""
+    """True if ``value`` counts as a constant when a module or class has it as a variable."""
     cls: Any = type(value)
     if cls is object:
         return True
@@ -38,7 +38,7 @@ def is_constant(value: object, names: Names) -> bool:
 
 
 class Constants:
-    """Those of ``modules``. Make this before the first command."""
+    """The constants of ``modules``. Create this object before the first command."""
 
     def __init__(self, rules: Rules, modules: Collection[str]) -> None:
         self._rules = rules._replace(declared=(), ignored=())
@@ -52,7 +52,8 @@ class Constants:
                 if id(type(value)) not in verdicts:
                     verdicts[id(type(value))] = is_constant(value, rules.names)
                 if verdicts[id(type(value))]:
-                    # Other modules may have imported it. Its class is the best hint to its home.
+                    # Other modules may have imported the constant. The module of the constant's
+                    # class is the best hint to where the constant was defined.
                     is_abroad = type(value).__module__ != module
                     found[is_abroad, rules.names.constant_name(module, path)] = value
         names = {id(found[key]): key for key in sorted(found, reverse=True)}  # the first stays
@@ -83,7 +84,10 @@ _by_service: Final[WeakKeyDictionary[Service, Constants]] = WeakKeyDictionary()
 
 
 def constants_of(service: Service) -> Constants:
-    """Those that the state of ``service`` may refer to. Ask for this before the first command."""
+    """The constants that the state of ``service`` may refer to.
+
+    Call this before the first command.
+    """
     if service not in _by_service:
         _by_service[service] = Constants(service.object_rules, service.listed_modules)
     return _by_service[service]

@@ -1,4 +1,4 @@
-"""Giving the objects of a table to the service's hook, and making what it returns."""
+"""Passing the objects of a table to the service's migration hook, and building the results."""
 
 from __future__ import annotations
 
@@ -39,12 +39,15 @@ _EXTRA: Final = "__pydantic_extra__"
 
 
 class Unmade:
-    """Stands for an object in a cycle until the hook has said what its class is."""
+    """A placeholder for an object in a cycle, until the hook has chosen the object's class."""
 
 
 class ObjectMigration:
-    """The changes of classes in one table. The writer ``is_newer`` if it knew a higher level. The
-    annotations of the ``retyped`` attributes have changed; each is given with its class's name."""
+    """The changes of classes in one table.
+
+    ``is_newer`` means that the writer knew a higher level of the service. ``retyped`` has the
+    attributes whose annotations have changed, as pairs of class name and attribute.
+    """
 
     def __init__(
         self, migrator: Migrator, retyped: Collection[tuple[str, str]], *, is_newer: bool
@@ -55,11 +58,13 @@ class ObjectMigration:
         self._is_recorded = RECORD.get() is not None  # the steps run in another context
         self._replaced: dict[tuple[str, object], object] = {}
         self.left: Final[list[tuple[object, MisreadError]]] = []
-        """What is gone from the code, and was declined by the hook. That does no harm if the hook
-        removes all that refers to it."""
+        """The objects whose class or name is gone from the code, and which the hook has declined.
+
+        They do no harm if the hook removes all references to them.
+        """
 
     def change_of(self, info: ClassInfo, stored: StoredNames) -> ClassChange:
-        """Raises :class:`MisreadError` if the class cannot take such objects as they are."""
+        """The change for such objects. Raises :class:`MisreadError` if they need the hook."""
         title = info.cls.__name__
         for name in stored.attributes if self._retyped else ():
             if (title, name) in self._retyped:
@@ -68,7 +73,7 @@ class ObjectMigration:
         return self._change_of(info, stored)
 
     def store(self, change: ClassChange, new: object, attributes: dict[str, Any]) -> None:
-        """Give ``new`` its stored ``attributes``, and the defaults of added fields."""
+        """Set the stored ``attributes`` on ``new``, and the defaults of added fields."""
         for name in change.dropped:
             attributes.pop(name, None)
         change.info.store(new, attributes)
@@ -85,7 +90,7 @@ class ObjectMigration:
         self.migrator.changes.update(Change("dropped", title, name) for name in change.dropped)
 
     def count_if_edited(self, function: Any, name: str, checksum: str) -> None:  # noqa: ANN401
-        """Record an inner function whose code is not that of the stored one with these names."""
+        """Record an inner function as edited if the code differs from the stored code."""
         if not self._is_recorded:
             return
         name_now, checksum_now = self._service.object_rules.names.names_of_code(function)
@@ -97,12 +102,12 @@ class ObjectMigration:
             self.migrator.changes[Change("edited", function.__qualname__, "")] += 1
 
     def gone(self, name: str, cause: Exception, example: str) -> MisreadError:
-        """The fault of a stored name that ``cause`` says is not there."""
+        """The error for a stored name that no longer exists, as ``cause`` reports."""
         module, path = self._parts(name)
         return MisreadError(cause.args[0], path, example, module.partition(".")[0])
 
     def replaced(self, name: str, member: object, cause: Exception) -> object:
-        """What stands for a gone class or function now, or for a ``member`` of an enum."""
+        """The hook's replacement for a removed class or function, or for an enum's ``member``."""
         if (name, member) not in self._replaced:
             module, path = self._parts(name)
             if member is None:
@@ -122,7 +127,7 @@ class ObjectMigration:
     def of_row(
         self, shape: Shape, cls: type | None, parts: list[Any], fault: MisreadError
     ) -> object:
-        """The new object for a row of the recipe "memory", whose class is ``cls`` today."""
+        """The new object for a row of the recipe "memory". ``cls`` is the current class, if any."""
         stored = names_of(shape)
         count = len(stored.attributes)
         module, path = self._parts(shape.name)
@@ -135,8 +140,11 @@ class ObjectMigration:
         return self._built(old, stored, option, fault) if new is old else new
 
     def lost_by_setstate(self, new: object, state: dict[str, Any]) -> list[str]:
-        """Those of the attributes ``state`` that a new ``__setstate__`` has lost without naming
-        them, as one does that expects other keys. If there are none, record what it has done."""
+        """The attributes in ``state`` that a new ``__setstate__`` has lost without naming them.
+
+        That happens if the method expects other keys. If nothing is lost, the method's changes are
+        recorded.
+        """
         cls: type = type(new)
         now, changes, lost = class_info_of(cls).attributes(new), [], []
         for name, value in state.items():
@@ -156,8 +164,9 @@ class ObjectMigration:
         self, shape: Shape, new: object, state: dict[str, Any] | None = None, why: str = ""
     ) -> None:
         """Check an object that its own copy hooks have restored, and let the service's hook correct
-        it. They have failed if there is a ``state``, which is what they were given, and it may be
-        known ``why``."""
+        it. If the copy hooks have failed, ``state`` is what they were given, and ``why`` may give
+        the reason.
+        """
         info = class_info_of(type(new))
         package = info.cls.__module__.partition(".")[0]
         if state is None and (info.is_opaque or package in sys.stdlib_module_names):
@@ -165,7 +174,8 @@ class ObjectMigration:
         taken = taken_by_setstate(info.cls) if state is None else ()
         attributes = info.attributes(new) if state is None else dict(state)
         cls: type = type(new)
-        of_python = sorted(pythons_attributes(cls).intersection(info.declared))  # never new
+        # These never count as new.
+        of_python = sorted(pythons_attributes(cls).intersection(info.declared))
         stored = StoredNames(tuple(attributes), (*shape.declared, *of_python), taken=taken)
         try:
             change = self.change_of(info, stored)
@@ -190,8 +200,10 @@ class ObjectMigration:
     def of_service(
         self, shape: Shape, parts: list[Any], misfit: MisreadError | None
     ) -> tuple[dict[str, Any], list[Any]]:
-        """The attributes and the items that the hook gives the service's own instance. Without a
-        ``misfit``, it may decline."""
+        """The attributes and the items that the hook gives the service's own instance.
+
+        Without a ``misfit``, the hook may decline.
+        """
         cls, stored = self._service.cls, StoredNames(shape.attributes, shape.declared)
         attributes = dict(zip(shape.attributes, parts, strict=False))
         option, items = _items_of(shape.base, parts[len(attributes) :])
@@ -218,7 +230,10 @@ class ObjectMigration:
     def _checked(
         self, info: ClassInfo, stored: StoredNames, old: StoredObject, fault: MisreadError
     ) -> ClassChange:
-        """For ``old`` as the hook has left it."""
+        """The change for ``old`` after the hook.
+
+        Raises :class:`MisreadError` if ``old`` still misfits.
+        """
         try:
             return self._change_of(info, stored.after_hook(old.attributes))
         except MisreadError as error:
@@ -255,12 +270,15 @@ class ObjectMigration:
 
     def _parts(self, name: str) -> tuple[str, str]:
         module, _, path = name.partition(":")
-        path = path.partition("(")[0]  # that of an inner function goes on with a checksum
+        path = path.partition("(")[0]  # an inner function's name continues with a checksum
         return module or self._service.cls.__module__, path
 
 
 def names_of(shape: Shape) -> StoredNames:
-    """The fields of a named tuple count as attributes. In a row, they follow the others."""
+    """The stored names of ``shape``.
+
+    The fields of a named tuple count as attributes, and follow the other attributes in a row.
+    """
     fields = shape.declared if shape.base == "tuple" else ()
     if set(fields).isdisjoint(shape.attributes):
         return StoredNames(shape.attributes + fields, shape.declared)
@@ -268,11 +286,14 @@ def names_of(shape: Shape) -> StoredNames:
 
 
 def separate(table: ObjectTable, shapes: Collection[Shape]) -> None:
-    """Give each use of a value of these ``shapes`` its own row. Equal values are stored as one,
-    which would show now that their class is no longer frozen."""
+    """Give each use of a value of these ``shapes`` a separate row.
+
+    Equal values are stored only once, and that sharing would show now that their class is no longer
+    frozen.
+    """
     values = table.rows[VALUE]
     to_copy: set[int] = set()
-    for number, row in enumerate(values):  # a value comes after those within it
+    for number, row in enumerate(values):  # a value comes after the values nested in it
         if table.shapes[row[0]] in shapes or any(it[1] in to_copy for it in _values_in(row)):
             to_copy.add(number)
     used: set[int] = set()
@@ -295,7 +316,7 @@ def _values_in(row: list[Any]) -> Iterator[list[Any]]:
 
 
 def become(early: object, new: object, fault: MisreadError) -> None:
-    """Make ``early``, which other objects refer to already, what the hook has returned."""
+    """Turn ``early``, to which other objects refer already, into the hook's result ``new``."""
     try:
         if type(early) is not type(new):
             object.__setattr__(early, "__class__", type(new))
@@ -309,7 +330,7 @@ def become(early: object, new: object, fault: MisreadError) -> None:
 
 
 def fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
-    """Give a container the items of its row. Raises :class:`MisreadError`."""
+    """Fill ``container`` with the ``items`` from a row. Raises :class:`MisreadError`."""
     cls = BASES[base]
     cls.clear(container)
     if base in OPTIONS:
@@ -324,7 +345,7 @@ def fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
 
 
 def _items_of(base: str, parts: list[Any]) -> tuple[object, Any]:
-    """The option of a container, and its items for a :class:`StoredObject`."""
+    """A container's option (see OPTIONS), and the items as a :class:`StoredObject` has them."""
     if not base:
         return None, None
     option = parts.pop(0) if base in OPTIONS else None

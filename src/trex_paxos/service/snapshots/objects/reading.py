@@ -1,11 +1,11 @@
-"""Making the objects of a table again.
+"""Rebuilding the objects of a table.
 
-First each object that is kept from memory is made blank, so that others can refer to it. Then
-come the steps that run no code of the user's, and at last those that do: hooks, and the hashing of
-keys. These go from the inside out, so that they find their parts complete. In a cycle, a step waits
-until the objects that it needs exist.
+First, each object that was copied from memory is created blank, so that other objects can refer to
+it. Then come the steps that run none of the user's code, and last the steps that do: hooks, and the
+hashing of keys. The last steps go from the inside out, so that each object's parts are complete. In
+a cycle, a step waits until the needed objects exist.
 
-An object that today's class cannot take is made by the service's hook, in such a last step.
+An object that the current class cannot load is made by the service's hook, in such a last step.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ STEP_ROWS: Final = 500
 """After this many rows, the thread gets a chance to pause."""
 
 _Key: TypeAlias = tuple[int, int]
-"""OBJECT or VALUE, and a number."""
+"""The key of a row: OBJECT or VALUE, and the row's number."""
 
 _ROOT: Final = (OBJECT, 0)
 _UNMADE: Final = object()
@@ -58,9 +58,11 @@ class _Step:
 
 
 class _Reading(NamedTuple):
-    """How the rows of one shape are read. With a ``fault`` they go to the hook, and their class
-    may be gone. With neither that nor a ``change``, they go to a ``__setstate__`` that the class
-    has got since."""
+    """How the rows of one shape are read.
+
+    With a ``fault``, the rows go to the hook, and their class may be gone. With neither a ``fault``
+    nor a ``change``, the rows go to a ``__setstate__`` that the class has gained since.
+    """
 
     info: ClassInfo | None
     change: ClassChange | None = None
@@ -68,8 +70,11 @@ class _Reading(NamedTuple):
 
 
 class _Numbers(Mapping[int, int]):
-    """The index of each of ``objects``, by its id. It is only needed for a set of objects, and
-    takes much memory, so it is made at its first use."""
+    """The index of each of ``objects``, by id.
+
+    The mapping is only needed for a set of objects, and takes much memory, so it is built at first
+    use.
+    """
 
     def __init__(self, objects: list[object]) -> None:
         self._objects = objects
@@ -89,9 +94,12 @@ class _Numbers(Mapping[int, int]):
 
 
 class ObjectReader:
-    """Gives ``instance``, which has just been made, the state in ``table``. ``given`` are its
-    attributes that the state may refer to, by the writer's names. The values of the attributes
-    ``held`` stay the objects that they are, and get their stored content."""
+    """Restores the state in ``table`` into ``instance``, which has just been created.
+
+    ``given`` has the instance's attributes that the state may refer to, by the writer's names. The
+    values of the attributes in ``held`` keep their identity, and are filled with the stored
+    content.
+    """
 
     def __init__(
         self,
@@ -112,7 +120,7 @@ class ObjectReader:
             separate(table, thawed)
         self._made = {kind: [_UNMADE] * len(rows) for kind, rows in table.rows.items()}
         self.numbers: Final = _Numbers(self._made[OBJECT])
-        """After the last step: of each object, by its id."""
+        """The number of each object, by id. Valid only after the last step."""
         self._to_migrate: dict[_Key, Shape] = {}
         """The objects that the hook has yet to make."""
         self._waiting: dict[_Key, list[_Step]] = {}
@@ -126,8 +134,11 @@ class ObjectReader:
         }
 
     def steps(self, *, frees_rows: bool) -> Iterator[None]:
-        """Do it. If it ``frees_rows``, the table is of no use afterwards. Raises ``UnlistedError``,
-        ``MisreadError``, or whatever the user's hooks or damaged rows cause."""
+        """Restore the state, in steps.
+
+        With ``frees_rows``, the table is unusable afterwards. Raises ``UnlistedError``,
+        ``MisreadError``, or whatever the user's hooks or damaged rows cause.
+        """
         self._made[OBJECT][0] = self._instance
         for work in (self._make_blank, self._begin_and_free if frees_rows else self._begin):
             for kind in (VALUE, OBJECT):
@@ -195,7 +206,7 @@ class ObjectReader:
             self._waiting.setdefault(key, []).append(step)
 
     def _put(self, key: _Key, new: object) -> Any:  # noqa: ANN401
-        """Note that an object exists, and do the steps that have waited for it."""
+        """Record that an object exists, and run the steps that were waiting for that object."""
         if key in self._held and key[0] == OBJECT and type(self._held[key]) is type(new):
             class_info_of(type(new)).transplant(new, self._held[key])
             new = self._held[key]
@@ -212,7 +223,7 @@ class ObjectReader:
         return new
 
     def _inside_out(self) -> Iterator[_Key]:
-        """Each object after those within it, as far as cycles allow."""
+        """The key of each object, after the keys of the object's parts, as far as cycles allow."""
         met = {kind: bytearray(len(rows)) for kind, rows in self._rows.items()}
         met[OBJECT][0] = _BEGUN
         stack = [(_ROOT, self._keys_in(self._rows[OBJECT][0]))]
@@ -235,8 +246,11 @@ class ObjectReader:
     # --- objects that the hook makes --------------------------------------------------------
 
     def _make_early(self, start: _Key) -> None:
-        """A cycle leads back to ``start``, so the hook will see it before it is complete. It must
-        exist by then, and so must its parts: else a list would seem empty."""
+        """Create ``start`` and its parts as blanks, because a cycle leads back to ``start``.
+
+        The hook will see the object while still incomplete, so the object must exist by then. So
+        must the parts, or a list would seem empty.
+        """
         for key in (start, *self._keys_in(self._rows[start[0]][start[1]])):
             shape = self._to_migrate.get(key)
             if shape is None or self._made[key[0]][key[1]] is not _UNMADE:
@@ -270,7 +284,7 @@ class ObjectReader:
         return self._classes[shape]
 
     def _is_thawed(self, shape: Shape) -> bool:
-        """Whether these rows are of values that may become objects which can change."""
+        """True if the rows of ``shape`` are values whose class is gone or is no longer frozen."""
         if (shape.recipe, shape.place) != ("memory", "value") or shape.name.startswith("builtins:"):
             return False
         info = self._class_of(shape).info
@@ -315,7 +329,7 @@ class ObjectReader:
 
     def _begin_and_free(self, key: _Key, row: list[Any]) -> None:
         self._begin(key, row)
-        if list not in map(type, row):  # the order of the last steps depends on the others
+        if list not in map(type, row):  # rows with references decide the order of the last steps
             self._rows[key[0]][key[1]] = _FREED
 
     def _begin(self, key: _Key, row: list[Any]) -> None:
@@ -348,7 +362,7 @@ class ObjectReader:
             work = partial(self._when_made, attributes, partial(self._give_state, shape, new))
             self._soon(key, work, is_active=True)
         elif count or change.new:
-            if self._missing(attributes):  # its hash may be needed before then
+            if self._missing(attributes):  # the object's hash may be needed earlier
                 change.info.store(new, self._existing(change, shape.attributes, attributes))
             self._when_made(attributes, partial(self._store, shape, change, new))
 
@@ -363,7 +377,7 @@ class ObjectReader:
     def _existing(
         self, change: ClassChange, names: Sequence[str], parts: Sequence[Any]
     ) -> dict[str, Any]:
-        """With None for what is missing, so that the attributes get their order."""
+        """The attributes that exist so far. Missing ones are None, so that the order is right."""
         found = [None if self._missing([part]) else part for part in parts]
         existing = dict(zip(names, self._resolved(found), strict=True))
         return {name: each for name, each in existing.items() if name not in change.dropped}
@@ -389,8 +403,10 @@ class ObjectReader:
     def _by_own_hooks(
         self, shape: Shape, new: object, state: object, work: Callable[[], None]
     ) -> bool:
-        """``work`` gives ``new`` its ``state``, by the copy protocol. False if the service's hook
-        had to do it instead."""
+        """Run ``work``, which gives ``new`` the ``state`` by the copy protocol.
+
+        Returns False if the service's hook had to restore the object instead.
+        """
         try:
             work()
         except (AttributeError, KeyError, TypeError, ValueError):
@@ -418,13 +434,17 @@ class ObjectReader:
     # --- the instance itself ----------------------------------------------------------------
 
     def _begin_service(self) -> Callable[[], None]:
-        """Returns the last step, which sets numbers and times. A cache may read its clock while it
-        is restored, and would then drop entries that the live one still has."""
+        """Begin to restore the service's instance.
+
+        Returns the last step, which sets the attributes that are numbers and times. A cache may
+        read such a clock while being restored, and would then drop entries that the live cache
+        still has.
+        """
         instance, row = self._instance, self._rows[OBJECT][0]
         shape, info = self._shapes[row[0]], class_info_of(type(instance))
         stored = dict(zip(shape.attributes, row[1:], strict=False))
         for name in set(shape.declared).difference(stored, self._rules.ignored):
-            if name in info.attributes(instance):  # a command had deleted it
+            if name in info.attributes(instance):  # a command had deleted the attribute
                 info.erase(instance, name)
         clocks: dict[str, object] = {}
 
@@ -484,7 +504,7 @@ class ObjectReader:
 
         def make(found: list[Any]) -> None:
             new = self._put(key, self._recipes.called(found[0], found[2:]))
-            # In a cycle, the container of its state is empty until all its items exist.
+            # In a cycle, the container with the object's state is empty until all the items exist.
             items = list(self._items_of_state(parts[end]))
             self._when_made(items, lambda _: self._when_made(parts[end:], partial(finish, new)))
 
@@ -498,7 +518,10 @@ class ObjectReader:
         self._when_made(parts[:end], make)
 
     def _items_of_state(self, state: object, *, may_nest: bool = True) -> Iterator[list[int]]:
-        """What the dict, list or tuple of a hook refers to. With slots it is a tuple of dicts."""
+        """The objects that a copy hook's state (a dict, list or tuple) refers to.
+
+        With slots, the state is a tuple of dicts.
+        """
         for kind, number in self._keys_in([state]):
             row = self._rows[kind][number]
             name = "" if row is _FREED else self._shapes[row[0]].name
@@ -510,7 +533,7 @@ class ObjectReader:
 
 
 def _freeing(rows: list[list[Any]]) -> Iterator[None]:
-    """To free a million rows at once would hold the voter's loop."""
+    """Free ``rows`` in steps. Freeing a million rows at once would block the voter's loop."""
     while rows:
         row = rows.pop()
         while len(row) > STEP_ROWS:
@@ -521,7 +544,7 @@ def _freeing(rows: list[list[Any]]) -> Iterator[None]:
 
 
 def _hashes_objects(base: str, items: list[Any]) -> bool:
-    """Whether filling a container may call a ``__hash__`` of the user's."""
+    """True if filling a container may call a ``__hash__`` that the user wrote."""
     if base not in _HASHED:
         return False
     keys = items if base.endswith("set") else items[base in OPTIONS :: 2]

@@ -1,4 +1,4 @@
-"""Making one object of its parts, by the recipe of its row, and only by listed names."""
+"""Building one object from the parts and the recipe of a row, using only listed names."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ _BY_TEXT: Final = ("text", "time", "name", "given", "function")
 
 
 class Recipes:
-    """``given`` are the objects that the state may refer to, by the writer's names."""
+    """Builds objects from rows.
+
+    ``given`` has the objects that the state may refer to, by the writer's names.
+    """
 
     def __init__(self, rules: Rules, given: Mapping[str, object]) -> None:
         self._rules, self._given = rules, given
@@ -42,7 +45,10 @@ class Recipes:
         return self._found[name]
 
     def translate(self, table: ObjectTable) -> None:
-        """Fit the rows of Python's own classes to this Python. Do this before reading any."""
+        """Adapt the rows of Python's own classes to this version of Python.
+
+        Call this before reading any row.
+        """
         for number, shape in enumerate(list(table.shapes)):
             if shape.recipe == "memory" and isinstance(cls := self._if_found(shape.name), type):
                 rights.check_attributes(cls, shape.attributes)
@@ -51,7 +57,7 @@ class Recipes:
     def _if_found(self, name: str) -> object:
         try:
             return self.find(name) if name else None
-        except UnlistedError:  # the reader says that, unless a migration takes the rows
+        except UnlistedError:  # the reader reports this, unless a migration takes the rows
             return None
 
     def called(self, make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
@@ -123,8 +129,11 @@ def _member(cls: Any, name: Any) -> enum.Enum:  # noqa: ANN401
 
 
 def _method(owner: object, function: Any) -> object:  # noqa: ANN401
-    """Only a native method is stored by its name. One that is written in Python, as those of a path
-    are, must be a function that the state may name."""
+    """Rebuild a bound method.
+
+    Only a native method is stored by name. A method written in Python, such as a method of a path,
+    must be a function that the state may name.
+    """
     if type(function) is not str:
         return types.MethodType(function, owner)
     found = inspect.getattr_static(owner, function, None)
@@ -135,7 +144,7 @@ def _method(owner: object, function: Any) -> object:  # noqa: ANN401
 
 
 def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
-    """Give an object its items, entries and state, as the copy protocol says."""
+    """Apply the items, entries and state in ``parts`` to ``new``, as the copy protocol says."""
     state, count, *rest = parts
     if state is not None or rest:
         rights.check_changeable(new)
@@ -153,12 +162,15 @@ def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
 
 
 def _share_annotations(new: object) -> None:
-    """``functools.update_wrapper`` gives each wrapper the very dict that its function has. With a
-    copy, a replica that has restarted would write other bytes than one that has not."""
+    """Let a restored ``partial`` share the annotations of the function that it wraps.
+
+    ``functools.update_wrapper`` gives each wrapper the function's very own dict. With a copy, a
+    replica that has restarted would write other bytes than a replica that has not.
+    """
     if not isinstance(new, functools.partial):
         return
     reduced: Any = functools.partial.__reduce__(new)
-    attributes = reduced[2][3] or {}  # vars() would give it a dict that the live one lacks
+    attributes = reduced[2][3] or {}  # vars() would create a dict that the live object lacks
     wrapped = attributes.get("__wrapped__")
     stored = attributes.get("__annotations__")
     if type(wrapped) is not types.FunctionType or type(stored) is not dict:

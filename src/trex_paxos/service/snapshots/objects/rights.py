@@ -1,7 +1,7 @@
 """What a restore may call: the code of listed packages, and the constructors of value types.
 
-A state may hold more, such as ``max`` or ``names.append``. Python calls methods of whatever it is
-given, and an attribute can pose as a method. So Python's code gets only data that it takes apart
+A state may hold more, such as ``max`` or ``names.append``. Python calls methods of any argument,
+and an attribute can pose as a method. So Python's code gets only data that can be taken apart
 without calling anything. Each check raises ``UnlistedError`` or :class:`MisplacedError`.
 """
 
@@ -40,20 +40,23 @@ _HOLDERS: Final = (
     *(functools.partial, operator.itemgetter, slice, threading.Condition),
     *(collections.ChainMap, BaseException),
 )
-"""They only keep their arguments."""
+"""Classes whose constructors only store their arguments."""
 _MAPPINGS: Final = (dict, collections.UserDict, types.SimpleNamespace)
 _COLLECTIONS: Final = (*BASES.values(), collections.UserList, BaseExceptionGroup, SyntaxError)
-"""They go through their arguments, and keep the items."""
+"""Classes whose constructors iterate over their arguments, and store the items."""
 _SCALARS: Final = LEAVES | {bytearray, complex, range, Decimal, dt.timedelta}
 _PLAIN_DEPTH: Final = 4
 
 
 class MisplacedError(Exception):
-    """A row has an object in place of plain data. No migration is asked, since it would use it."""
+    """A row has an object in place of plain data.
+
+    The migration hook is not called, since the hook would use that object.
+    """
 
 
 def check_call(make: Any, arguments: list[Any], names: Names) -> None:  # noqa: ANN401
-    """Whether a row may have ``make(*arguments)``."""
+    """Raise unless a row may call ``make(*arguments)``."""
     if make is _NEW:
         _check_new(arguments[0], arguments[1:])
     elif make is _NEW_EX:
@@ -76,7 +79,7 @@ def check_call(make: Any, arguments: list[Any], names: Names) -> None:  # noqa: 
 
 
 def _is_other_constructor(make: object) -> bool:
-    """Whether it is a class method of Python's, such as ``date.fromisoformat``."""
+    """True if ``make`` is a class method from Python's library, such as ``date.fromisoformat``."""
     if not isinstance(make, types.MethodType | types.BuiltinMethodType):
         return False
     cls: Any = make.__self__
@@ -100,9 +103,9 @@ def _check_class(cls: Any, arguments: list[Any]) -> None:  # noqa: ANN401
 
 
 def _check_arguments(cls: type, arguments: list[Any]) -> None:
-    """For a constructor that is Python's."""
+    """Check the ``arguments`` for a constructor that is part of Python."""
     if issubclass(cls, collections.defaultdict | weakref.ref):
-        arguments = arguments[1:]  # it only keeps the first
+        arguments = arguments[1:]  # the first argument is only stored
     if issubclass(cls, (*_MAPPINGS, *_COLLECTIONS)):
         for each in arguments:
             _check_collection(each, has_pairs=issubclass(cls, _MAPPINGS))
@@ -122,7 +125,7 @@ def _check_collection(given: Any, *, has_pairs: bool) -> None:  # noqa: ANN401
 
 
 def check_plain(*values: Any, depth: int = _PLAIN_DEPTH) -> None:  # noqa: ANN401
-    """Whether the ``values`` are numbers, texts and the like, or built-in containers of such."""
+    """Raise unless the ``values`` are numbers, texts and the like, or plain containers of such."""
     for value in values:
         cls = type(value)
         if cls in _SCALARS or issubclass(cls, dt.tzinfo | enum.Enum):
@@ -135,14 +138,14 @@ def check_plain(*values: Any, depth: int = _PLAIN_DEPTH) -> None:  # noqa: ANN40
 
 
 def check_types(*pairs: tuple[object, type]) -> None:
-    """Whether each value has just its class. For ``type``, any class will do."""
+    """Raise unless each value has exactly the paired class. For ``type``, any class will do."""
     for value, cls in pairs:
         if not (issubclass(type(value), type) if cls is type else type(value) is cls):
             raise _misplaced(value)
 
 
 def check_dict(attributes: object) -> None:
-    """Whether ``attributes`` is a dict, which may be of a subclass."""
+    """Raise unless ``attributes`` is a dict, or of a subclass of dict."""
     if not issubclass(type(attributes), dict):
         raise _misplaced(attributes)
 
@@ -155,14 +158,19 @@ def _misplaced(value: object) -> MisplacedError:
 
 
 def check_changeable(new: object) -> None:
-    """Whether a row may give ``new`` a state or items. These belong to the whole program."""
+    """Raise if ``new`` is shared by the whole program, so that a row may not give it a state or
+    items.
+    """
     shared = type | types.ModuleType | types.FunctionType | enum.Enum | logging.Logger
     if isinstance(new, shared):
         raise UnlistedError("a state may not change a class, module, function, enum or logger")
 
 
 def method_of(new: object, name: str) -> Any:  # noqa: ANN401
-    """The function that adds an item or entry to ``new``. No attribute can stand in for it."""
+    """The method ``name`` that adds an item or entry to ``new``.
+
+    The method is taken from the class, so no attribute can stand in for it.
+    """
     cls = type(new)
     if is_pythons(cls) and standard.owner_of(cls, name) not in BASES.values():
         raise UnlistedError(f"{cls.__name__}.{name} may not be called")
@@ -170,16 +178,19 @@ def method_of(new: object, name: str) -> Any:  # noqa: ANN401
 
 
 def check_state(new: Any, state: Any) -> None:  # noqa: ANN401
-    """For a ``__setstate__`` that is Python's."""
-    if isinstance(new, BaseException):  # it sets each attribute, and goes through `args`
+    """Check the ``state`` for a ``__setstate__`` that is part of Python."""
+    if isinstance(new, BaseException):  # an exception sets each attribute, and iterates over `args`
         check_types((state, dict), (state.get("args", ()), tuple))
     elif type(state) is not tuple or inspect.isfunction(type(new).__setstate__):
-        check_plain(state)  # a native one only keeps the items of its tuple
+        check_plain(state)  # a native __setstate__ only stores the items of a tuple
 
 
 def check_attributes(cls: type, names: Collection[str]) -> None:
-    """Whether a row may set these attributes. The hash of a path or a fraction calls methods of
-    what it holds, so only its constructor may fill it."""
+    """Raise unless a row may set these attributes.
+
+    The hash of a path or a fraction calls methods of the object's attributes, so only the
+    constructor may set those attributes.
+    """
     is_value = any("__reduce__" in vars(base) and is_pythons(base) for base in cls.__mro__[:-1])
     if is_value and (private := standard.pythons_attributes(cls).intersection(names)):
         raise UnlistedError(f"a state may not set {cls.__name__}.{min(private)}")

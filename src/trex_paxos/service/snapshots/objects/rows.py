@@ -1,4 +1,4 @@
-"""One object as a row of the table: its shape, and the objects that are its parts."""
+"""Describing one object as a row of the table: a shape, and the objects that are the parts."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ from trex_paxos.service.snapshots.objects.table import Place, Shape
 
 Described: TypeAlias = tuple[Shape, list[Any]]
 _Layout: TypeAlias = tuple[Shape, dict[str, Any] | None]
-"""For objects with some attributes: their shape, and the class's defaults for its fields. None if
-the shape has just those attributes, in that order."""
+"""For objects with a certain list of attributes: their shape, and the class's defaults for the
+fields. The defaults are None if the shape has exactly those attributes, in that order.
+"""
 
 TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] = {
     Decimal: (str, Decimal),
@@ -33,11 +34,11 @@ TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] =
     complex: (repr, complex),
     dt.date: (dt.date.isoformat, dt.date.fromisoformat),
 }
-"""The classes of the recipe "text", each with its way there and back."""
+"""The classes of the recipe "text", each with the functions to and from text."""
 
 _NAMED: Final = (type, types.MethodDescriptorType, types.WrapperDescriptorType)
 _CONSTANT_MODULES: Final = ("datetime", "fractions", "ipaddress", "pathlib", "re", "zoneinfo")
-"""The objects of their classes never change."""
+"""The modules whose classes have immutable objects."""
 
 
 class Form(NamedTuple):
@@ -48,22 +49,27 @@ class Form(NamedTuple):
 
 
 class _ValueState(dict[Any, Any]):
-    """The state that ``__getstate__`` has made of a value. It is a new dict each time, so it must
-    be written as a value too. Else the bytes would show which values were shared."""
+    """The state that ``__getstate__`` has returned for a value.
+
+    The dict is new each time, so it must be written as a value too. Else the bytes would show which
+    values were shared.
+    """
 
 
 class Forms(dict[type, Form]):
-    """The form for each class, made when it is first asked for. That and ``describe`` raise
-    ``UnlistedError``, or whatever the user's hooks raise."""
+    """The form for each class, created at the first lookup.
+
+    A lookup and ``Form.describe`` raise ``UnlistedError``, or whatever the user's hooks raise.
+    """
 
     def __init__(self, rules: Rules, *, keeps_caches: bool, level: int) -> None:
         self._keeps_all = level > OBJECTS_LEVEL
         self._rules, self._names, self._keeps_caches = rules, rules.names, keeps_caches
         self._shapes: dict[tuple[object, ...], Shape] = {}
         self._layouts: dict[type, dict[tuple[str, ...], _Layout]] = {}
-        """Of the classes whose objects have nothing but a ``__dict__``."""
+        """The layouts of the classes whose objects have nothing but a ``__dict__``."""
         self.has_met_caches = False
-        """Whether an object had a cached_property with a value."""
+        """True if an object had a cached_property with a value."""
         self.given: Final = self._shape(Shape("given", "inline"))
 
     def __missing__(self, cls: type) -> Form:
@@ -71,7 +77,10 @@ class Forms(dict[type, Form]):
         return form
 
     def of_service(self, instance: object) -> Described:
-        """The row of the instance itself. Its hooks are not asked, since ``__init__`` makes it."""
+        """The row of the service's instance.
+
+        The copy hooks are not called, since a restore creates the instance by ``__init__``.
+        """
         info = class_info_of(type(instance))
         found = _class_defaults(info.cls, self._rules.declared) | info.attributes(instance)
         names = sorted(set(self._kept(info, found)).difference(self._rules.ignored))
@@ -79,8 +88,11 @@ class Forms(dict[type, Form]):
         return self._shape(shape), [*(found[name] for name in names), *_items(info, instance)]
 
     def of_alike(self, objects: list[Any]) -> tuple[Shape, list[Any]] | None:
-        """The shape of ``objects``, and all their parts in turn, if they have one class and the
-        same attributes in the order of a row. This makes no call for each object."""
+        """The common shape of ``objects``, and the parts of all of them in one list.
+
+        None unless the objects have one class and the same attributes, in the order of a row. This
+        makes no Python call per object.
+        """
         cls = type(objects[0])
         if cls not in self._layouts or len(set(map(type, objects))) > 1:
             return None
@@ -160,8 +172,11 @@ class Forms(dict[type, Form]):
         return Form(place, partial(self._from_memory, info, bare, layouts))
 
     def _call_parts(self, place: Place, value: Any) -> list[Any]:  # noqa: ANN401
-        """A function, the number of its arguments, those, a state, the number of items, those, and
-        the keys and values of entries in turn."""
+        """The parts of a row of the recipe "call".
+
+        They are a function, the number of arguments, the arguments, a state, the number of items,
+        the items, and the alternating keys and values of entries.
+        """
         given = standard.reduced(value, keeps_all=self._keeps_all)
         reduced: tuple[Any, ...] = (*given, None, None, None, None)
         make, arguments, state, items, entries, setter = reduced[:6]
@@ -175,7 +190,11 @@ class Forms(dict[type, Form]):
     def _from_memory(
         self, info: ClassInfo, bare: Shape, layouts: dict[tuple[str, ...], _Layout], value: object
     ) -> Described:
-        """``layouts`` has one for each list of attributes that an object of this class has had."""
+        """Describe ``value`` by its attributes and items.
+
+        ``layouts`` caches a layout for each list of attributes that an object of this class has
+        had.
+        """
         found = info.attributes(value)
         if (known := layouts.get(names := tuple(found))) is None:
             known = layouts[names] = self._layout(info, bare, names)
@@ -201,8 +220,11 @@ class Forms(dict[type, Form]):
 
 
 def _class_defaults(cls: type, names: Collection[str]) -> dict[str, Any]:
-    """What an object gets from its class for those of ``names`` that it lacks. A restore from the
-    typed form gives it these as its own, and the bytes must not show that."""
+    """The values that an object inherits from ``cls`` for any of ``names`` that the object lacks.
+
+    A restore from the typed form sets these on the object itself, and the bytes must not show the
+    difference.
+    """
     members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
     found = {name: members[name] for name in names if name in members}
     return {name: each for name, each in found.items() if not hasattr(type(each), "__get__")}
@@ -233,7 +255,7 @@ def _cell_parts(cell: types.CellType) -> list[Any]:
 
 
 def _is_constant(info: ClassInfo) -> bool:
-    """Whether objects that are written by their hooks cannot change."""
+    """True if the objects of a class that is written by copy hooks are immutable."""
     cls: Any = info.cls
     if info.is_frozen or issubclass(cls, dt.tzinfo | logging.Logger | weakref.ref):
         return True

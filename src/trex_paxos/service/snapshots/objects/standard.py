@@ -1,7 +1,7 @@
 """Python's own classes in a state, and their subclasses.
 
 Their private attributes differ between versions of Python. So a row has what their public
-constructors take, and each Python makes its own private attributes of that.
+constructors take, and each version of Python derives the private attributes from those arguments.
 """
 
 from __future__ import annotations
@@ -45,18 +45,24 @@ _CONSTRUCTED: Final = {
     "threading:Event": ("", "_flag"),
     "threading:Semaphore": ("_value", ""),
 }
-"""The classes without copy hooks: the attribute that has the argument of their constructor, and
-those that are set afterwards. These names are part of the format, whatever Python calls them."""
+"""The classes without copy hooks.
+
+Each has the attribute with the constructor's argument, and the attributes that are set afterwards.
+These names are part of the format, whatever Python calls them.
+"""
 
 
 def is_constructed(cls: type) -> bool:
-    """Whether ``cls`` is one of Python's that has no copy hooks, but private attributes."""
+    """True if ``cls`` is a class of Python's that has private attributes, but no copy hooks."""
     return usual_name(cls) in _CONSTRUCTED
 
 
 def reduced(value: Any, *, keeps_all: bool) -> tuple[Any, ...]:  # noqa: ANN401
-    """As ``__reduce_ex__``, but alike in each Python, and with the attributes of a subclass. Those
-    of a ``Random`` only if it ``keeps_all``, because 0.3.0 cannot read them."""
+    """As ``__reduce_ex__``, but the same in each Python, and with the attributes of a subclass.
+
+    The attributes of a ``Random`` are included only with ``keeps_all``, because 0.3.0 cannot read
+    them.
+    """
     cls: Any = type(value)
     if cls in _LOCKS:
         return _LOCKS[cls], ()
@@ -95,7 +101,7 @@ def _empty_arguments(cls: type) -> tuple[object, ...]:
 
 @lru_cache(maxsize=4096)
 def _has_pythons_reduce(cls: type[Any]) -> bool:
-    """Whether one of Python's classes says how these objects are copied."""
+    """True if the copy hooks of ``cls`` come from one of Python's own classes."""
     owners = [owner_of(cls, name) for name in ("__reduce_ex__", "__reduce__")]
     is_special = issubclass(cls, UUID | itertools.count) or owners != [object, object]
     return is_special and all(map(is_pythons, owners)) and not issubclass(cls, logging.Logger)
@@ -108,20 +114,22 @@ def owner_of(cls: type, name: str) -> type | None:
 
 def _by_python(value: Any) -> tuple[Any, ...]:  # noqa: ANN401
     cls: Any = type(value)
-    if isinstance(value, itertools.count):  # it has no hooks since Python 3.14
+    if isinstance(value, itertools.count):  # count has no copy hooks since Python 3.14
         numbers = itertools.count.__repr__(value).partition("(")[2].removesuffix(")").split(",")
         return cls, tuple(int(it) if it.strip(" -").isdigit() else float(it) for it in numbers)
     if cls is getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None) and value.key:
         return cls, (value.key,)
     if isinstance(value, PurePath) and (is_pythons(cls) or _base_to_build(cls)):
-        return cls, (PurePath.__str__(value),)  # since 3.12 its hook shows how it was joined
+        return cls, (PurePath.__str__(value),)  # since 3.12, __reduce__ shows how a path was joined
     return _as_tuple(value.__reduce_ex__(4))
 
 
 @lru_cache(maxsize=4096)
 def _base_to_build(cls: type) -> type | None:
-    """The class of Python that builds the objects of a subclass with a constructor of its own,
-    which may take other arguments."""
+    """The standard base class that builds the objects of ``cls``, or None.
+
+    Only needed for a subclass with its own constructor, which may take other arguments.
+    """
     base = next(filter(is_pythons, cls.__mro__))
     is_whole = class_info_of(base).is_opaque or issubclass(base, PurePath)
     is_fit = is_whole and usual_name(base) in USUAL and not issubclass(base, BaseException)
@@ -129,7 +137,7 @@ def _base_to_build(cls: type) -> type | None:
 
 
 def has_own_constructor(cls: type) -> bool:
-    """Whether other code than Python's takes the arguments of ``cls``."""
+    """True if the ``__new__`` or ``__init__`` of ``cls`` is not from Python's library."""
     return not all(is_pythons(owner_of(cls, name)) for name in ("__new__", "__init__"))
 
 
@@ -138,10 +146,10 @@ def _with_attributes(value: Any, state: Any, *, keeps_all: bool) -> object:  # n
     if not is_pythons(owner_of(cls, "__getstate__")):
         return value.__getstate__() if state is None else state
     setter = owner_of(cls, "__setstate__")
-    if isinstance(value, BaseException):  # its state has what is in no slot
+    if isinstance(value, BaseException):  # an exception's state lacks the slots
         slots = class_info_of(cls).slots
         in_slots = {name: getattr(value, name) for name in slots if hasattr(value, name)}
-        return (state or {}) | in_slots or None  # it must not show whether vars() has made a dict
+        return (state or {}) | in_slots or None  # must not show whether vars() has made a dict
     is_complete = state is not None and setter not in (None, UUID, random.Random)
     if is_complete or not (added := _added_attributes(value)):
         return state
@@ -153,7 +161,7 @@ def _with_attributes(value: Any, state: Any, *, keeps_all: bool) -> object:  # n
 
 
 def without_attributes(new: object, state: Any) -> tuple[Any, Any]:  # noqa: ANN401
-    """The state for a ``__setstate__`` of Python's, and the attributes that were put beside it."""
+    """Split ``state`` into the part for Python's ``__setstate__``, and the added attributes."""
     if type(state) is not dict or not isinstance(new, UUID | random.Random):
         return state, None
     rest = {key: each for key, each in state.items() if key != ATTRIBUTES}
@@ -176,7 +184,7 @@ def pythons_attributes(cls: type) -> frozenset[str]:
 
 
 def set_attributes(new: Any, attributes: dict[str, Any]) -> None:  # noqa: ANN401
-    """Give an object that its constructor has made the attributes of its row."""
+    """Set the ``attributes`` from a row on an object that a constructor has just created."""
     attributes = dict(dict.items(attributes))
     if type(new) is threading.Event and attributes.pop("_flag", False) is True:
         new.set()
@@ -213,7 +221,7 @@ def translate(table: ObjectTable, number: int, cls: type) -> None:
 
 
 def _can_be_added(default: object, shape: Shape) -> bool:
-    """A condition has the methods of its lock as attributes."""
+    """True if a missing attribute can be added: a leaf, or a method of a condition's lock."""
     is_of_lock = type(default) is types.BuiltinMethodType and "_lock" in shape.attributes
     return is_of_lock or type(default) in LEAVES
 

@@ -1,15 +1,16 @@
 """The format of a state that is kept as objects: a table with a row for each object.
 
-A *row* is the number of its :class:`Shape`, and then its *parts*. A part is one of these:
+A *row* is the number of a :class:`Shape`, and then the object's *parts*. A part is one of these:
 
 - ``None``, a ``bool``, ``int``, ``float``, ``str`` or ``bytes``
-- ``(OBJECT, n)``: the n-th object. It can change, so its identity is kept. Object 0 is the service.
-- ``(VALUE, n)``: the n-th value. It cannot change, so all equal ones have one row.
+- ``(OBJECT, n)``: the n-th object. Objects are mutable, and keep their identity. Object 0 is the
+  service.
+- ``(VALUE, n)``: the n-th value. Values are immutable, so equal values share one row.
 - a whole row, for something small such as a decimal, or the name of a class
 
-The rows come in pieces, each with the shapes that it uses first. A row ``(MORE, n, parts...)`` adds
-parts to the n-th object. Extension 1 is an integer beyond 64 bits (big endian, signed), and
-extension 2 a text with a lone surrogate.
+The rows come in pieces, each with the shapes that no earlier piece has. A row
+``(MORE, n, parts...)`` adds parts to the n-th object. Extension 1 is an integer beyond 64 bits (big
+endian, signed), and extension 2 a text with a lone surrogate.
 """
 
 from __future__ import annotations
@@ -26,18 +27,18 @@ Place: TypeAlias = Literal["object", "value", "inline"]
 Recipe: TypeAlias = Literal[
     "memory", "call", "text", "time", "name", "member", "given", "function", "cell", "method"
 ]
-"""How an object is made of its parts:
+"""How an object is built from the parts of a row:
 
-- memory: its attributes, and then its items, or its keys and values in turn
-- call: what ``__reduce_ex__`` gave: a function, its arguments, a state, items and entries
-- text: one text, from which its class makes it
+- memory: the attributes, and then the items, or the alternating keys and values
+- call: what ``__reduce_ex__`` gave: a function, the arguments, a state, items and entries
+- text: one text, from which the class creates the object
 - time: the local time in ISO 8601, ``fold``, and the zone
 - name: the name of a class or function
 - member: the name of an enum's member, or the value of flags that have none
 - given: the name of something that each replica has already
-- function: the name of a lambda or inner function, its cells, defaults and attributes. The name of
-  the shape is the checksum of its source
-- cell: the value of a variable that an inner function uses, if it has one
+- function: the name of a lambda or inner function, the cells, defaults and attributes. The name of
+  the shape is the checksum of the function's source
+- cell: the value of a variable that an inner function uses, if the variable is set
 - method: an object, and a function or the name of a native method
 """
 
@@ -46,9 +47,12 @@ _SMALL: Final = range(-(1 << 63), 1 << 64)
 
 
 class Shape(msgspec.Struct, frozen=True, eq=False, array_like=True):
-    """What rows have in common. ``name`` is that of their class. The other fields are for the
-    recipes "memory" and "call": the built-in container that is its ``base``, the ``attributes`` in
-    a row, those that the writer's class ``declared``, and whether that ``has_hooks`` for copying.
+    """What several rows have in common.
+
+    ``name`` is the name of the objects' class. The later fields are for the recipes "memory" and
+    "call". ``base`` is the built-in container from which the class derives, and ``attributes`` are
+    the attributes in a row. ``declared`` are the attributes that the writer's class declared, and
+    ``has_hooks`` is true if that class had copy hooks.
     """
 
     recipe: Recipe

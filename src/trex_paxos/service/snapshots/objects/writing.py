@@ -1,8 +1,8 @@
 """Writing a graph of objects as a table, so that equal graphs have equal bytes.
 
 Objects are numbered in the order in which they are first met, breadth first. Values are numbered by
-their content, so it does not show whether two equal ones were one object. The members of a set are
-sorted. Nothing here recurses over the graph.
+their content, so the bytes do not show whether two equal values were one object. The members of a
+set are sorted. Nothing here recurses over the graph.
 """
 
 from __future__ import annotations
@@ -34,19 +34,22 @@ from trex_paxos.service.snapshots.objects.table import (
 from trex_paxos.service.values.kinds import shown, with_article
 
 PIECE_PARTS: Final = 2000
-"""A piece ends once it has this many parts, and a longer row is continued in the next."""
+"""A piece ends at this many parts, and a longer row is continued in the next piece."""
 _AT_ONCE: Final = 100
-"""So many objects that are alike are handled together. That changes no byte, and saves calls."""
+"""Up to this many similar objects are handled together, which saves calls and changes no byte."""
 _SETS: Final = ("set", "frozenset")
 _SORTABLE: Final[tuple[set[type], ...]] = ({str}, {int}, set())
 _SORTED_AT_ONCE: Final = 20_000
 _KEY_DEPTHS: Final = (1, 3, 9)
-"""How many objects deep the members of a set are compared: deeper while some are equal."""
+"""How many objects deep the members of a set are compared.
+
+The next depth is tried while some members still look equal.
+"""
 _PATH_STEPS_MAX: Final = 12
 
 
 class UnwritableError(Exception):
-    """An object cannot be written. The message begins with the path to it."""
+    """An object cannot be written. The message begins with the path to the object."""
 
 
 class _PartError(Exception):
@@ -54,32 +57,35 @@ class _PartError(Exception):
 
 
 class ObjectWriter:
-    """Writes one state. ``given`` are objects that each replica has already, by their names. A
-    cached_property is left out unless it ``keeps_caches``: a query fills it at one replica only.
-    All voters of the feature ``level`` can read the bytes."""
+    """Writes one state.
+
+    ``given`` has the objects that each replica has already, by name. A cached_property is left out
+    unless ``keeps_caches`` is set, because a query fills the cache at only one replica. All voters
+    of the feature ``level`` can read the bytes.
+    """
 
     def __init__(
         self, rules: Rules, given: Mapping[str, object], *, keeps_caches: bool, level: int = 0
     ) -> None:
         self.forms: Final = Forms(rules, keeps_caches=keeps_caches, level=level)
         self.numbers: Final[dict[int, int]] = {}
-        """Of each object, by its id."""
+        """The number of each object, by id."""
         self.is_canonical = True
-        """False if a set has members that look alike, so that their order is by chance."""
+        """False if a set has members that look alike, so that their order is arbitrary."""
         self._given = {id(each): name for name, each in sorted(given.items(), reverse=True)}
         self._objects: list[Any] = []
         self._holders = array("q")
-        """For each object, the number of the one in which it was first met."""
+        """For each object, the number of the object in which it was first met."""
         self._begun = self._holder = 0
-        """The number of objects that have a row, and that of the one which is being written."""
+        """How many objects have a row, and the number of the object that is being written."""
         self._next_try = 1
-        """The number of the object from which on it looks for alike ones again."""
+        """The number of the object at which the writer next looks for a run of similar objects."""
         self._rest: deque[list[Any]] = deque()
-        """The parts of that object which later rows will have."""
+        """The remaining parts of the current object, which later rows will have."""
         self._sets: deque[tuple[int, list[Any]]] = deque()
         """The members of sets that are written last, when most of them have their numbers."""
         self._values: dict[bytes, int] = {}
-        """The number of each value, by its row."""
+        """The number of each value, by the value's encoded row."""
         self._known_values: dict[int, int] = {}
         self._kept: list[object] = []
         """The values whose ids are known. They must live on, or an id could be used again."""
@@ -117,8 +123,10 @@ class ObjectWriter:
         self._parts += len(row)
 
     def _begin_objects(self) -> None:
-        """Write the rows of the next objects, until the piece is full or a row is too long for it.
-        Commands wait for this loop, so it makes few calls."""
+        """Write the rows of the next objects, until the piece is full or a row is too long.
+
+        Commands wait for this loop, so the loop makes few calls.
+        """
         objects, shapes, rows = self._objects, self._shapes, self._rows
         while self._begun < len(objects) and self._parts < PIECE_PARTS and not self._rest:
             if self._begun >= self._next_try and self._begin_alike():
@@ -200,14 +208,14 @@ class ObjectWriter:
         return number
 
     def _written(self, parts: list[Any]) -> list[Any]:
-        """Replace each part that is no leaf by what stands for it."""
+        """Replace each part that is not a leaf by a reference or an inline row."""
         for at, part in enumerate(parts):
             if type(part) not in LEAVES:
                 parts[at] = self._reference(part) or self._value(part)
         return parts
 
     def _written_run(self, parts: list[Any]) -> list[Any]:
-        """As :meth:`_written`. It is quicker if all but the leaves are new objects."""
+        """As :meth:`_written`, but quicker if all parts are leaves or new objects."""
         is_other = list(map(not_, map(LEAVES.__contains__, map(type, parts))))
         others = list(compress(parts, is_other))
         forms = map(self.forms.get, set(map(type, others)))
@@ -242,7 +250,7 @@ class ObjectWriter:
         return (VALUE, self._known_values[key]) if key in self._known_values else None
 
     def _value(self, outermost: object) -> Row:
-        """Write a value after the values within it, unless an equal one has been written."""
+        """Write a value after the values nested in it, unless an equal value has been written."""
         stack = [self._begin_value(outermost)]
         begun = {id(outermost)}
         while True:
@@ -327,7 +335,7 @@ class ObjectWriter:
         return title + ("..." if number else "") + "".join(reversed(steps))
 
     def _step(self, holder: object, wanted: object, depth: int = 4) -> str:
-        """The way from ``holder`` to ``wanted``, through values alone; "" if there is none."""
+        """The path from ``holder`` to ``wanted`` through values alone, or "" if there is none."""
         try:
             shape, parts = self._described(holder)
         except _PartError:
@@ -347,7 +355,10 @@ def _in_runs(parts: list[Any]) -> deque[list[Any]]:
 
 
 def _sorted_in_steps(keyed: list[tuple[bytes, Any]]) -> list[tuple[bytes, Any]]:
-    """One call of ``sorted`` would keep the interpreter from the voter's loop until its end."""
+    """Sort in runs, and merge.
+
+    One call of ``sorted`` would hold the GIL, and block the voter's loop.
+    """
     starts, first = range(0, len(keyed), _SORTED_AT_ONCE), itemgetter(0)
     runs = [sorted(keyed[at : at + _SORTED_AT_ONCE], key=first) for at in starts]
     return runs[0] if len(runs) == 1 else list(heapq.merge(*runs, key=first))

@@ -1,8 +1,8 @@
 """What objects with copy hooks really hold: their ``vars()`` and slots.
 
-The walk of a record asks such an object's hook, which hides the same on both sides. So each side
-also hashes the attributes themselves. An object that the walk has compared stands there as its
-number, and only the rest is read.
+The walk of a record calls such an object's copy hook, which hides the same data in the live and the
+restored instance. So each side also hashes the attributes themselves. An object that the walk has
+compared enters the hash as a number, and only the other objects are read.
 """
 
 from __future__ import annotations
@@ -26,16 +26,19 @@ from trex_paxos.service.snapshots.verify.views import Views, is_value, package_o
 
 
 class Before(NamedTuple):
-    """An object before any hook ran. It is kept, so that its id is not used again."""
+    """An object's attributes before any hook ran.
+
+    The object is kept, so that the id stays in use.
+    """
 
     value: object
     attributes: dict[str, Any]
     lengths: dict[str, int]
-    """Of the attributes that are containers, which a hook may empty in place."""
+    """The length of each attribute that is a container, since a hook may empty one in place."""
 
 
 Held: TypeAlias = dict[int, Before]
-"""By id."""
+"""The objects with copy hooks, as they were before any hook ran, by id."""
 
 _CONTAINERS: Final = frozenset((list, dict, set, bytearray, deque, defaultdict, OrderedDict))
 _WITHOUT_DATA: Final = (
@@ -45,12 +48,14 @@ _WITHOUT_DATA: Final = (
 _LEAD_OUTSIDE: Final = (types.FunctionType, types.FrameType)
 _DEPTH_MAX: Final = 50
 NATIVE_DATA: Final = "<native data>"
-"""Stands as an attribute for what the verifier cannot see. It never counts as equal."""
+"""A pseudo-attribute for data that the verifier cannot see, and which never counts as equal."""
 
 
 class Attribute(NamedTuple):
-    """An attribute of all objects of one class. ``classes`` names that class and its bases,
-    and ``packages`` has the package of each."""
+    """An attribute of all objects of one class.
+
+    ``classes`` names that class and the base classes, and ``packages`` has the package of each.
+    """
 
     classes: tuple[str, ...]
     name: str
@@ -63,13 +68,15 @@ class Attribute(NamedTuple):
         return cls(tuple(base.__name__ for base in bases), name, tuple(map(package_of, bases)))
 
     def is_among(self, titles: Collection[str]) -> bool:
-        """Whether one of ``titles`` is its "Class.attribute"."""
+        """True if ``titles`` has this attribute as "Class.attribute", for the class or a base."""
         return any(f"{each}.{self.name}" in titles for each in self.classes)
 
 
 def held_in(instance: object, views: Views) -> Held:
-    """The objects with hooks that ``instance`` leads to. Ask for this before any hook runs, since
-    one may remove an attribute from its own object."""
+    """The objects with copy hooks that are reachable from ``instance``.
+
+    Call this before any hook runs, since a hook may remove an attribute from the hook's own object.
+    """
     held: Held = {}
     met, level = {id(instance)}, [instance]
     while level:
@@ -93,15 +100,23 @@ def _before(value: object, views: Views) -> Before:
 
 
 class AttributeHashes:
-    """For one side, after its walk. ``numbers`` has the objects of that walk, by id."""
+    """Hashes the attributes on one side, after that side's walk.
+
+    ``numbers`` has the walk's objects, by id.
+    """
 
     def __init__(self, views: Views, numbers: Mapping[int, int], held: Held) -> None:
         self._views, self._numbers, self._held = views, numbers, held
         self._known: dict[int, tuple[object, bytes]] = {}
-        """Each object is kept with its hash, so that its id is not used again."""
+        """The hash of each object, by id.
+
+        The object is kept too, so that the id is not used again.
+        """
 
     def of(self, objects: Iterable[object]) -> dict[Attribute, bytes | None]:
-        """A hash for each attribute of ``objects``. None if it holds a lock or a logger."""
+        """A hash for each attribute of ``objects``, or None if the attribute holds a lock or a
+        logger.
+        """
         hashes: dict[tuple[type, str], Any] = defaultdict(hashlib.blake2b)
         exempt = set()
         without_data = (*_WITHOUT_DATA, getattr(sys.modules.get("asyncio"), "Lock", ()))
@@ -122,7 +137,7 @@ class AttributeHashes:
         before = self._held.get(id(value))
         return before.attributes if before else self._views.attributes(value)
 
-    def _of(self, value: object, depth: int) -> Any:  # noqa: ANN401 - marshal takes it
+    def _of(self, value: object, depth: int) -> Any:  # noqa: ANN401 - anything that marshal takes
         cls = type(value)
         if is_leaf(cls):
             return portable(value)
@@ -144,16 +159,18 @@ class AttributeHashes:
             parts = self._views.parts(value)
         except MemoryError:
             raise
-        except Exception:  # noqa: BLE001 - a hook may have left it out because it cannot be copied
+        except Exception:  # noqa: BLE001 - a hook may have left out an uncopyable value
             parts = []
-        if id(value) in self._numbers:  # the walk has compared it under its own class
+        if id(value) in self._numbers:  # the walk has already compared this object
             return parts
         if self._views.may_hide(type(value)):
             parts += sorted(self._attributes(value).items())
         return [*parts, *self._stale_caches(value)]
 
     def _stale_caches(self, value: object) -> list[str]:
-        """A restart computes each ``cached_property`` again. These would get another value."""
+        """The cached properties of ``value`` that would get another value when a restart recomputes
+        them.
+        """
         stale = []
         for name, kept in list(vars(value).items()) if type(value).__dictoffset__ else ():
             member = inspect.getattr_static(type(value), name, None) if type(name) is str else None
@@ -163,7 +180,7 @@ class AttributeHashes:
                 is_same = self._of(kept, 1) == self._of(member.func(value), 1)
             except MemoryError:
                 raise
-            except Exception:  # noqa: BLE001 - a restart could not compute it either
+            except Exception:  # noqa: BLE001 - a restart could not compute the value either
                 is_same = False
             if not is_same:
                 stale.append(name)

@@ -1,7 +1,8 @@
 """Leaves: values that never change and hold no other objects.
 
-A record goes to another process, so it has each leaf in a *portable* form: a number, text or bytes
-as it is, and any other as a tuple of texts. Classes and enum members stand there by their names.
+A record goes to another process, so each leaf is stored in a *portable* form: a number, text or
+bytes unchanged, and any other leaf as a tuple of texts. Classes and enum members are stored by
+name.
 """
 
 from __future__ import annotations
@@ -27,8 +28,10 @@ class Absent(enum.Enum):
 
 
 class Factory:
-    """The factory of a defaultdict, which is bound to no object of the state. Two are the same if
-    they make equal values, as ``int`` and ``lambda: 0`` do."""
+    """The factory of a defaultdict, which is bound to no object of the state.
+
+    Two factories are the same if they make equal values, as ``int`` and ``lambda: 0`` do.
+    """
 
     __slots__ = ("make",)
 
@@ -54,7 +57,7 @@ _EPOCH: Final = dt.datetime(2000, 1, 1)  # noqa: DTZ001 - offsets are taken off 
 
 
 def is_leaf(cls: type) -> bool:
-    """Whether the values of ``cls`` are leaves."""
+    """True if the values of ``cls`` are leaves."""
     return cls in PLAIN or cls in _BY_REPR or cls in _TIMES or issubclass(cls, _NAMED)
 
 
@@ -67,8 +70,11 @@ name_of: Final[Callable[[type], str]] = lru_cache(maxsize=4096)(_qualified)
 
 
 def portable(leaf: Any) -> Any:  # noqa: ANN401
-    """A plain value, or three texts: the class, all that a method could see, and the meaning. Only
-    a time with a zone and a factory have a meaning, which others of their class can share."""
+    """The portable form of ``leaf``: a plain value, or three texts.
+
+    The texts are the class, all that a method could see, and the meaning. Only a time with a zone
+    and a factory have a meaning, which other values of their class can share.
+    """
     cls = type(leaf)
     if cls in PLAIN:
         return leaf
@@ -100,7 +106,7 @@ def _time_texts(value: dt.datetime | dt.time) -> tuple[str, str]:
 
 
 def is_unbound(make: object) -> bool:
-    """Whether a factory holds nothing but classes and other such factories."""
+    """True if a factory holds nothing but classes and other such factories."""
     if make is None or isinstance(make, type):
         return True
     return isinstance(make, types.FunctionType | partial) and all(map(is_unbound, _held_by(make)))
@@ -110,13 +116,13 @@ def _held_by(make: object) -> list[object]:
     if isinstance(make, partial):
         return [make.func, *make.args, *make.keywords.values()]
     if not isinstance(make, types.FunctionType) or "<" not in make.__qualname__:
-        return []  # it is defined once, and may hold itself
+        return []  # a top-level function is defined once, and may hold itself
     held = [cell.cell_contents for cell in make.__closure__ or ()]
     return [*(each for each in held if each is not make), *(make.__defaults__ or ())]
 
 
 def _recipe_text(make: object) -> str:
-    """The code of a factory, and what it holds."""
+    """A text for the code of a factory, and for the values that the factory holds."""
     if isinstance(make, types.FunctionType):
         own = f"{make.__module__}:{_name_text(make.__code__)}"
     elif isinstance(make, partial):
@@ -127,7 +133,7 @@ def _recipe_text(make: object) -> str:
 
 
 def _product_text(make: Any, depth: int = _FACTORY_DEPTH) -> str:  # noqa: ANN401
-    """What a factory makes; "" if that cannot be compared."""
+    """A text for the value that a factory creates, or "" if that value cannot be compared."""
     try:
         made = make()
         if type(made) is defaultdict:
@@ -147,7 +153,7 @@ def class_of(leaf: Any) -> str:  # noqa: ANN401
 
 
 def is_same(live: Any, back: Any) -> bool:  # noqa: ANN401
-    """Whether no method could tell two portable leaves apart."""
+    """True if no method could tell two portable leaves apart."""
     if class_of(live) != class_of(back):
         return False
     if type(live) is float:
@@ -158,8 +164,11 @@ def is_same(live: Any, back: Any) -> bool:  # noqa: ANN401
 
 
 def is_converted(live: Any, back: Any) -> bool:  # noqa: ANN401
-    """Whether ``back`` is what a snapshot below feature level 7 makes of ``live``: a float for an
-    int, or the same instant in another zone. Both are portable."""
+    """True if ``back`` is what a snapshot below feature level 7 makes of ``live``.
+
+    That is a float for an int, or the same instant in another zone. Both arguments are portable
+    leaves.
+    """
     if type(live) is int and type(back) is float:
         return live == back
     return type(live) is tuple and class_of(live) == class_of(back) and _mean_the_same(live, back)
@@ -170,7 +179,7 @@ def _mean_the_same(live: tuple[str, ...], back: tuple[str, ...]) -> bool:
 
 
 def order_of(leaf: Any) -> tuple[str, Any]:  # noqa: ANN401
-    """A key that sorts any leaves. It is equal for those that :func:`is_converted` takes."""
+    """A sort key for any leaf. The key is equal for leaves that :func:`is_converted` accepts."""
     cls = type(leaf)
     if cls in (int, float) and leaf == leaf:
         return "a number", leaf
@@ -181,8 +190,11 @@ def order_of(leaf: Any) -> tuple[str, Any]:  # noqa: ANN401
 
 
 def described(name: str) -> str:
-    """A value for a message, by the qualified ``name`` of its class. It says no more, because
-    messages go to logs and to every reader of the cluster's status."""
+    """Describe a value for a message, by the qualified ``name`` of the class alone.
+
+    The content is left out, because messages go to logs and to every reader of the cluster's
+    status.
+    """
     if name == name_of(type(None)):
         return "None"
     if name == name_of(Absent):

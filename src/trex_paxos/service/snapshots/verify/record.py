@@ -1,8 +1,8 @@
-"""A record of a live instance, and its comparison with a restored one in another process.
+"""A record of a live instance, to compare with a restored instance in another process.
 
-The record has all the leaves of the state, the class of each object, and which objects stand in
-several places. The restored instance is walked in the same order, and must show the same at each
-step. Neither walk recurses, so a graph may have any depth.
+The record has all the leaves of the state, the class of each object, and which objects are
+referenced from several places. The restored instance is walked in the same order, and must show the
+same at each step. Neither walk recurses, so a graph may have any depth.
 """
 
 from __future__ import annotations
@@ -49,9 +49,12 @@ _PATH_STEPS_MAX: Final = 12
 
 
 class TrialSide(NamedTuple):
-    """One side of a trial. ``ignored`` are the attributes of ``instance`` that are no state.
-    ``given`` are objects that each replica makes for itself, in the same order on both sides: the
-    state may refer to them, and the verifier does not read them. See ``Views`` for the rest."""
+    """One side of a verification: the live or the restored instance.
+
+    ``ignored`` are the attributes of ``instance`` that are not state. ``given`` are objects that
+    each replica makes for itself, in the same order on both sides: the state may refer to them, and
+    the verifier does not read them. See ``Views`` for the rest.
+    """
 
     instance: object
     ignored: Collection[str]
@@ -65,16 +68,16 @@ class Difference(Exception):  # noqa: N818 - a verdict, and no failure of the ve
 
 
 class _Values(NamedTuple):
-    """A run of a column's values, as the live instance had them."""
+    """A run of a column's values, as recorded from the live instance."""
 
     leaves: bytes
-    """A marshalled list of portable ones."""
+    """The leaves of the run, as a marshalled list in portable form."""
     classes: list[str]
-    """The qualified names for the other values, which are the objects."""
+    """The qualified class names of the other values, which are the objects."""
     is_object: list[bool] | None
-    """For each value, if the run has both leaves and objects."""
+    """For each value, whether it is an object. None unless the run has both leaves and objects."""
     earlier: dict[int, int]
-    """For each object that was met before, by its index: the number that it got then."""
+    """The first number of each object that was met before, by the object's index in this run."""
 
 
 class _Batch(NamedTuple):
@@ -86,33 +89,36 @@ class _Batch(NamedTuple):
 
 
 class Record(NamedTuple):
-    """What a live instance held at one moment. It can be pickled, and serves for one comparison."""
+    """What a live instance held at one moment.
+
+    A record can be pickled, and serves one comparison.
+    """
 
     batches: deque[_Batch]
     attributes: dict[Attribute, bytes | None]
 
 
 class Findings(NamedTuple):
-    """What a comparison has let pass."""
+    """The differences that a comparison has tolerated."""
 
     converted: str
-    """The first place of which ``is_converted`` holds, if the comparison was not strict."""
+    """A message for the first value that ``is_converted``, if the comparison was not strict."""
     lost: list[Attribute]
     """The attributes that copy hooks have lost or changed, and ``NATIVE_DATA``."""
 
 
 class _Walk:
-    """What both walks do alike. Each time that an object is met, it gets the next number."""
+    """The walk that both sides share. Each encounter of an object gets the next number."""
 
     def __init__(self, subject: TrialSide) -> None:
         self.objects: Final = [subject.instance, *subject.given]
-        """By number. This also keeps them alive, so that no id is used again."""
+        """The objects, by number. The list also keeps them alive, so that no id is used again."""
         self.numbers: Final = {id(each): at for at, each in list(enumerate(self.objects))[::-1]}
-        """The first number of each object, by its id."""
+        """The first number of each object, by id."""
         self._subject = subject
         self._views = Views(subject.plain, subject.ranks)
         self._waiting: dict[str, deque[array[int]]] = {}
-        """The numbers in each of the next batches, by the name of its class."""
+        """The object numbers in each of the next batches, by the name of the batch's class."""
         self._with_hooks: list[object] = []
 
     def batches(self) -> Iterator[tuple[View, Sequence[int], list[Any]]]:
@@ -133,7 +139,7 @@ class _Walk:
                 yield self._views.of(cls), array("q", compress(numbers, own)), alike
 
     def meet(self, objects: list[Any]) -> tuple[int, dict[int, int]]:
-        """Number ``objects``. Returns the number of the first, and as in ``_Values.earlier``."""
+        """Number ``objects``. Returns the first number, and a dict as for ``_Values.earlier``."""
         start, known = len(self.objects), len(self.numbers)
         self.objects.extend(objects)
         firsts = list(map(self.numbers.setdefault, map(id, objects), count(start)))
@@ -174,7 +180,7 @@ def _runs(column: ValueColumn) -> Iterator[tuple[int, list[Any]]]:
 
 
 def _split(values: list[Any]) -> tuple[list[Any], list[Any], list[bool] | None]:
-    """The leaves, the objects, and as in ``_Values.is_object``."""
+    """Split ``values`` into the leaves, the objects, and a list as for ``_Values.is_object``."""
     classes = set(map(type, values))
     of_objects = {cls for cls in classes if not is_leaf(cls)}
     if not of_objects:
@@ -187,7 +193,7 @@ def _split(values: list[Any]) -> tuple[list[Any], list[Any], list[bool] | None]:
 
 
 def _encoded(leaves: list[Any]) -> bytes:
-    """Version 2 of marshal does not show which values are one object."""
+    """Marshal ``leaves``. Version 2 of the format does not show which values are one object."""
     are_plain = PLAIN.issuperset(map(type, leaves))
     return marshal.dumps(leaves if are_plain else list(map(portable, leaves)), 2)
 
@@ -201,7 +207,7 @@ def _class_names(objects: list[Any]) -> list[str]:
 
 
 def record_of(live: TrialSide, held: Held) -> Record:
-    """Read the live instance. This runs its hooks. ``held`` is from before any hook ran."""
+    """Record the live instance, which runs the copy hooks. ``held`` is from before any hook ran."""
     walk, batches = _Walk(live), deque[_Batch]()
     for view, _, objects in walk.batches():
         batch = _Batch(len(objects), view.plan(objects), deque())
@@ -217,8 +223,10 @@ def record_of(live: TrialSide, held: Held) -> Record:
 
 
 def compare(record: Record, restored: TrialSide, *, is_strict: bool = True) -> Findings:
-    """Raise :class:`Difference` unless ``restored`` is the same. Unless it ``is_strict``, what
-    ``is_converted`` takes is let pass."""
+    """Raise :class:`Difference` unless ``restored`` matches ``record``.
+
+    Without ``is_strict``, the differences that ``is_converted`` accepts are tolerated.
+    """
     walk = _Walk(restored)
     comparison = _RestoredWalk(walk, is_strict=is_strict)
     comparison.run(record.batches)
@@ -238,13 +246,15 @@ class _Place(NamedTuple):
     is_object: list[bool] | None
 
     def index_of(self, nth: int, *, is_object: bool) -> int:
-        """The index in the run of its ``nth`` object, or leaf."""
+        """The index in the run of the ``nth`` object, or of the ``nth`` leaf."""
         if self.is_object is None:
             return nth
         return [at for at, each in enumerate(self.is_object) if each == is_object][nth]
 
     def step_to(self, index: int) -> tuple[int, str]:
-        """The number of the object that holds the value at ``index``, and the step from it."""
+        """The number of the object that holds the value at ``index``, and the path step to the
+        value.
+        """
         at, column = self.offset + index, self.column
         if column.counts is None:
             return self.owners[at], column.step
@@ -261,7 +271,10 @@ class _RestoredWalk:
         self._is_strict = is_strict
         self._starts: list[int] = []
         self._places: list[_Place] = []
-        """Of each run with objects, and the number of its first object."""
+        """The place of each run with objects.
+
+        ``_starts`` has the number of each run's first object.
+        """
         self.converted = ""
 
     def run(self, batches: deque[_Batch]) -> None:
@@ -321,8 +334,10 @@ class _RestoredWalk:
             self.converted = fault
 
     def _check_identity(self, start: int, live: dict[int, int], restored: dict[int, int]) -> None:
-        """An object must stand in the same places as before. Only one that cannot change may have
-        been copied, or merged with an equal one."""
+        """Check that each object is shared between the same places as before.
+
+        Only an immutable object may have been copied, or merged with an equal object.
+        """
         objects = self._walk.objects
         for at in sorted(live.keys() | restored.keys()):
             back = objects[start + at]
@@ -355,7 +370,7 @@ class _RestoredWalk:
 def _are_equal_values(one: object, other: object) -> bool:
     try:
         return is_value(type(one)) and hash(one) == hash(other) and one == other
-    except TypeError:  # it holds something that can change
+    except TypeError:  # the value holds something mutable
         return False
 
 

@@ -1,11 +1,11 @@
 """How the verifier reads the objects of each class.
 
-A view takes many objects at once, and gives *columns*: all the values at one place of them, such as
-the attribute ``cents`` of 2,000 payments. So its loops run in C.
+A view takes many objects at once, and gives *columns*: all the values at one place of the objects,
+such as the attribute ``cents`` of 2,000 payments. So the loops run in C.
 
-Objects are read as they lie in memory, without their properties and descriptors. A class that says
-itself how it is copied, by ``__reduce__`` or ``__getstate__``, is asked instead. What that hook
-hides is for ``attributes`` to find.
+Objects are read as they lie in memory, without their properties and descriptors. If a class has a
+copy hook, such as ``__reduce__`` or ``__getstate__``, the hook is called instead. The module
+``attributes`` finds what that hook hides.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from trex_paxos.service.snapshots.verify.leaves import (
 )
 
 LENGTH: Final = "<length>"
-"""The step to the number of a container's items."""
+"""The path step that stands for the number of a container's items."""
 
 _CONTAINERS: Final = (OrderedDict, defaultdict, dict, list, tuple, deque, set, frozenset)
 _COPY_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__")
@@ -54,24 +54,27 @@ _WITHOUT_DATA: Final = ("object", "Generic", "SimpleNamespace", "Struct", "_Stru
 """Native classes that hold nothing beside attributes."""
 _NO_STATE: Final = frozenset(("__dict__", "__weakref__", "__orig_class__", "_attrs_cached_hash"))
 _OF_WAITERS: Final = frozenset(("_waiters", "_loop", "_locked"))
-"""Who holds or awaits a lock is no state."""
+"""The attributes that say who holds or awaits a lock, which is not state."""
 _STANDARD: Final = sys.stdlib_module_names
 _IS_HEAP_TYPE, _IS_IMMUTABLE_TYPE = 1 << 9, 1 << 8
 _ORDER_DEPTH: Final = 6
 
 
 class ValueColumn(NamedTuple):
-    """The ``values`` at the place ``step`` of some objects. Each object has one, or as many as
-    ``counts`` says. In the step, ``{}`` stands for a value's key in ``keys``, or its index."""
+    """The ``values`` at the place ``step`` of some objects.
+
+    Each object has one value, or as many as ``counts`` says. In the step, ``{}`` stands for a
+    value's key in ``keys``, or for the value's index.
+    """
 
     step: str
     values: list[Any]
     counts: list[int] | None = None
     keys: list[Any] | None = None
     is_derived: bool = False
-    """Whether equal objects may differ in having it."""
+    """True if one of two equal objects may have this column while the other does not."""
     is_followed: bool = True
-    """Whether the verifier reads the values too. If not, only their identity counts."""
+    """True if the verifier reads the values too. Otherwise only their identity counts."""
 
 
 class SurplusError(Exception):
@@ -82,7 +85,7 @@ class View(ABC):
     """A way to see what the objects of a class hold."""
 
     def plan(self, live: list[Any]) -> Any:  # noqa: ANN401, ARG002
-        """What decides the columns of these objects, and of their restored counterparts."""
+        """The data that decides the columns of the ``live`` objects and their restored copies."""
         return None
 
     @abstractmethod
@@ -111,11 +114,11 @@ class _ByCopyProtocol(View):
 
 def _reduced(value: object) -> tuple[object, ...]:
     if type(value).__dictoffset__:
-        vars(value)  # a native object gets its dict when it is first asked, and its hook shows that
+        vars(value)  # a native object gets a dict at first access, which the copy hook shows
     reducer = copyreg.dispatch_table.get(type(value))
     try:
         reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
-    except TypeError:  # such as a lock: only its class and its identity count
+    except TypeError:  # such as a lock: only the class and the identity count
         return (None,) * 5
     if isinstance(reduced, str):
         return reduced, None, None, None, None
@@ -127,10 +130,10 @@ class _Plan(NamedTuple):
     names: list[str] | None
     """The attributes in ``__dict__``. None if they differ too much from object to object."""
     filled: dict[str, list[int]]
-    """For each cached_property, the indexes of the objects in which it has a value."""
+    """For each cached_property, the indexes of the objects that have a cached value."""
     has_shared_dicts: bool
     unbound: list[bool]
-    """For each defaultdict, whether its factory is bound to no object."""
+    """For each defaultdict, true if the factory is bound to no object."""
 
 
 class _ByMemory(View):
@@ -184,14 +187,16 @@ class _ByMemory(View):
             values = map(dict.get, dicts, repeat(name), repeat(self._default(name)))
             yield ValueColumn(f".{name}", list(values))
         self._check_no_surplus(dicts, plan.names)
-        for name, indexes in plan.filled.items():  # a restored object computes it now
+        for name, indexes in plan.filled.items():  # a restored object computes the value now
             cached: list[object] = [None] * len(objects)
             for at in indexes:
                 cached[at] = _cached(objects[at], name)
             yield ValueColumn(f".{name}", cached, is_derived=True)
 
     def attributes(self, value: object) -> dict[str, Any]:
-        """Without caches, the slots of Python's own classes, and what the class has too."""
+        """The attributes of ``value``, without caches, slots of Python's classes, and class
+        defaults.
+        """
         found = dict(*self._dicts([value]))
         for name, slot in self._slots:
             if package_of(slot) not in _STANDARD:
@@ -207,7 +212,7 @@ class _ByMemory(View):
         return list(map(vars, objects)) if self._cls.__dictoffset__ else []
 
     def _default(self, name: str) -> object:
-        """What an object without the attribute ``name`` gets from its class."""
+        """The value that an object without the attribute ``name`` inherits from the class."""
         default = inspect.getattr_static(self._cls, str(name), ABSENT)
         return ABSENT if hasattr(type(default), "__get__") else default
 
@@ -243,8 +248,11 @@ class _ByMemory(View):
 
 
 def _cached(value: object, name: str) -> object:
-    """One that has no value yet is computed twice. Else a counter of a module, which begins afresh
-    in the verifier's process, could give the live value by chance."""
+    """The value of a cached_property.
+
+    A property that has no value yet is computed twice. Else a module's counter, which begins afresh
+    in the verifier's process, could give the live value by coincidence.
+    """
     if name not in vars(value):
         getattr(value, name)
         del vars(value)[name]
@@ -266,7 +274,7 @@ def _in_slot(slot: types.MemberDescriptorType, objects: list[Any]) -> list[Any]:
 
 def _entries(base: Any, objects: list[Any]) -> tuple[list[int], list[Any], list[Any]]:  # noqa: ANN401
     """The sizes, keys and values of dicts."""
-    if base is OrderedDict:  # its values() would call a subclass's __getitem__
+    if base is OrderedDict:  # OrderedDict.values() would call a subclass's __getitem__
         rows = list(map(tuple, map(OrderedDict.__iter__, objects)))
         pairs = zip(objects, rows, strict=True)
         values = [dict.__getitem__(each, key) for each, row in pairs for key in row]
@@ -296,7 +304,7 @@ def _cell_contents(cell: types.CellType) -> object:
 
 
 def _function_parts(function: types.FunctionType) -> object:
-    if "<" not in function.__qualname__:  # it is defined once, so its name says which it is
+    if "<" not in function.__qualname__:  # defined once, so the name identifies the function
         return function.__module__, function.__qualname__, function.__code__
     defaults = function.__defaults__, function.__kwdefaults__
     return function.__code__, function.__closure__, defaults, dict(vars(function))
@@ -309,15 +317,16 @@ _SPECIAL: Final[dict[type, Mapping[str, Callable[[Any], object]]]] = {
     types.BuiltinMethodType: {name: attrgetter(name[1:]) for name in (".__self__", ".__name__")},
     weakref.ref: {"()": weakref.ref.__call__},
 }
-"""The copy protocol does not show these, or not in each version of Python."""
+"""The getters for classes that the copy protocol does not show, at least in some Pythons."""
 
 
 class Views:
-    """The view for each class, for one side of a trial.
+    """The view for each class, for one side of a verification.
 
-    ``plain`` are classes whose copy hooks are not asked. ``ranks`` has a number for some objects,
-    by their ids. Objects that stand for each other should have equal ones, so that sets can be put
-    into the same order on both sides. A wrong rank can only make the trial fail."""
+    ``plain`` are classes whose copy hooks are not called. ``ranks`` has a number for some objects,
+    by id. Corresponding objects should have equal ranks, so that sets can be put into the same
+    order on both sides. A wrong rank can only make the verification fail.
+    """
 
     def __init__(self, plain: Collection[type], ranks: Mapping[int, int]) -> None:
         self._plain, self._ranks = plain, ranks
@@ -325,11 +334,13 @@ class Views:
         self._by_memory: dict[type, _ByMemory] = {}
 
     def of_service(self, cls: type, ignored: Collection[str]) -> View:
-        """The view of the instance of a service, without its attributes that are no state."""
+        """The view of a service's instance, without the ``ignored`` attributes, which are not
+        state.
+        """
         return _ByMemory(cls, self, ignored)
 
     def of(self, cls: Any) -> View:  # noqa: ANN401 - any class
-        """The view of other objects."""
+        """The view of the objects of ``cls``, for any class but the service's."""
         if cls not in self._views:
             if cls in _SPECIAL:
                 self._views[cls] = _ByFunctions(_SPECIAL[cls])
@@ -342,11 +353,11 @@ class Views:
         return self._views[cls]
 
     def may_hide(self, cls: type) -> bool:
-        """Whether the hooks of ``cls`` are asked, and it is none of Python's own classes."""
+        """True if ``cls`` is read through copy hooks, and is not one of Python's own classes."""
         return package_of(cls) not in _STANDARD and not isinstance(self.of(cls), _ByMemory)
 
     def attributes(self, value: object) -> dict[str, Any]:
-        """What ``value`` holds, whatever its hooks say."""
+        """The real attributes of ``value``, whatever the copy hooks say."""
         cls = type(value)
         if cls not in self._by_memory:
             self._by_memory[cls] = _ByMemory(cls, self)
@@ -379,7 +390,7 @@ class Views:
 
 
 def is_value(cls: Any) -> bool:  # noqa: ANN401 - any class
-    """Whether the objects of ``cls`` cannot change, so that an equal one may stand for another."""
+    """True if the objects of ``cls`` are immutable, so that equal objects are interchangeable."""
     if cls is types.FunctionType or issubclass(cls, dt.tzinfo):
         return True
     if cls.__hash__ is None or cls.__hash__ is object.__hash__:
@@ -400,15 +411,19 @@ def _has_copy_hooks(cls: type) -> bool:
 
 
 def has_unseen_data(cls: type) -> bool:
-    """Whether ``cls`` holds native data of a library, which only its own copy hook can show. The
-    values of Python itself do not count: their hooks are known to show everything."""
+    """True if ``cls`` holds native data of a library, which only the class's copy hook can show.
+
+    The values of Python itself do not count: their hooks are known to show everything.
+    """
     return _has_hidden_data(cls, but_of=_STANDARD)
 
 
 @lru_cache(maxsize=4096)
 def _has_hidden_data(cls: Any, but_of: frozenset[str] = frozenset()) -> bool:  # noqa: ANN401
-    """Whether a base of ``cls`` is native code, and holds more than items and attributes. The
-    bases from the packages ``but_of`` do not count."""
+    """True if a base of ``cls`` is native code, and holds more than items and attributes.
+
+    The bases from the packages ``but_of`` do not count.
+    """
     for base in cls.__mro__:
         is_native = (
             not base.__flags__ & _IS_HEAP_TYPE
