@@ -1,1 +1,4 @@
-"""What goes with a call: its arguments, outcome and counts, the watch on it, and its replay."""
+"""What goes with a call: the arguments, the outcome, counts, the determinism watch, and replay.
+
+Start with ``long_requests``, which reads the arguments, and ``outcomes``, which carries exceptions.
+"""

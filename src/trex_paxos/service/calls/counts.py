@@ -23,8 +23,10 @@ class MethodCount:
         self.calls = self.errors = self.time_ns = self.longest_ns = 0
 
     def add(self, began_ns: int, result: CallResult) -> CallResult:
-        """Count a call that began at ``began_ns`` of ``perf_counter_ns``, and return its result.
-        This does not wrap the call: one more frame would change where a recursion ends."""
+        """Count a call that began at ``began_ns`` of ``perf_counter_ns``, and return ``result``.
+
+        This method does not wrap the call: one more frame would change where a recursion ends.
+        """
         took_ns = perf_counter_ns() - began_ns
         self.calls += 1
         self.time_ns += took_ns

@@ -1,5 +1,8 @@
-"""What the fingerprints in a snapshot say of today's code: whether it is the same, and if it is
-not, which stored objects it takes as they are. Nothing here judges what an edit means."""
+"""What the fingerprints in a snapshot say about the current code.
+
+They show whether the code has changed, and if so, which stored objects the changed code loads
+unconverted. Nothing here judges what an edit means.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +39,8 @@ class Edits:
             for part in changed_parts(before.code, now.code)
             if self._in_full(part.partition(":")[0] + ":") not in self.unread
         }
-        # The version of a package without a release is a hash of its files, with their comments.
-        # So the fingerprints speak for such a package, if they cover it.
+        # The version of a package without a release is a hash of the package's files, with their
+        # comments. So the fingerprints decide for such a package, if they cover the package.
         self._packages = {
             change.package
             for change in version_changes(old.versions if old.prints else {}, self._new.versions)
@@ -55,7 +58,7 @@ class Edits:
         """The number of stored references to each constant that has another content now."""
 
     def classes_in(self, stored: Counter[type]) -> dict[str, int]:
-        """The number of ``stored`` objects of each class whose code, or a base's, has changed."""
+        """The number of ``stored`` objects of each class whose code or base class has changed."""
         found: Counter[str] = Counter()
         for cls, count in stored.items():
             if any(map(self._is_edited, cls.__mro__)):
@@ -75,10 +78,12 @@ class Edits:
         }
 
     def warning(self, instances: Collection[object]) -> str:
-        """For the log of a replica that has restored ``instances``; "" if nothing has changed."""
+        """A warning for the log of a replica that has restored ``instances``, or "" if nothing
+        changed.
+        """
         if not self.parts and not self.constants:
             return ""
-        # The voter's loop waits for this search, so it has a limit.
+        # The voter's loop waits for this search, so the search has a limit.
         classes = self.classes_in(stored_classes(self._service, instances, limit=REACHED_MAX))
         taken = [f"{name} (objects: at least {count:,})" for name, count in classes.items()]
         taken += [f"{name} (references: {count:,})" for name, count in self.constants.items()]

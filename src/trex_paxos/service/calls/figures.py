@@ -13,7 +13,10 @@ from trex_paxos.core.wire.messages import MethodFigures
 from trex_paxos.service.calls.counts import MethodCount
 
 PAGE_S: Final = 0.2
-"""Minimum time between two tips with a page, in seconds. The others have more listeners."""
+"""Minimum time between two tips with a page, in seconds.
+
+The other tips use the room to report more listeners.
+"""
 PAGE_METHODS: Final = 3
 NAME_BYTES_MAX: Final = 48
 """Maximum length of a method's name in a page."""
@@ -27,7 +30,7 @@ class Page(NamedTuple):
 
 
 class MethodPages:
-    """Goes round the ``counts``, a page at a time."""
+    """Cycles through the ``counts``, one page at a time."""
 
     def __init__(self, counts: Iterable[MethodCount]) -> None:
         self._counts = list(counts)
@@ -39,7 +42,7 @@ class MethodPages:
         return Page(0, tuple(count.figures for count in self._counts))
 
     def next_page(self, now_s: float) -> Page | None:
-        """The page with the next methods; None if it is too early for that page."""
+        """The page with the next methods, or None if that page is not due yet."""
         if now_s < self._next_page_s:
             return None
         self._next_page_s, first = now_s + PAGE_S, next(self._firsts)

@@ -1,8 +1,8 @@
-"""A service's state that cannot be written, kept as an earlier state and the commands after it.
+"""A service's state that cannot be written, kept as an earlier state and the later commands.
 
 Only a restore makes this form (``voters.recovery.restore``), as the first snapshot of a new
-cluster. The metadata stands beside it as usual, so listeners follow. A replica of the service runs
-the commands again whenever it loads that snapshot, each with its old slot and time.
+cluster. The metadata is stored as usual, so listeners follow. A replica of the service runs the
+commands again at each load of that snapshot, each command with the original slot and time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ own ``snapshot`` may be anything that a caller has stored."""
 
 
 class KeptCall(NamedTuple):
-    """A command that was applied, and the :func:`checksum_of` its result."""
+    """A command that was applied, with a checksum of the result from :func:`checksum_of`."""
 
     slot: int
     time_ms: int
@@ -38,7 +38,7 @@ def checksum_of(command: bytes, result: bytes) -> int:
 
 
 class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
-    """The bytes of a machine's state, the ``calls`` after it, and the ``code`` that ran them."""
+    """A machine's encoded state (``base``), the later ``calls``, and the ``code`` that ran them."""
 
     base: bytes
     calls: list[KeptCall]
@@ -49,8 +49,10 @@ class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     def run(self, machine: MetadataMachine, cls: type) -> str:
-        """Bring a second ``machine`` of the class ``cls`` to this state. Returns a warning if that
-        may not be the state that was kept, and else ""."""
+        """Bring a second ``machine`` of the class ``cls`` to this state.
+
+        Returns a warning if the result may not be the state that was kept, and else "".
+        """
         machine.restore(self.base)
         other_results = 0
         for call in self.calls:
@@ -72,7 +74,7 @@ class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
 
 
 def decode_kept(data: bytes) -> KeptCalls:
-    """Raises ``StateError``."""
+    """Decode the bytes from :meth:`KeptCalls.encode`. Raises ``StateError``."""
     try:
         return msgspec.msgpack.decode(data, type=KeptCalls)
     except ValueError as error:

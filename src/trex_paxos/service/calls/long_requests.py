@@ -29,13 +29,13 @@ from trex_paxos.service.values.packing import RUNS_SETTERS
 from trex_paxos.service.values.steps import PackedCounts, StepBudget, values_in_json
 
 QUICK_BYTES: Final = 64 << 10
-"""A larger request is long, whatever it holds."""
+"""A request with more bytes counts as long, whatever the content."""
 QUICK_VALUES: Final = 1000
-"""So is a call with more values, unless it is small."""
+"""A call with more values counts as long, unless the call has at most SMALL_BYTES."""
 SMALL_BYTES: Final = 4 << 10
-"""Counting the values of a smaller call would cost it more than it can save the loop."""
+"""Up to this size, counting a call's values would cost the loop more than it can save."""
 QUICK_JSON_VALUES: Final = 200
-"""The same for JSON, and for the words of a command line."""
+"""As QUICK_VALUES, for JSON and for the words of a command line."""
 
 
 _WithArguments: TypeAlias = ServiceCall | ServiceParse | ServiceParseJson
@@ -43,12 +43,12 @@ _Arguments: TypeAlias = tuple[list[Any], dict[str, Any]]
 
 
 class ReadAhead(bytes):
-    """A request with what reading it gave, or else with its ``fault``."""
+    """The bytes of a request, with the ``outcome`` or the ``fault`` of reading the request."""
 
     outcome: Any = None
     fault = ""
     names: list[str] | None = None
-    """Of a command: ``Method.names_in``."""
+    """For a command, the result of ``Method.names_in``."""
 
 
 class RequestReader:
@@ -58,12 +58,14 @@ class RequestReader:
         self._service = service
         self._schemas: ServiceSchemas | None = None
         self._prepared: dict[int, _Arguments] = {}
-        """By its slot, the arguments that :meth:`preparation` has decoded last."""
+        """The arguments that :meth:`preparation` has decoded last, by the call's slot."""
         self._has_validators = any(each.has_validators for each in service.methods.values())
 
     def read(self, data: bytes, request: _WithArguments, level: int) -> Any:  # noqa: ANN401
-        """The arguments of a call, or the encoded call for JSON or words. ``data`` is ``request``
-        encoded, and its method exists. Raises ``TypeError``."""
+        """The arguments of a call, or the encoded call for JSON or words.
+
+        ``data`` is the encoded ``request``, whose method must exist. Raises ``TypeError``.
+        """
         if type(data) is ReadAhead:
             if data.fault:
                 raise TypeError(data.fault)
@@ -87,7 +89,7 @@ class RequestReader:
         return known or self._service.methods[call.method].names_in(call)
 
     def is_long(self, data: bytes) -> bool:
-        """Whether reading the command or query ``data`` may take more than a few milliseconds."""
+        """True if reading the command or query ``data`` may take more than a few milliseconds."""
         is_short_call = len(data) <= SMALL_BYTES and data[2:4] in (b"\x94\x01", b"\x95\x01")
         if (is_short_call and not self._has_validators) or not is_service(data):
             return False
@@ -152,7 +154,7 @@ class RequestReader:
 
 
 def _is_large(call: ServiceCall) -> bool:
-    """Whether ``call`` is too large to decode it in the loop."""
+    """True if ``call`` is too large to decode on the voter's loop."""
     packed = b"".join(call.arguments.values())
     if not SMALL_BYTES < len(packed) <= QUICK_BYTES:
         return len(packed) > QUICK_BYTES
@@ -167,7 +169,7 @@ def _arguments_of(method: Method, call: ServiceCall, level: int) -> object:
     if call.is_masked and not _may_mask(method, level):
         raise TypeError(f"this call needs feature level {MASKED_LEVEL}: run `trex upgrade raise`")
     arguments = method.decode_call(call)
-    # It must be readable at each level that may have been reached when it is applied.
+    # The call must be readable at each feature level that may be in force when the call is applied.
     if method.is_command and level < STORED_FIELDS_LEVEL and method.takes_objects:
         _with_setters(method, call, is_logged=False, is_below_6=False)
     if method.is_command and level < SERVICES_LEVEL:

@@ -1,8 +1,8 @@
 """What the calls in a journal take for granted, and whether an edited class still agrees.
 
-A logged call has an enum's member as its value, and lacks the arguments that its caller left out.
-Without a snapshot, it also builds on what ``__init__`` made. A change to any of these changes the
-state in a replay, even where every result stays the same.
+A logged call has an enum's member as the member's value, and lacks the arguments that the caller
+left out. Without a snapshot, a replay also builds on what ``__init__`` made. A change to any of
+these changes the state in a replay, even where every result stays the same.
 """
 
 from __future__ import annotations
@@ -23,9 +23,12 @@ from trex_paxos.service.values.packing import encode_unsorted
 class _Recorded(msgspec.Struct, frozen=True, array_like=True):
     level_known: int
     layouts: dict[str, bytes]
-    """Of each command's arguments, and under "" of the state."""
+    """The layout of each command's arguments, by command.
+
+    The key "" has the layout of the state.
+    """
     defaults: dict[str, dict[str, bytes]]
-    """By command and argument."""
+    """The encoded default of each argument, by command and argument."""
     initial: dict[str, int]
     """A checksum of each attribute of a new instance."""
 
@@ -46,14 +49,16 @@ class CallMeaning:
         layouts = {name: layout.data for name, layout in self._layouts.items()}
         self._mine = _Recorded(service.level_known, layouts, defaults, initial)
         self.data: Final = encode_unsorted(self._mine)
-        """The bytes for a voter to keep."""
+        """The encoded meaning, which a voter stores."""
 
     def changes(
         self, data: bytes, given: Collection[tuple[str, tuple[str, ...]]], *, is_from_start: bool
     ) -> list[str]:
-        """How calls meant something else to the class that recorded ``data``. ``given`` has their
-        methods, with the names of their arguments. A replay ``is_from_start`` if it began without a
-        snapshot. Damaged data gives none."""
+        """The ways in which the calls meant something else to the class that recorded ``data``.
+
+        ``given`` has the calls' methods, with the names of their arguments. ``is_from_start`` means
+        that the replay began without a snapshot. Damaged data gives an empty list.
+        """
         if not given or data == self.data:
             return []
         try:
@@ -65,7 +70,7 @@ class CallMeaning:
         is_newer = old.level_known > new.level_known
         for name in dict.fromkeys(("", *(method for method, _ in given))):
             path, layout = f"{title}.{name}".rstrip("."), old.layouts.get(name, b"")
-            with suppress(ValueError, LookupError):  # the call was declined, or this is damaged
+            with suppress(ValueError, LookupError):  # the call was declined, or the data is damaged
                 found += self._layouts[name].faults(path, layout, is_newer=is_newer)
         for method, arguments in given:
             for name, default in old.defaults.get(method, {}).items():

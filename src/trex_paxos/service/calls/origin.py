@@ -1,7 +1,8 @@
-"""The origin of a snapshot: the versions and the commands of the program that wrote it.
+"""The origin of a snapshot: the versions and the commands of the program that wrote the snapshot.
 
-No snapshot is refused for its origin. The origin lets a refusal say what has changed, and a
-rehearsal tell whether the code is the same, and whether it would understand the old code's calls.
+No snapshot is refused for its origin. The origin lets a refusal say what has changed, and lets a
+rehearsal tell whether the code is the same, and whether the new code would understand the old
+code's calls.
 """
 
 from __future__ import annotations
@@ -33,8 +34,10 @@ WAY_ON: Final = (
 
 
 class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
-    """What a call of a command takes for granted. Without a ``layout``, only its level and the
-    names of its arguments are known."""
+    """What a call of a command takes for granted.
+
+    Without a ``layout``, only the command's level and the names of the arguments are known.
+    """
 
     level: int
     arguments: tuple[str, ...]
@@ -43,8 +46,11 @@ class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fingerprints(msgspec.Struct, frozen=True, array_like=True):
-    """Of a program's ``code``, without the ``unread`` modules, and of the content of its
-    ``constants``. ``results`` has the layout of what each method returns."""
+    """Fingerprints of a program's ``code``, and of the content of the ``constants``.
+
+    ``unread`` lists the modules whose source could not be read. ``results`` has the layout of what
+    each method returns.
+    """
 
     code: Code
     unread: list[str]
@@ -53,8 +59,11 @@ class Fingerprints(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
-    """The ``versions`` by package, and the ``commands`` by name. ``classes`` names the class of
-    each attribute of a new instance. All are empty if unknown."""
+    """A description of the program that wrote a snapshot.
+
+    It has the ``versions`` by package, and the ``commands`` by name. ``classes`` names the class of
+    each attribute of a new instance. All are empty if unknown.
+    """
 
     versions: dict[str, str] = {}
     commands: dict[str, StoredCommand] = {}
@@ -70,7 +79,10 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VersionChange(NamedTuple):
-    """A package with two versions. One is None if that program does not name the package."""
+    """A package's ``old`` and ``new`` version.
+
+    None means that a program does not name the package.
+    """
 
     package: str
     old: str | None
@@ -78,7 +90,7 @@ class VersionChange(NamedTuple):
 
 
 def decode_origin(data: bytes) -> Origin:
-    """Damaged data counts as none."""
+    """Decode ``StateHead.origin``. Damaged data gives an empty origin."""
     try:
         return msgspec.msgpack.decode(data, type=Origin)
     except (ValueError, RecursionError, OverflowError):
@@ -87,7 +99,10 @@ def decode_origin(data: bytes) -> Origin:
 
 @functools.lru_cache(maxsize=64)
 def origin_of(service: Service) -> Origin:
-    """That of this program. Ask for it at the start: later, a deployment may replace its files."""
+    """The origin of this program.
+
+    Call this at startup, because a deployment may replace the program's files later.
+    """
     methods = [method for _, method in sorted(service.methods.items())]
     codecs = [codec for codec in service.attributes.values() if codec]
     codecs += [codec for method in methods for codec in method.parameters.values()]
@@ -112,8 +127,11 @@ def _initial_values(service: Service) -> dict[str, object]:
 
 
 def outdated_attributes(service: Service, instance: object, old: Origin) -> Iterator[str]:
-    """The attributes of a restored ``instance`` that lack the class which ``__init__`` gives them
-    now. If the ``old`` code gave them that too, a command has replaced it, and that is no fault."""
+    """A message for each restored attribute whose class is not the one that ``__init__`` uses now.
+
+    If the ``old`` code's ``__init__`` used the same class as now, a command has replaced the value,
+    which is no fault.
+    """
     for name, value in _initial_values(service).items():
         new, held, was = type(value), type(getattr(instance, name, value)), old.classes.get(name)
         if held is new or was == new.__qualname__:
@@ -134,11 +152,11 @@ def layout_of(method: Method) -> StateLayout:
 
 
 def defaults_of(method: Method) -> dict[str, bytes]:
-    """The encoded default of each argument that has one."""
+    """The encoded default of each argument that has a default."""
     defaults = {}
     for name, each in inspect.signature(method.function).parameters.items():
         if each.default is not each.empty:
-            with suppress(TypeError, ValueError):  # it does not fit its annotation
+            with suppress(TypeError, ValueError):  # the default does not fit the annotation
                 defaults[name] = method.parameters[name].encode(each.default)
     return defaults
 
@@ -188,13 +206,16 @@ def changed_results(service: Service, old: Origin) -> Iterator[str]:
             yield f"{service.cls.__name__} has no method {name} any more"
         elif (new := _result_layout(method)).data != layout:
             faults = []
-            with suppress(ValueError, LookupError, TypeError, RecursionError):  # it is damaged
+            with suppress(ValueError, LookupError, TypeError, RecursionError):  # damaged layout
                 faults = new.faults(method.title, layout, is_newer=False)
             yield from faults or [f"the type that {method.title} returns has changed"]
 
 
 def version_changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[VersionChange]:
-    """The packages whose versions differ. None are known to if ``old`` is empty."""
+    """The packages whose versions differ.
+
+    Empty if ``old`` is empty, since nothing is known then.
+    """
     changes = (VersionChange(name, old.get(name), new.get(name)) for name in {**old, **new})
     return [change for change in changes if old and change.old != change.new]
 
@@ -217,7 +238,7 @@ def versions_in_words(old: Mapping[str, str], new: Mapping[str, str], reader: st
 
 @contextmanager
 def naming_versions(service: Service, origin: bytes) -> Iterator[None]:
-    """Add both sides' versions, and the way on, to a refusal of a snapshot with this ``origin``."""
+    """Add both sides' versions, and advice, to a refusal of a snapshot with this ``origin``."""
     try:
         yield
     except StateError as error:

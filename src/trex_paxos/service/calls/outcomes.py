@@ -1,11 +1,12 @@
-"""The way of a method's exception to its caller.
+"""Carrying a method's exception to the caller.
 
-The caller rebuilds it from what its program has loaded: the built-in exceptions, those that the
-service lists in ``raises`` with their subclasses, and the plain types of arguments. Nothing is
-imported by a name from outside.
+The caller rebuilds the exception from the classes that the caller's program has loaded: the
+built-in exceptions, the exceptions that the service lists in ``raises`` with their subclasses, and
+the plain types of arguments. Nothing is imported by a name from outside.
 
-``Raised.arguments`` holds (arguments, attributes). For a subclass of a listed class, its lineage
-comes third: an older caller cannot read that, and so takes it for no other class of that name.
+``Raised.arguments`` holds (arguments, attributes). For a subclass of a listed class, the subclass's
+lineage comes third. An older caller cannot read such a triple, and so does not mistake the
+exception for another class of the same name.
 """
 
 from __future__ import annotations
@@ -30,14 +31,19 @@ from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.packing import decode_untyped, encode_unsorted
 
 ARGUMENTS_BYTES_MAX: Final = RESULT_BYTES_MAX // 2
-"""An exception with larger arguments arrives with its message as the only argument."""
+"""An exception with larger arguments arrives with the message as the only argument."""
 
 _Place: TypeAlias = tuple[str, str, str]
-"""Where a caller finds a class: the name of a listed base, the module ("" for that of the base,
-which may be ``__main__`` in one program), and the qualified name."""
+"""Where a caller finds a class: the name of a listed base, the module, and the qualified name.
+
+The module is "" if it is the base's module, which may be ``__main__`` in one program.
+"""
 
 _NEVER: Final = (StopIteration, StopAsyncIteration, ExceptionGroup)
-"""Two would end the caller's own loop or coroutine, and a group holds other exceptions."""
+"""The exceptions that are never rebuilt.
+
+The first two would end the caller's own loop or coroutine, and a group holds other exceptions.
+"""
 _BUILT_IN: Final = {
     each.__name__: each
     for each in vars(builtins).values()
@@ -58,7 +64,7 @@ _CONTAINERS: Final[dict[str, Any]] = {
 
 
 def is_listed(error: BaseException, service: Service) -> bool:
-    """Whether the service's ``raises`` covers ``error``."""
+    """True if the service's ``raises`` covers ``error``."""
     return isinstance(error, tuple(service.raises.values()))
 
 
@@ -75,7 +81,7 @@ def raised_of(error: BaseException, service: Service, *, level: int) -> Raised:
     try:
         args: Any = error.args
         if isinstance(error, OSError) and (is_old or _is_built_in(kind)):
-            args = error.__reduce__()[1]  # the file too
+            args = error.__reduce__()[1]  # includes the file name
         attributes = vars(error) if is_old else vars(error) | _slot_values(error)
         arguments = encode_unsorted(_packed((args, attributes, *lineage)))
     except MemoryError:
@@ -88,8 +94,10 @@ def raised_of(error: BaseException, service: Service, *, level: int) -> Raised:
 
 
 def error_of(raised: Raised, service: Service) -> Exception | None:
-    """The exception for the caller; None if it is neither built in nor listed by the service. For
-    a subclass that this program has not loaded, it is of the nearest base that it has."""
+    """The exception for the caller, or None if the class is neither built in nor listed.
+
+    For a subclass that this program has not loaded, the nearest loaded base class is used.
+    """
     with suppress(*_UNFIT):
         args, attributes, *lineage = _unpacked(decode_untyped(raised.arguments))
         kinds = [_class_named(raised.name, service)]
@@ -114,7 +122,7 @@ def _is_built_in(kind: type) -> bool:
 
 
 def _lineage(kind: type, service: Service) -> Iterator[_Place]:
-    """The places of ``kind`` and of its bases that ``raises`` covers, the nearest first."""
+    """The places of ``kind`` and of the bases that ``raises`` covers, the nearest first."""
     for each in kind.__mro__:
         if each is BaseTrexError and each not in service.raises.values():
             continue  # version 0.2.0 has no such class, and every voter must log the same result
@@ -128,7 +136,10 @@ def _place(kind: type, base: type) -> _Place:
 
 
 def _loaded(place: _Place, service: Service) -> type[Exception] | None:
-    """The class at ``place``. Of several it is the newest: ``slots=True`` defines a class twice."""
+    """The loaded class at ``place``.
+
+    The newest of several wins: ``slots=True`` defines a class twice.
+    """
     if (base := service.raises.get(place[0])) is None:
         return None
     family = [base]
@@ -138,8 +149,10 @@ def _loaded(place: _Place, service: Service) -> type[Exception] | None:
 
 
 def _slots(kind: type) -> dict[str, MemberDescriptorType]:
-    """The fields that are not in ``vars``: those of ``__slots__``, and the like of ``errno``. The
-    ``obj`` of an AttributeError is left out, because it may be the whole state."""
+    """The fields that are not in ``vars``: ``__slots__``, and native fields such as ``errno``.
+
+    The ``obj`` of an AttributeError is left out, because that object may be the whole state.
+    """
     return {
         name: slot
         for base in reversed(kind.__mro__)
@@ -153,14 +166,17 @@ def _slots(kind: type) -> dict[str, MemberDescriptorType]:
 def _slot_values(error: BaseException) -> dict[str, object]:
     values = {}
     for name, slot in _slots(type(error)).items():
-        with suppress(AttributeError):  # it is not set. A built-in one is None then
+        with suppress(AttributeError):  # the slot is not set. An unset built-in slot reads as None
             if (value := slot.__get__(error)) is not None or not _is_built_in(slot.__objclass__):
                 values[name] = value
     return values
 
 
 def _rebuilt(kind: type[Exception], args: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
-    """An exception, made without the user's code: that may take other arguments, or be frozen."""
+    """Create an exception without running the user's code.
+
+    The user's class may take other arguments, or be frozen.
+    """
     if _is_built_in(kind):
         error = kind(*args)
     else:
@@ -179,10 +195,13 @@ def _rebuilt(kind: type[Exception], args: tuple[Any, ...], attributes: dict[str,
 
 
 def _packed(value: object) -> tuple[str, object]:
-    """A value with the name of its type. An enum becomes its value, and a dataclass a dict."""
+    """A value with the name of its type.
+
+    An enum member becomes its value, and a dataclass a dict.
+    """
     name = type(value).__name__
     if isinstance(value, dt.datetime | dt.time) and value.fold and value.utcoffset() is None:
-        value = value.replace(fold=0)  # an older caller knows no form for it
+        value = value.replace(fold=0)  # an older caller cannot decode a fold
     if name in _SCALARS and _SCALARS[name].annotation is type(value):
         return name, _SCALARS[name].encode(value)
     for name, kind in _CONTAINERS.items():

@@ -32,7 +32,7 @@ from trex_paxos.service.values.steps import TooManyStepsError, loose_json, spend
 from trex_paxos.service.values.unions import ClassUnionKind, UnionKind
 
 VALUES_MAX: Final = 20_000
-"""How many values the JSON of one call may have. The leader reads them in its loop."""
+"""How many values the JSON of one call may have. The leader reads them on the event loop."""
 
 Schema: TypeAlias = dict[str, Any]
 
@@ -51,14 +51,20 @@ _TYPES: Final = {
 
 
 class _ReadLastFirst(list[Schema]):
-    """The members of an ``anyOf``, in the order for generated clients: these take the first that
-    has its required fields, and drop all others. A voter tries the last one first."""
+    """The members of an ``anyOf``, in the order for generated clients.
+
+    Such a client takes the first member whose required fields are present, and drops all other
+    fields. A voter tries the last member first.
+    """
 
 
 @lru_cache(maxsize=64)
 class ServiceSchemas:
-    """The schemas of ``service``. That of a class is in ``components``, as ``Hotel.Stay`` in a
-    result and ``Hotel.StayInput`` in an argument."""
+    """The schemas of ``service``.
+
+    The schema of a class is in ``components``, as ``Hotel.Stay`` in a result and
+    ``Hotel.StayInput`` in an argument.
+    """
 
     def __init__(self, service: Service) -> None:
         self._prefix = f"{_plain(service.name)}."
@@ -96,11 +102,16 @@ class ServiceSchemas:
         return MethodSchema(method.is_command, method.level, text, arguments, result)
 
     def _of_models(self, kinds: Iterable[ValueKind]) -> dict[type, Schema]:
-        """Only pydantic knows what its classes take: they have aliases, limits and validators."""
+        """The input schemas of the pydantic classes in ``kinds``.
+
+        Only pydantic knows what these classes accept, because they have aliases, limits and
+        validators.
+        """
         classes = {it.cls: 0 for k in kinds for it in k.within() if isinstance(it, ValidatedKind)}
         models = []
         for cls in classes:
-            with suppress(Exception):  # pydantic cannot describe it, so only pydantic checks it
+            with suppress(Exception):
+                # pydantic cannot describe the class, but still checks the value.
                 adapter = sys.modules["pydantic"].TypeAdapter(cls)
                 adapter.json_schema()
                 models.append((cls, "validation", adapter))
@@ -141,7 +152,9 @@ class ServiceSchemas:
                 return {"anyOf": parts} if isinstance(kind, UnionKind) else {"type": "string"}
 
     def _of_model(self, kind: ValidatedKind) -> Schema:
-        """An argument is what pydantic takes, or a result that is sent back."""
+        """The schema of a model as an argument: pydantic's own input, or a result that is sent
+        back.
+        """
         schema = self._models.get(kind.cls, {})
         if not any(map(_is_shown_otherwise, kind.within())):
             return schema
@@ -151,7 +164,10 @@ class ServiceSchemas:
         return {"anyOf": _ReadLastFirst(members)}
 
     def _named(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
-        """A reference to the schema of a class. Each codec has a kind of its own for it."""
+        """A reference to the schema of a class.
+
+        Each codec has a separate kind for the same class, so equal kinds share one schema.
+        """
         same = is_input, *((it.classes, repr(it.wire), _keys(it)) for it in kind.within())
         if same not in self._names:
             name = f"{self._prefix}{_plain(kind.name)}{'Input' * is_input}"
@@ -189,7 +205,7 @@ class ServiceSchemas:
 
 
 def _hide_fields(schema: Schema, kind: ValueKind) -> None:
-    """Make the schema of a class in a result say what ``calling.hiding`` does with its fields."""
+    """Adapt a result class's schema to the fields that ``values.for_callers.hiding`` hides."""
     for key, rule in field_rules(kind).items() if "properties" in schema else ():
         if rule == "excluded":
             del schema["properties"][key]
@@ -199,15 +215,17 @@ def _hide_fields(schema: Schema, kind: ValueKind) -> None:
 
 
 def _is_shown_otherwise(kind: ValueKind) -> bool:
-    """Whether a result has this part of a model in another form than pydantic reads."""
+    """True if a result has this part of a model in another form than pydantic reads."""
     if isinstance(kind, ValidatedKind):
         return any(alias_of(kind.cls, each.name) != each.name for each in kind.fields)
     return isinstance(kind, ClassUnionKind)
 
 
 def _would_be_misread(kind: ValueKind) -> bool:
-    """Whether pydantic's own schema may admit a result whose fields pydantic then misses: it takes
-    them for extra ones, or looks for them at a path, which no schema shows."""
+    """True if pydantic's own schema may admit a result whose fields pydantic then misses.
+
+    pydantic takes such fields for extra fields, or looks for them at a path, which no schema shows.
+    """
     if not isinstance(kind, ValidatedKind):
         return False
     has_paths = any(not isinstance(alias_of(kind.cls, each.name), str) for each in kind.fields)
@@ -215,7 +233,7 @@ def _would_be_misread(kind: ValueKind) -> bool:
 
 
 def _closed(schema: Schema) -> Schema:
-    """``schema``, so that it refuses unknown fields, unless it has a rule for them."""
+    """``schema``, changed to refuse unknown fields, unless it already has a rule for them."""
     return {"additionalProperties": False} | schema if "properties" in schema else schema
 
 
@@ -241,7 +259,7 @@ def _row(parts: list[Schema], least: int) -> Schema:
 
 def _of_scalar(kind: ScalarKind, *, is_input: bool) -> Schema:
     schema: Schema = {}
-    with suppress(TypeError):  # msgspec cannot describe it, so it may be anything
+    with suppress(TypeError):  # msgspec cannot describe the type, so allow anything
         (schema,), enums = msgspec.json.schema_components([kind.wire], ref_template="{name}")
         members = [enums.get(it.get("$ref"), it) for it in schema.get("anyOf", [schema])]
         if float in kind.classes and not is_input:
@@ -253,7 +271,7 @@ def _of_scalar(kind: ScalarKind, *, is_input: bool) -> Schema:
 
 
 class _MisfitError(ValueError):
-    """The JSON at ``path`` does not fit its schema."""
+    """The JSON at ``path`` does not fit the schema."""
 
     def __init__(self, path: tuple[object, ...], fault: str) -> None:
         super().__init__(f"{'.'.join(str(it)[:100] for it in path) or 'the body'} {fault}")
@@ -265,12 +283,15 @@ class _JsonCheck:
 
     def __init__(self, components: dict[str, Schema], result_models: set[str]) -> None:
         self.sent_back: Final[list[tuple[object, ...]]] = []
-        """The path of each model that is written as a result, the outer ones first."""
+        """The path of each model that is written as a result, outer models first."""
         self._result_models = result_models
         self._components = components
         self._left = VALUES_MAX
         self._faults: dict[tuple[str, tuple[object, ...]], _MisfitError] = {}
-        """By a class and a path at which it does not fit. A tree would try it there very often."""
+        """The failed attempts, by schema and path.
+
+        A tree would otherwise repeat them very often.
+        """
 
     def check(self, schema: Schema, value: Any, path: tuple[object, ...] = ()) -> None:  # noqa: ANN401
         """Raise ``ValueError`` unless ``value`` fits."""

@@ -1,1 +1,4 @@
-"""Warnings about a user's class, and the watch for clocks and chance in its commands."""
+"""Watching a service's commands for uses of clocks and randomness, and warning of them.
+
+Start with ``watch``, which picks the calls to watch, and ``observation``, which watches one call.
+"""

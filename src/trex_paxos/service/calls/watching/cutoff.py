@@ -1,8 +1,8 @@
 """Ending the watch of a long call from another thread.
 
-While a profile function is set, Python 3.11 runs all code at half its speed. A loop that calls
-nothing gives that function no chance to remove itself, and a voter that is silent for twice as long
-may lose its leadership. Later versions of Python slow only calls down.
+While a profile function is set, Python 3.11 runs all code at half speed. A loop that calls nothing
+gives that function no chance to remove itself, and a voter that is silent for twice as long may
+lose its leadership. Later versions of Python slow only calls down.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ WATCHED_S_MAX: Final = 0.04
 
 
 class WatchCutoff:
-    """Ends the watches of all threads. Its own thread runs only while they keep coming."""
+    """Ends the overlong watches of all threads.
+
+    The cutoff's thread runs only while watches keep coming.
+    """
 
     def __init__(self) -> None:
         self._reset()
@@ -29,10 +32,12 @@ class WatchCutoff:
     def _reset(self) -> None:
         self._lock = threading.Lock()
         self._ends_s: dict[int, float] = {}
-        """By the address of the state of each watched thread."""
+        """The processor time at which each watch ends, by the address of the watched thread's
+        state.
+        """
         self._is_running = False
         self._has_begun = False
-        """Whether a watch has begun since the thread last woke."""
+        """True if a watch has begun since the cutoff's thread last woke."""
 
     def begin(self) -> None:
         """Note that this thread is about to set its profile function."""
@@ -59,9 +64,10 @@ class WatchCutoff:
                 for thread, end_s in list(self._ends_s.items()):
                     if time.process_time() > end_s:
                         del self._ends_s[thread]
-                        with suppress(Exception):  # an audit hook may refuse it
+                        with suppress(Exception):  # an audit hook may refuse the call
                             _api()._PyEval_SetProfile(thread, None, None)  # noqa: SLF001
-                # A busy service would start a new thread at once, and its loop waits for that.
+                # A busy service would start a new thread at once, and the event loop waits for that
+                # start.
                 if not self._ends_s and not self._has_begun:
                     self._is_running = False
                     return

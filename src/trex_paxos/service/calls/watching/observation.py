@@ -1,4 +1,4 @@
-"""Watching one call for clocks and chance, with a profile function. That changes no result."""
+"""Watching one call for clocks and randomness with a profile function, which changes no result."""
 
 from __future__ import annotations
 
@@ -17,12 +17,17 @@ from trex_paxos.service.calls.watching.sources import ValueSource
 from trex_paxos.service.definition.context import calls_left
 
 EVENTS_MAX: Final = 40_000
-"""The calls and returns after which a watch ends, so that it adds at most about 30 ms."""
+"""The number of calls and returns after which a watch ends, so that the watch adds at most about 30
+ms.
+"""
 _LOOK_EVENTS: Final = 20
 """A look at the stack takes as long as this many events."""
 _OWN_ROOM: Final = 50
-"""The nested calls that the profile function may need. It ends the watch when a command has fewer
-left: at the limit, the call of the profile function itself would raise ``RecursionError``."""
+"""The nested calls that the profile function may need.
+
+The watch ends when a command has fewer calls left: at the limit, the call of the profile function
+itself would raise ``RecursionError``.
+"""
 
 _ANY_NUMBER: Final = 255
 _SEEDING: Final = ("seed", "setstate")
@@ -40,15 +45,15 @@ class CallObservation:
     def __init__(self, package: str) -> None:
         self.uses: Final[set[SourceUse]] = set()
         self.own_code: Final[list[tuple[CodeType, dict[str, Any]]]] = []
-        """The user's functions that have run, each with the variables of its module."""
+        """The user's functions that have run, each with the function's globals."""
         self.is_cut = False
-        """Whether the watch has ended before the call."""
+        """True if the watch was cut off before the call ended."""
         self._package = package
         self._calls_left = calls_left()
         self._events_left = EVENTS_MAX
         self._codes: dict[int, CodeType] = {}
         self._unseeded: dict[int, tuple[object, SourceUse | None]] = {}
-        """By id, the generators that have not been given a seed or a state so far."""
+        """The random generators that have not been given a seed or a state so far, by id."""
         self._numpy_position = sources.numpy_position()
         self._numpy_use: SourceUse | None = None
         """Where a library was called that may draw from NumPy's global generator."""
@@ -58,7 +63,7 @@ class CallObservation:
     def begin(self) -> None:
         """Begin to watch."""
         CUTOFF.begin()
-        with suppress(Exception):  # an audit hook may refuse it
+        with suppress(Exception):  # an audit hook may refuse the call
             sys.setprofile(self._on_event)
 
     def end(self) -> None:
@@ -105,7 +110,7 @@ class CallObservation:
         if is_own(frame, self._package):
             self._events_left -= _LOOK_EVENTS
             if commands_stack(frame) is None:
-                return  # the command itself may still call it
+                return  # the command itself may still call this function
             self.own_code.append((code, frame.f_globals))
         elif self._numpy_position and not self._numpy_use and "random" in str(code.co_names):
             self._numpy_use = self._use_at(frame, _NUMPY)
@@ -116,7 +121,7 @@ class CallObservation:
         if name in _EXECUTING:
             self._begin_trace(owner)
         elif name in _SEEDING:
-            # copy and pickle make a generator without a seed, and then set its state.
+            # copy and pickle make a generator without a seed, and then set the generator's state.
             self._unseeded.pop(id(owner), None)
             if frame.f_code is _SEED_CODE and name == "seed" and frame.f_locals["a"] is None:
                 self._unseeded[id(owner)] = owner, self._use_at(frame, _UNSEEDED)
@@ -130,12 +135,16 @@ class CallObservation:
             return
         connection = owner.connection if isinstance(owner, sqlite3.Cursor) else owner
         if isinstance(connection, sqlite3.Connection) and not _has_callback(connection):
-            with suppress(sqlite3.Error):  # it is closed, and the command will be told so
+            with suppress(sqlite3.Error):
+                # The connection is closed, and the command will get that error.
                 sqlite3.Connection.set_trace_callback(connection, self._on_statement)
                 self._traced = connection
 
     def _on_statement(self, statement: str) -> None:
-        """SQLite ignores an exception of this."""
+        """The trace callback, which notes the sources in ``statement``.
+
+        SQLite ignores its exceptions.
+        """
         if self._events_left < 0:
             return
         for source in sources.sql_sources(statement):
@@ -149,14 +158,17 @@ class CallObservation:
 
 
 def _has_callback(connection: Any) -> bool:  # noqa: ANN401
-    """A connection has no getter for its callbacks, but the garbage collector sees them."""
+    """True if ``connection`` has a callback.
+
+    There is no getter for callbacks, but the garbage collector sees them.
+    """
     usual = (type(connection), connection.row_factory, connection.text_factory)
     held = [each for each in gc.get_referents(connection) if all(each is not it for it in usual)]
     others = [each for each in held if getattr(each, "__wrapped__", None) is not connection]
-    return any(map(callable, others))  # what wraps the connection is its cache of statements
+    return any(map(callable, others))  # the connection's wrapper is the cache of statements
 
 
 def _arguments_given(frame: FrameType) -> int:
-    """The number of arguments in the call that ``frame`` makes now. It is in the instruction."""
+    """The number of arguments in the call that ``frame`` is making, read from the instruction."""
     code, at = frame.f_code.co_code, frame.f_lasti
     return _ANY_NUMBER if code[at] == opmap["CALL_FUNCTION_EX"] else code[at + 1]

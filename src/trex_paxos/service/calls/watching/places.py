@@ -1,4 +1,4 @@
-"""Finding, on the stack, the user's own line that has led to a clock or to chance."""
+"""Finding, on the stack, the user's own line that has led to a clock or to randomness."""
 
 from __future__ import annotations
 
@@ -16,13 +16,18 @@ _EXEMPT: Final = frozenset(
 )
 """The packages whose clocks reach no state. ``importlib`` runs the top level of modules."""
 _TIMING_ITSELF: Final = ("sqlalchemy.pool.base", "sqlalchemy.sql.compiler")
-"""Modules that read the clock for each statement. A warning would hide that for a default."""
+"""Modules that read the clock for each statement.
+
+A warning about them would hide the warning about a default that reads the clock.
+"""
 
 
 class SourceUse(NamedTuple):
-    """A use of ``source`` at ``place``, such as "shop.py:15". ``library`` is the function that
-    this line calls, if it is a library that then uses the source. ``is_sure`` is False if the line
-    was only found in the text, after a call that was too long to watch."""
+    """A use of ``source`` at ``place``, such as "shop.py:15".
+
+    ``library`` is the function that this line calls, if a library then uses the source. ``is_sure``
+    is False if the line was only found in the text, after a call that was too long to watch.
+    """
 
     source: ValueSource
     place: str
@@ -31,14 +36,14 @@ class SourceUse(NamedTuple):
 
 
 def place_of(file: str, line: int) -> str:
-    """A line, as it is called at every replica, wherever the program is installed."""
+    """The name of a source line, equal at every replica, wherever the program is installed."""
     path = PurePath(file)
     name = f"{path.parent.name}/{path.name}" if path.stem == "__init__" else path.name
     return f"{name}:{line}"
 
 
 def is_own(frame: FrameType, package: str) -> bool:
-    """Whether the user has written the code of ``frame``. The service is in ``package``."""
+    """True if the user has written the code of ``frame``. The service is in ``package``."""
     file, its = frame.f_code.co_filename, _package_of(frame)
     if _is_generated(frame):
         return False
@@ -59,7 +64,7 @@ def commands_stack(frame: FrameType) -> list[FrameType] | None:
 
 
 def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | None:
-    """The use of ``source`` by ``frame``; None if it is exempt, or TRex's own."""
+    """The use of ``source`` by ``frame``, or None if the use is exempt or TRex's own."""
     if frame.f_globals.get("__name__") in _TIMING_ITSELF or _is_seed_to_replace(frame):
         return None
     stack = commands_stack(frame)
@@ -86,19 +91,25 @@ def _is_standard(frame: FrameType) -> bool:
 
 
 def _is_generated(frame: FrameType) -> bool:
-    """As the ``__init__`` of a dataclass is."""
+    """True if the code of ``frame`` was generated, like the ``__init__`` of a dataclass."""
     return frame.f_code.co_filename.startswith("<")
 
 
 def _is_exempt(frame: FrameType) -> bool:
-    """The garbage collector runs the code of any part of the program in the midst of a command."""
+    """True if ``frame`` is of an exempt package, or is run by the garbage collector.
+
+    The collector runs the code of any part of the program in the midst of a command.
+    """
     code = frame.f_code
     is_collecting = any(getattr(each, "__code__", None) is code for each in gc.callbacks)
     return is_collecting or code.co_name == "__del__" or _package_of(frame) in _EXEMPT
 
 
 def _is_seed_to_replace(frame: FrameType) -> bool:
-    """NumPy draws a seed also for a ``RandomState`` that is given one, and for a copy."""
+    """True if ``frame`` draws a seed that NumPy then replaces.
+
+    NumPy draws a seed even for a ``RandomState`` that is given a seed, and for a copy.
+    """
     caller = frame.f_back
     if frame.f_code.co_qualname != "SystemRandom.getrandbits" or caller is None:
         return False

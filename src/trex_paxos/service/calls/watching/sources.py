@@ -1,4 +1,4 @@
-"""The sources of values that differ between replicas: clocks and chance, in Python and in SQL."""
+"""The sources of values that differ between replicas: clocks and randomness, in Python and SQL."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 
 class ValueSource(NamedTuple):
-    """A clock, or else a source of chance. ``name`` is as a user writes it: "time.time"."""
+    """A clock, or a source of randomness. ``name`` is as a user writes it: "time.time"."""
 
     name: str
     is_clock: bool
@@ -35,7 +35,7 @@ _OF_MODULES: Final = {
 }
 _OF_DATES: Final = ("now", "utcnow", "today")
 _DRAWS: Final = ("random", "getrandbits")
-"""Each other method of a ``Random`` calls one of these."""
+"""The basic draws. Each other method of a ``Random`` calls one of these."""
 NATIVE_NAMES: Final = frozenset((*(name for _, name in _OF_MODULES), *_OF_DATES, *_DRAWS))
 """The names of all functions for which :func:`native_source` may find a source."""
 
@@ -61,7 +61,7 @@ def native_source(function: BuiltinFunctionType) -> ValueSource | None:
 
 
 def sql_sources(statement: str) -> list[ValueSource]:
-    """The sources that a statement of SQLite names, outside of its texts and comments."""
+    """The sources that a statement of SQLite names, outside of strings and comments."""
 
     def blanked(text: re.Match[str]) -> str:
         return text[0] if text[0] == "'now'" else "''"
@@ -77,14 +77,17 @@ def sql_sources(statement: str) -> list[ValueSource]:
 
 
 def is_generator(value: object) -> bool:
-    """Whether ``value`` is a generator of random numbers, Python's or NumPy's."""
+    """True if ``value`` is a generator of random numbers, Python's or NumPy's."""
     numpy = sys.modules.get("numpy.random")
     of_numpy = (numpy.Generator, numpy.RandomState) if numpy else ()
     return issubclass(type(value), (random.Random, *of_numpy))
 
 
 def numpy_position() -> object:
-    """A value that each draw from NumPy's global generator changes; None if it is not loaded."""
+    """A value that each draw from NumPy's global generator changes.
+
+    None if NumPy's is not loaded.
+    """
     module = sys.modules.get("numpy.random.mtrand")
     if module is None:
         return None

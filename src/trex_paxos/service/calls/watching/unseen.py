@@ -1,8 +1,9 @@
-"""The uses of clocks and chance that a profile function does not see.
+"""The uses of clocks and randomness that a profile function does not see.
 
-It sees no call that native code makes, as pydantic does of a ``default_factory``, and no call of a
-``partial`` or of NumPy. Nor can it tell where a generator comes from. So these are looked for in
-the source text of each function of the user's that a command has run.
+A profile function sees no call that native code makes, such as pydantic's call of a
+``default_factory``, and no call of a ``partial`` or of NumPy. Nor can it tell where a generator
+comes from. So this module looks for such uses in the source text of each of the user's functions
+that a command has run.
 """
 
 from __future__ import annotations
@@ -32,8 +33,11 @@ _CHANCE_IN_PYTHON: Final = ("uuid.uuid1", "uuid.uuid4", "uuid.uuid7", "secrets.t
 
 
 def uses_in(code: CodeType, names: dict[str, Any], *, is_cut: bool) -> Iterator[SourceUse]:
-    """The unseen uses in ``code``, whose module has the variables ``names``. If the watch
-    ``is_cut`` short, also those that it would have seen."""
+    """The unseen uses in ``code``, whose module has the variables ``names``.
+
+    If the watch was cut short (``is_cut``), the uses that a full watch would have seen are
+    included.
+    """
     its_class = names.get(code.co_qualname.partition(".")[0])
     local = dict.fromkeys((*code.co_varnames, *code.co_cellvars, *code.co_freevars))
     known = ChainMap({"cls": its_class}, local, names)
@@ -72,8 +76,10 @@ def _calls_in(text: str) -> list[ast.Call]:
 
 
 def _resolved(node: ast.expr, known: Mapping[str, Any]) -> tuple[Any, list[str]]:
-    """What a dotted name stands for, and its parts after that. Only modules are looked into: an
-    attribute of another object might run the user's code."""
+    """The value of a dotted name, and the parts of the name that remain unresolved.
+
+    Only modules are looked into, because an attribute of another object might run the user's code.
+    """
     if isinstance(node, ast.Name):
         return known.get(node.id), []
     if not isinstance(node, ast.Attribute):
@@ -121,7 +127,7 @@ def _source_of(function: Any, arguments: int = 0) -> ValueSource | None:  # noqa
 
 
 def _is_of_numpy(function: Any) -> bool:  # noqa: ANN401
-    """Whether ``function`` is one like ``numpy.random.rand``: a method of the global generator."""
+    """True if ``function`` is a method of NumPy's global generator, like ``numpy.random.rand``."""
     if type(function).__name__ not in ("method", "builtin_function_or_method"):
         return False
     return type(function.__self__).__module__ == "numpy.random.mtrand"

@@ -1,4 +1,4 @@
-"""Deciding which commands are watched for clocks and chance, and warning of what is found."""
+"""Deciding which commands are watched for clocks and randomness, and warning of what is found."""
 
 from __future__ import annotations
 
@@ -19,12 +19,15 @@ from trex_paxos.service.definition.service import Service
 
 INIT: Final = "__init__"
 FIRST_CALLS: Final = 3
-"""The calls of each command that are watched whatever that costs."""
+"""The number of first calls of each command that are watched, whatever the cost."""
 PAUSE_RATIO: Final = 100
-"""Later, a command is left alone for this many times as long as its watched call took. So each call
-of a quiet service is watched, and a busy one spends a hundredth of its time on watched calls."""
+"""Later, a command is left alone for this many times as long as the last watched call took.
+
+So each call of a quiet service is watched, and a busy service spends a hundredth of the time on
+watched calls.
+"""
 BURST_NS: Final = 500_000_000
-"""The pauses that a command may take in advance, so that a short series of calls is watched."""
+"""How far pauses may be put off, so that a short series of calls is watched in full."""
 REPLAY_NS: Final = 2_000_000_000
 """A replay is watched without pauses for this long."""
 USES_MAX: Final = 10
@@ -34,8 +37,10 @@ WATCHES_MAX: Final = 6_000_000 if sys.version_info >= (3, 13) else sys.maxsize
 """From Python 3.13 on, a process can set and remove a profile function only 8 million times. After
 that no profiler or debugger would start."""
 _GROWTH_NS: Final = 10_000 if sys.version_info >= (3, 13) else 0
-"""There, each watched call of the process makes the shortest pause this much longer, so that they
-last for five years. After a day it is about a second."""
+"""From Python 3.13 on, each watched call of the process makes the shortest pause this much longer.
+
+So WATCHES_MAX lasts for five years. After a day the pause is about a second.
+"""
 
 _watches: Final = itertools.count()
 _T = TypeVar("_T")
@@ -47,11 +52,11 @@ class CommandWatch:
 
     def __init__(self, service: Service, notices: Notices) -> None:
         self.found: Final[dict[tuple[str, str], str]] = {}
-        """By method and place, the start of a sentence: "Shop.buy reads the clock at …"."""
+        """A text for each use, by method and place, such as "Shop.buy reads the clock at …"."""
         self.newest: list[str] = []
-        """The same for the newest watched call."""
+        """The descriptions of the uses in the newest watched call."""
         self.due_ns: Final = dict.fromkeys((INIT, *service.methods), 0)
-        """From which ``perf_counter_ns`` on the next call of each method should be watched."""
+        """The ``perf_counter_ns`` from which the next call of each method should be watched."""
         self._spare_ns = 0
         self._title = service.cls.__name__
         self._package = service.cls.__module__.partition(".")[0]
@@ -65,7 +70,7 @@ class CommandWatch:
         self._spare_ns = REPLAY_NS
 
     def end_replay(self) -> None:
-        """Warn if one of the calls since :meth:`begin_replay` has used a clock or chance."""
+        """Warn if a call since :meth:`begin_replay` has used a clock or randomness."""
         self._spare_ns = 0
         if uses := [what for (method, _), what in self.found.items() if method != INIT]:
             self._notices.add(
@@ -76,8 +81,9 @@ class CommandWatch:
             )
 
     def run(self, method: str, work: Callable[..., _T], *args: object) -> _T:
-        """Call ``work(*args)``, which runs ``method``, and warn of the clocks and chance that it
-        uses. While the program has a profiler in this thread, nothing is watched."""
+        """Call ``work(*args)``, which runs ``method``, and warn of each use of a clock or
+        randomness. While the program has a profiler in this thread, nothing is watched.
+        """
         self.newest = []
         began_ns, number, observation = perf_counter_ns(), next(_watches), None
         if sys.getprofile() is None and number < WATCHES_MAX:
@@ -101,7 +107,8 @@ class CommandWatch:
         elif self._spare_ns > 0:
             self._spare_ns -= took_ns
         else:
-            others = sum(each > now_ns for each in self.due_ns.values())  # they share the time
+            # The paused methods share the time.
+            others = sum(each > now_ns for each in self.due_ns.values())
             since_ns = max(self.due_ns[method], now_ns - BURST_NS)
             self.due_ns[method] = since_ns + max(took_ns * PAUSE_RATIO, least_ns) * (1 + others)
 
