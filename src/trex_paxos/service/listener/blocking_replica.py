@@ -1,8 +1,8 @@
 """A read replica for programs with threads.
 
-Its event loop runs in its own thread. A query runs in the caller's thread, under a lock that the
-loop holds while it applies. If the service's state may be bound to one thread, as a SQLite
-connection is, queries run on the loop instead.
+The replica's event loop runs in a separate thread. A query runs in the caller's thread, under a
+lock that the loop holds while applying commands. If the service's state may be bound to one thread,
+as a SQLite connection is, queries run on the loop instead.
 """
 
 from __future__ import annotations
@@ -33,16 +33,19 @@ def _stopped_by(failure: BaseException) -> ListenerStoppedError:
 
 
 class _Turns:
-    """The lock on a replica's state. Its loop enters it, and other threads use :meth:`guarded`.
+    """The lock on a replica's state.
+
+    The loop takes the lock by ``with``, and other threads use :meth:`guarded`.
 
     Python's locks are not fair, so a thread that queries in a loop could keep the replica from
-    applying for ever. Therefore new queries wait at a gate while the loop waits for the lock."""
+    applying for ever. Therefore new queries wait at a gate while the loop waits for the lock.
+    """
 
     def __init__(self) -> None:
         self._lock: Final = threading.RLock()
         self._gate: Final = threading.Lock()
         self._failure: BaseException | None = None
-        """What ended a turn, possibly in the middle of a command."""
+        """The exception that ended a turn of the loop, possibly in the middle of a command."""
 
     def __enter__(self) -> None:
         with self._gate:
@@ -53,7 +56,10 @@ class _Turns:
         self._lock.release()
 
     def guarded(self, query: Target, forked: Target) -> Target:
-        """``query``, run between two turns of the loop. A forked child runs ``forked`` instead."""
+        """Wrap ``query`` to run between two turns of the loop.
+
+        A forked child runs ``forked`` instead.
+        """
         lock, gate, process = self._lock, self._gate, os.getpid()
 
         def run(*args: object, **kwargs: object) -> object:
@@ -71,8 +77,11 @@ class _Turns:
 
 
 class BlockingReplica(BlockingListener, Generic[T]):
-    """A read replica with blocking methods. :func:`open_replica_blocking` creates it. Any thread
-    may use it. A forked child gets a replica of its own, as from a :class:`BlockingListener`."""
+    """A read replica with blocking methods, as created by :func:`open_replica_blocking`.
+
+    Any thread may use the replica. A forked child gets a separate replica, as from a
+    :class:`BlockingListener`.
+    """
 
     def __init__(
         self,
@@ -170,6 +179,9 @@ def open_replica_blocking(
     deadline_s: float = DEADLINE_S,
     options: ListenerOptions = DEFAULT_OPTIONS,
 ) -> BlockingReplica[T]:
-    """As :func:`open_replica`, for programs with threads. Use it in a ``with`` statement, or call
-    ``close()``. If the replica has failed, its waits and ``close()`` raise the error."""
+    """As :func:`open_replica`, for programs with threads.
+
+    Use the replica in a ``with`` statement, or call ``close()``. If the replica has failed, the
+    waits and ``close()`` raise the error.
+    """
     return BlockingReplica(service, cluster, credentials, name, deadline_s, options)

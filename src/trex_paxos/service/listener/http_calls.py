@@ -53,7 +53,7 @@ _T = TypeVar("_T")
 
 
 class _CallOrder(Order):
-    """A command of the service. Its receipt has the encoded result."""
+    """A command of the service. The receipt has the encoded result."""
 
     def receipt(self, data: bytes, slot: int) -> Receipt:
         _result_in(data)  # raises if the method did not run, so that the key is not used up
@@ -61,8 +61,11 @@ class _CallOrder(Order):
 
 
 class ServiceCalls:
-    """Answers calls. Commands go through ``sender``, and ``once`` is None if it may not write.
-    While the sender has no driver, ``reader`` gives one with the listener's own credentials."""
+    """Answers HTTP calls of a service.
+
+    Commands go through ``sender``. ``once`` is None if this listener may not write. While the
+    sender has no driver, ``reader`` returns a driver with the listener's own credentials.
+    """
 
     def __init__(
         self, sender: WriteSender, once: OnceOnly | None, reader: Callable[[], Awaitable[Driver]]
@@ -116,7 +119,7 @@ class ServiceCalls:
         return await self._response([it.body for it in answers], max(it.slot for it in answers))
 
     async def _response(self, results: Sequence[bytes], slot: int) -> Response:
-        """The response for one encoded result, or for that of each bucket."""
+        """The response for one encoded result, or for the results of all buckets."""
         headers, values = {**PLAIN, "x-trex-slot": str(slot)}, []
         for result in map(_result_in, results):
             if isinstance(result, Returned):
@@ -149,7 +152,10 @@ class ServiceCalls:
             raise RefusedError(status, reason, f"Nothing was done: {error}") from None
 
     async def _value(self, ask: calls.ServiceRequest, kind: type[_T], until_s: float) -> _T:
-        """The answer to a question that runs no method. Only the leader's class may make a call."""
+        """The answer to a request that runs no method.
+
+        A request to build a call is linearizable, because only the leader's class may build a call.
+        """
         query, is_call = calls.encode_request(ask), kind is calls.ParsedCall
         answer = await self._ask(query, until_s, linearizable=is_call)
         if not isinstance(result := calls.decode_call_result(answer.body), Returned):
@@ -161,8 +167,10 @@ class ServiceCalls:
         return msgspec.msgpack.decode(result.value, type=kind)
 
     async def described(self, request: Request, document: dict[str, Any]) -> dict[str, Any]:
-        """``document`` with a path for each method, in place of the common one. If the methods
-        cannot be learnt, that operation stays, and says why."""
+        """The OpenAPI ``document``, with a path for each method in place of the generic path.
+
+        If the methods cannot be fetched, the generic path stays, and says why.
+        """
         paths, parts = dict(document["paths"]), dict(document["components"])
         common = paths.pop(SERVICE_PATH)["post"]
         common = common | {"responses": common["responses"] | _OUTCOMES}
@@ -203,7 +211,7 @@ def _operation(name: str, method: calls.MethodSchema, common: dict[str, Any]) ->
 
 
 def _result_in(data: bytes) -> Returned | Raised | Lost:
-    """The result of a method that has run. Raises :class:`RefusedError` if it has not."""
+    """The result of a method that has run. Raises :class:`RefusedError` if it did not run."""
     result = calls.decode_call_result(data)
     if isinstance(result, Moved):
         why = "The bucket of this key is moving to another group. Nothing was called. Try again"

@@ -1,8 +1,9 @@
-"""``replica.local``: an object with the queries of a service's class, and nothing else of it.
+"""``replica.local``: an object that has only the queries of a service's class.
 
-Each query is a method with the signature of the user's, which calls its current *target*. A target
-is replaced whenever the answer to "who runs this query?" changes, so a call checks nothing. That
-keeps it near the speed of the plain method, and a method that the user has kept stays right.
+Each query is a method with the signature of the user's method, and calls the query's current
+*target*. A target is replaced whenever the answer to "who runs this query?" changes, so a call
+checks nothing. So a call is nearly as fast as the plain method, and a method to which the user has
+kept a reference stays valid.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _PASSED: Final[dict[object, str]] = {
 
 
 class LocalQueries:
-    """The object ``local`` for ``service``. Call :meth:`aim` before its first use."""
+    """Holds the object ``local`` for ``service``. Call :meth:`aim` before ``local`` is used."""
 
     def __init__(self, service: Service) -> None:
         queries = [method for method in service.methods.values() if not method.is_command]
@@ -50,7 +51,7 @@ class LocalQueries:
         self.local: Final[Any] = type(f"Local{service.cls.__name__}", (), members)()
 
     def keep(self, owner: object) -> None:
-        """Keep ``owner`` alive as long as :attr:`local` or one of its methods is."""
+        """Keep ``owner`` alive as long as :attr:`local` or any of its methods is alive."""
         for names in self._globals.values():
             names["owner"] = owner
 
@@ -61,8 +62,10 @@ class LocalQueries:
 
 
 def answering(machine: ServiceMachine, query: Method, instance: object) -> Target:
-    """A target that runs ``query`` on ``instance``. A mutable result is copied, by the encoding
-    that takes it to a client."""
+    """A target that runs ``query`` on ``instance``.
+
+    A mutable result is copied, by the same encoding as for a client.
+    """
     bound, codec = machine.bound(query, instance), query.result
     if codec.is_immutable:
         return bound
@@ -81,8 +84,10 @@ def answering(machine: ServiceMachine, query: Method, instance: object) -> Targe
 
 
 def routing(machine: ServiceMachine, query: Method, instance_of: Callable[[int], object]) -> Target:
-    """A target that runs ``query`` on the instance of its key's bucket. Without a key, it gives a
-    list with the answer of each bucket."""
+    """A target that runs ``query`` on the instance of the key's bucket.
+
+    For a query without a key, the target returns a list with the answer of each bucket.
+    """
     key = query.key
     if key is None:
         return lambda *args, **kwargs: [
@@ -115,8 +120,11 @@ def _absent(why: str) -> property:
 
 
 def _forwarder(function: Target, names: dict[str, Any]) -> Target:
-    """A method with the parameters of ``function`` that passes them to the target in ``names``. It
-    is compiled, because ``*args`` and ``**kwargs`` would cost more than a simple query does."""
+    """A method with the parameters of ``function`` that passes them to the target in ``names``.
+
+    The method is compiled from source, because ``*args`` and ``**kwargs`` would cost more than a
+    simple query does.
+    """
     parameters = list(inspect.signature(function).parameters.values())
     bare = [each.replace(default=each.empty, annotation=each.empty) for each in parameters]
     passed = ", ".join(_PASSED.get(each.kind, "{0}").format(each.name) for each in parameters[1:])

@@ -1,4 +1,4 @@
-"""Read replicas: listeners that also run a service's class, and answer its queries from memory."""
+"""Read replicas: listeners that also run a service's class, and answer queries from memory."""
 
 from __future__ import annotations
 
@@ -42,24 +42,28 @@ class BucketNotServedError(RuntimeError, BaseTrexError):
 
 
 class ReadReplica(Listener, Generic[T]):
-    """A listener with a copy of the service ``T``. :func:`open_replica` creates it. Use it only on
-    the event loop that opened it. Its state does not change between two awaits."""
+    """A listener with a copy of the service ``T``, as created by :func:`open_replica`.
+
+    Use the replica only on the event loop that opened it. The state does not change between two
+    awaits.
+    """
 
     def __init__(self, name: str, follower: ListenerReplica, deadline_s: float) -> None:
         super().__init__(name, None, follower)
         assert isinstance(follower.service, ServiceMachine)
         self.deadline_s = deadline_s
-        """The deadline of a wait that is given none, in seconds."""
+        """The default deadline of a wait, in seconds."""
         self._machine: Final = follower.service
         self._queries: Final = LocalQueries(self._machine.service)
         self.local: Final[T] = self._queries.local
         """The queries of the service, as plain methods on the state after slot :attr:`applied`.
 
-        Besides its own exceptions, a query raises :class:`NotReadyError` until the replica has
-        caught up, :class:`ListenerStoppedError` once it is closed or has failed, and
-        ``LevelNotReached`` if the service has not been raised to the query's level. With a
-        sharded class it raises :class:`BucketNotServedError` for a bucket that the group does not
-        serve; a query without a key needs all 256."""
+        Besides the method's own exceptions, a query raises :class:`NotReadyError` until the replica
+        has caught up, :class:`ListenerStoppedError` once the replica is closed or has failed, and
+        ``LevelNotReached`` if the service has not been raised to the query's level. With a sharded
+        class, a query raises :class:`BucketNotServedError` for a bucket that the group does not
+        serve; a query without a key needs all 256 buckets.
+        """
         self._aimed: tuple[object, ...] = ()
         self._aimed_slot = 0
         """The slot at which the whole state was last replaced, or first became readable."""
@@ -67,14 +71,17 @@ class ReadReplica(Listener, Generic[T]):
         self._aim()
 
     def apply_within(self, exclusive: AbstractContextManager[object]) -> None:
-        """Hold ``exclusive`` whenever the state or :attr:`local` changes by a turn of the loop."""
+        """Hold ``exclusive`` whenever a turn of the loop changes the state or :attr:`local`."""
         self._replica.exclusive = exclusive
 
     def _aim(self) -> None:
-        """Keep :attr:`local` right. This is called after each turn, and at the end."""
+        """Bind the methods of :attr:`local` to the current instance, or make them raise.
+
+        This is called after each turn, and at the end.
+        """
         machine = self._machine
         closed, ready = self._waiting.window.closed, self._replica.ready.is_set()
-        # The targets keep the instance alive, so no other can get its id while they are in use.
+        # The targets keep the instance alive, so no other object can get the same id meanwhile.
         aimed = (closed, ready, id(machine.instance), machine.service_level)
         if aimed != self._aimed:
             self._aimed = aimed
@@ -126,9 +133,11 @@ class ReadReplica(Listener, Generic[T]):
         await super().wait_applied(slot, await self._left_when_ready(deadline_s))
 
     async def wait_changed(self, slot: int, deadline_s: float | None = None) -> int:
-        """Wait until the service may have changed after ``slot``, and return :attr:`applied`. To
-        miss no change, take :attr:`applied` before you read, and pass it here. Errors are as for
-        :meth:`wait_ready`."""
+        """Wait until the service may have changed after ``slot``, and return :attr:`applied`.
+
+        To miss no change, take :attr:`applied` before you read, and pass that slot here. Errors are
+        as for :meth:`wait_ready`.
+        """
         await self._within(
             lambda: min(self.applied, max(self._machine.request_slot, self._aimed_slot)) > slot,
             self._waiting.window.moved,
@@ -138,7 +147,10 @@ class ReadReplica(Listener, Generic[T]):
         return self.applied
 
     async def barrier(self, deadline_s: float | None = None) -> int:
-        """As :meth:`Listener.barrier`. What :attr:`local` answers after it is linearizable."""
+        """As :meth:`Listener.barrier`.
+
+        Afterwards, the answers of :attr:`local` are linearizable.
+        """
         return await super().barrier(await self._left_when_ready(deadline_s))
 
     def _or_default(self, deadline_s: float | None) -> float:
@@ -175,12 +187,12 @@ async def open_replica(
 
     ``cluster``, ``credentials`` and ``options`` are as for :func:`open_listener`. The tools show
     the replica as a listener called ``name``; the default is the host's name and the process id.
-    ``deadline_s`` is the default for its waits.
+    ``deadline_s`` is the default for the replica's waits.
 
     Opening raises ``ServiceError`` if the class cannot work, and what ``open_listener`` raises. If
     the replica fails later, the block is cancelled and the error is raised from here:
-    :class:`ConfigError` if the cluster does not run this service, and ``TooOld`` if it runs a
-    version that this class cannot follow.
+    :class:`ConfigError` if the cluster does not run this service, and ``TooOld`` if the cluster
+    runs a version that this class cannot follow.
     """
     cls = service_of(service).cls
     _check_deadline(deadline_s)
