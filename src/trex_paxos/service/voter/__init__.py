@@ -1,7 +1,8 @@
-"""What a voter needs if it runs a service. The voter loads this package by name.
+"""What a voter needs to run a service. The voter loads this package by name.
 
-It does so before it makes the machine, which forks the template for snapshots. So all code of a
-service is in memory by then, and neither process imports a file that was deployed later.
+The voter loads the package before creating the machine, which forks the template for snapshots. So
+all code of a service is in memory by then, and neither process imports a file that was deployed
+later. Start with ``long_calls`` and ``replay_check``.
 """
 
 from trex_paxos.service.definition.marks import ServiceError

@@ -1,8 +1,8 @@
 """Calls of a service whose arguments take long to read.
 
-They wait in an inbox of their own while a thread reads them, and the voter goes on voting. Then
-they join the other requests. A command also waits here while an earlier one of its connection
-does, so that commands keep their order.
+Such calls wait in a separate inbox while a thread reads them, and the voter goes on voting. Then
+they join the other requests. A command also waits here while an earlier command of the same
+connection does, so that commands keep their order.
 """
 
 from __future__ import annotations
@@ -22,14 +22,16 @@ from trex_paxos.voters.net.clients import ClientConnection, ClientServer, Inbox,
 from trex_paxos.voters.server.sliced.applier import without_collections
 
 BATCH_BYTES: Final = 16 << 10
-"""A thread takes further requests while it has fewer bytes than this."""
+"""Further requests are added to the thread's batch while the batch has fewer bytes than this."""
 
 _Waiting: TypeAlias = tuple[ClientConnection, Query | Submit]
 
 
 class LongCalls:
-    """The long requests that ``clients`` have for ``machine``. It calls ``wake`` after it has
-    passed some on."""
+    """The long requests that ``clients`` have for ``machine``.
+
+    ``wake`` is called after requests have been passed on.
+    """
 
     def __init__(
         self, clients: ClientServer, machine: ServiceMachine, wake: Callable[[], None]
@@ -44,7 +46,10 @@ class LongCalls:
         self._is_reading = False
 
     def take(self, client: ClientConnection, request: ClientRequest) -> bool | None:
-        """Queue ``request`` if it has to wait here, and return as ``Inbox.add``. Else None."""
+        """Queue ``request`` if it has to wait here, and return the result of ``Inbox.add``.
+
+        Returns None for a request that need not wait.
+        """
         is_long = self._machine.reader.is_long
         if type(request) is Submit:
             if client not in self._commands and not is_long(request.command):
@@ -71,7 +76,7 @@ class LongCalls:
         done.add_done_callback(lambda _: self._pass_on(batch))
 
     def _read(self, batch: list[_Waiting], level: int) -> None:
-        """Replace each long request by one that has been read. This runs in the thread."""
+        """Replace the bytes of each long request by a ``ReadAhead``. This runs in the thread."""
         reader = self._machine.reader
         for at, (client, request) in enumerate(batch):
             field = "command" if isinstance(request, Submit) else "query"

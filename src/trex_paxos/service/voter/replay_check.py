@@ -29,7 +29,7 @@ class ServiceReplayCheck(ReplayCheck):
         self._meaning = b""
 
     def check_meaning(self, *, is_from_start: bool) -> None:
-        """Compare what the replayed calls mean to this class and to that of the last run."""
+        """Compare what the replayed calls mean to this class and to the class of the last run."""
         self._machine.watch.end_replay()
         meaning = CallMeaning(self._machine.service)
         recorded, self._meaning = self.files.notes[MEANING_FILE], meaning.data

@@ -1,5 +1,8 @@
-"""Restoring a service. A state that cannot be written is kept as the calls that make it
-(``service.calls.kept_calls``)."""
+"""Restoring a service.
+
+A state that cannot be written is kept as the calls that rebuild the state
+(``service.calls.kept_calls``).
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,8 @@ def first_life(merged: Merged, machine: ServiceMachine, warn: Callable[[str], No
         warn(text)
     if _can_be_written(machine):
         return replica
-    # At this level more states can be written. It also keeps older programs from the kept calls.
+    # At this level more states can be written. The level also keeps older programs from loading the
+    # kept calls.
     machine.apply(replica.applied + 1, machine.level_command(KEPT_LEVEL))
     if _can_be_written(machine):
         return replica
