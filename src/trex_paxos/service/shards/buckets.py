@@ -1,8 +1,8 @@
 """The rules by which a bucket moves between groups.
 
-A move from group A to group B begins at the bucket's epoch e. Each step is one command. It may be
-delayed and repeated at will, and any admin may take it. Two groups never serve the same bucket, and
-no write is lost.
+A move from group A to group B begins at the bucket's epoch e. Each step is one command. A step may
+be delayed and repeated at will, and any admin may take any step. Two groups never serve the same
+bucket, and no write is lost.
 
 ==========  ==  ==========================  =====================================================
 step        at  takes effect only if        effect
@@ -40,8 +40,11 @@ def data_hash() -> hashlib.blake2b:
 
 
 class GroupTable(msgspec.Struct, frozen=True, array_like=True):
-    """What a group's replicated state says about the shards: its own id, the groups that shared
-    the buckets at first, and the place of each bucket. A group in no set has no ``founders``."""
+    """What a group's replicated state says about the shards.
+
+    ``group`` is the group's own id, ``founders`` are the groups that shared the buckets at first,
+    and ``places`` has the place of each bucket. A group in no set has no ``founders``.
+    """
 
     group: str = ""
     founders: tuple[str, ...] = ()
@@ -49,7 +52,7 @@ class GroupTable(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def set_id(self) -> str:
-        """The id of the set of groups; "" without one."""
+        """The id of the set of groups, or "" if this group is in no set."""
         hashed = hashlib.blake2b(" ".join(self.founders).encode(), digest_size=16)
         return hashed.hexdigest() if self.founders else ""
 
@@ -64,9 +67,12 @@ class GroupTable(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
-    """A group's table, and its class: see ``definition.Service``. ``keys`` has every method, with
-    "" for one that has no key. ``shape`` is the one for parts, and ``stable_shape`` the one that
-    does not depend on the feature level; older versions lack it."""
+    """A group's table, and a description of the group's class (see ``definition.Service``).
+
+    ``keys`` has every method, with "" for a method without a key. ``shape`` is the shape that the
+    parts of a bucket carry. ``stable_shape`` does not depend on the feature level, and older
+    versions do not report it.
+    """
 
     table: GroupTable
     name: str
@@ -79,14 +85,19 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StepResult(msgspec.Struct, frozen=True, array_like=True):
-    """The place of a bucket after a step, and how many bytes of it an install has gathered."""
+    """The place of a bucket after a step, and how many of the bucket's bytes an install has
+    gathered.
+    """
 
     place: BucketPlace
     received: int = 0
 
 
 def founded(group: str, founders: tuple[str, ...]) -> GroupTable:
-    """The table of a group that joins a set. A founder serves its share at epoch 1."""
+    """The table of a group that joins a set.
+
+    A founder serves its share of the buckets at epoch 1.
+    """
     table = GroupTable(group, founders)
     mine = (table.first_owner(bucket) == group for bucket in range(BUCKETS))
     places = tuple(BucketPlace("serving", 1) if each else BucketPlace() for each in mine)
@@ -112,8 +123,10 @@ def place_after(place: BucketPlace, step: BucketStep) -> BucketPlace:
 
 
 def last_step(epoch: int, seen: BucketPlace) -> Literal["drop", "thaw"] | None:
-    """The step that ends a move from ``epoch``, once the receiving group was ``seen`` at this
-    place. None while the move is undecided."""
+    """The step that ends a move from ``epoch``, given the bucket's place ``seen`` at the receiver.
+
+    None while the move is undecided.
+    """
     if seen.epoch <= epoch:
         return None
     return "thaw" if seen.status == "refused" and seen.epoch == epoch + 1 else "drop"

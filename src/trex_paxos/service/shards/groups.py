@@ -30,7 +30,7 @@ from trex_paxos.voters.driver.driver import IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected, TrexError
 
 Folders: TypeAlias = Path | str | Sequence[Path | str | None] | None
-"""The credentials for one cluster, or a list of them for several."""
+"""The folder of credentials for one cluster, or a list of folders for several clusters."""
 
 ADD_ITS_FILE: Final = "Add its cluster file. If it is lost, see `trex shards repair --help`"
 
@@ -38,7 +38,7 @@ _T = TypeVar("_T")
 
 
 class GroupFile(NamedTuple):
-    """A group as its user named it."""
+    """A group's cluster file and credentials, as the user named them."""
 
     name: str
     cluster: ClusterConfig
@@ -46,21 +46,23 @@ class GroupFile(NamedTuple):
 
 
 class ShardGroup:
-    """One group. ``name`` is its cluster file, for messages."""
+    """The client's view of one group. ``name`` is the group's cluster file, for messages."""
 
     def __init__(self, name: str, driver: Driver) -> None:
         self.name = name
         self.driver = driver
         self.report: GroupReport | None = None
-        """Its newest answer."""
+        """The group's newest answer to :meth:`ask`."""
         self.table = GroupTable()
-        """The table of that answer, with what the group has said about single buckets since."""
+        """The table from ``report``, updated with what the group has said about single buckets
+        since.
+        """
         self.asking: asyncio.Task[None] | None = None
-        """A router's newest question for the table. It ends with the driver."""
+        """The task of a router's newest request for the table. The task ends with the driver."""
 
     @property
     def id(self) -> str:
-        """The id of the cluster with which the group joined its set. A restore keeps it."""
+        """The id of the cluster with which the group joined the set. A restore keeps this id."""
         return self.table.group or self.driver.cluster.cluster_id_bytes.hex()
 
     async def ask(self, deadline_s: float | None = None) -> GroupReport:
@@ -92,7 +94,7 @@ class ShardGroup:
         raise Rejected("refused", result.why if isinstance(result, Declined) else str(result))
 
     def named(self, error: TrexError) -> TrexError:
-        """``error``, with this group's name in its message."""
+        """``error``, with this group's name in the message."""
         error.args = (f"{self.name}: {error}",)
         if isinstance(error, OutcomeUnknown):
             error.summary = f"{self.name}: {error.summary}"
@@ -124,7 +126,7 @@ def find_groups(
 
 
 def _folders(given: Folders, groups: int) -> Sequence[Path | str | None]:
-    """The folder of credentials of each group; None for its default."""
+    """The folder of credentials of each group. None stands for the group's default."""
     how = "give one folder for each group, in the same order"
     if given is None and groups > 1 and (variable := os.environ.get("TREX_CREDENTIALS")):
         given = [each for each in variable.split(os.pathsep) if each]
@@ -185,7 +187,9 @@ async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
 
 def check_together(groups: Sequence[ShardGroup], keys: Mapping[str, str] | None = None) -> None:
     """Raise ConfigError unless the groups that have answered can serve one class together.
-    ``keys`` are those of the caller's class, if it has the class."""
+
+    ``keys`` are the keys in the caller's class, if the caller has the class.
+    """
     known = {method: (key, "your class") for method, key in (keys or {}).items()}
     seen: list[tuple[ShardGroup, GroupReport]] = []
     for group in groups:
@@ -213,8 +217,10 @@ def check_together(groups: Sequence[ShardGroup], keys: Mapping[str, str] | None 
 
 
 def newest(groups: Sequence[ShardGroup], bucket: int) -> tuple[ShardGroup, BucketPlace]:
-    """The group that has held ``bucket`` at the highest epoch, and its place there. Only a
-    restore makes two epochs equal, and then the order of ``groups`` does not decide."""
+    """The group that has held ``bucket`` at the highest epoch, and the bucket's place there.
+
+    Only a restore makes two epochs equal, and then the order of ``groups`` does not decide.
+    """
     found = groups[0], BucketPlace()
     for group in groups:
         place = group.table.places[bucket]

@@ -1,13 +1,14 @@
-"""The state machine of one group of a sharded service: an instance for each bucket that it holds.
+"""The state machine of one group of a sharded service: an instance for each bucket held.
 
-The service's part of a snapshot is a series of pieces. The first holds the table and what is known
-of the buckets that are arriving. Each other one begins with a kind (0: state, 1: an arriving part)
-and a bucket, in one byte each.
+The service's part of a snapshot is a series of pieces. The first piece holds the table and what is
+known of the buckets that are arriving. Each other piece begins with a kind (0: state, 1: an
+arriving part) and a bucket, in one byte each.
 
 Whether a class can load a bucket must not decide a move: a later version that replays the log might
 decide otherwise, and serve a bucket whose move was cancelled. So the step that installs a bucket is
-sent only after a trial. A leader tries a bucket of one part before it proposes it. For a longer
-one, the part that completes it only reports the trial, and an empty part after it installs.
+sent only after a test load. For a bucket of one part, the leader makes that test before proposing
+the part. For a longer bucket, the last part with data only reports the result of the test, and a
+further, empty part installs the bucket.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ SLICE_S: Final = 0.01
 EXPORT_KEPT_S: Final = 60.0
 """How long a voter keeps the encoded data of a frozen bucket that nobody reads, in seconds."""
 PARTS_KEPT_MS: Final = 3_600_000
-"""How long a group keeps the parts of a bucket after the newest one, by the time in its log."""
+"""How long a group keeps a bucket's parts after the newest part came, by the time in the log."""
 
 _STATE, _PART = 0, 1
 _HELD: Final = ("serving", "frozen")
@@ -83,8 +84,10 @@ _head: Final = msgspec.msgpack.Decoder(tuple[GroupTable, dict[Bucket, tuple[int,
 
 
 class Arriving(NamedTuple):
-    """The parts of a bucket that a group has received, from a move that began at ``epoch``. The
-    newest came at ``time_ms``."""
+    """The parts of a bucket that a group has received, from a move that began at ``epoch``.
+
+    The newest part came at ``time_ms``.
+    """
 
     epoch: int
     digest: bytes
@@ -98,7 +101,7 @@ class Arriving(NamedTuple):
 
 
 class Holdings:
-    """The replicated state of a group. It has the instances of served and of frozen buckets."""
+    """The replicated state of a group, with the instances of the served and the frozen buckets."""
 
     def __init__(
         self, table: GroupTable, instances: dict[int, Any], arriving: dict[int, Arriving]
@@ -107,19 +110,22 @@ class Holdings:
         self.instances = instances
         self.arriving = arriving
         self.exports: dict[int, _Export] = {}
-        """A cache, which is not replicated."""
+        """The encoded data of the frozen buckets. This is a cache, which is not replicated."""
 
 
 class _Trial(NamedTuple):
-    """What came of loading ``data``: the parts, their digest, the source's highest level, and this
-    group's feature level."""
+    """The ``result`` of a test load of a bucket.
+
+    ``data`` has the inputs: the parts, their digest, the source's highest level, and this group's
+    feature level.
+    """
 
     data: tuple[tuple[bytes, ...], bytes, int, int]
     result: Loaded | Declined
 
 
 class _Export:
-    """The data of a frozen bucket. It is encoded in slices, so that the voter's loop goes on."""
+    """The data of a frozen bucket, which is encoded in slices, so that the voter's loop goes on."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.data = bytearray()
@@ -132,7 +138,7 @@ class _Export:
         )
 
     def advance(self) -> bool:
-        """Encode some more. Returns whether the data is complete."""
+        """Encode some more. Returns True if the data is complete."""
         self.used_s = time.monotonic()
         for chunk in self._chunks:
             self.data += chunk
@@ -150,13 +156,14 @@ def _free_later(items: list[object]) -> None:
             del items[-PIECE_ITEMS:]
 
     if items:
-        with suppress(RuntimeError):  # no thread can start: they are freed here
+        with suppress(RuntimeError):  # no thread can start: the items are freed here
             threading.Thread(target=free, name="trex-free", daemon=True).start()
 
 
 def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int, Arriving]]:
-    """The table in a group's snapshot, the state of each bucket that it holds, and the arriving
-    ones. Raises ``StateError``."""
+    """Split a group's snapshot into the table, the state of each held bucket, and the arriving
+    buckets. Raises ``StateError``.
+    """
     found: defaultdict[bytes, list[memoryview]] = defaultdict(list)
     pieces = pieces_in(data)
     try:
@@ -180,7 +187,7 @@ def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int,
 def _tried(
     service: Service, parts: tuple[bytes, ...], part: BucketPart, level: int
 ) -> Loaded | Declined:
-    """Check and decode a whole bucket, and restore it, in any thread."""
+    """Check, decode and test-restore a whole bucket. Any thread may call this."""
     hashed = data_hash()
     for data in parts:
         hashed.update(data)
@@ -209,8 +216,7 @@ def machine_for(cls: type) -> ServiceMachine:
 
 
 class ShardedMachine(ServiceMachine):
-    """A replica of one group of the sharded class ``cls``. Its ``instance`` is a
-    :class:`Holdings`."""
+    """A replica of one group of the sharded class ``cls``. ``instance`` is a :class:`Holdings`."""
 
     def __init__(self, cls: type) -> None:
         super().__init__(cls)
@@ -218,10 +224,10 @@ class ShardedMachine(ServiceMachine):
         self.instance: Holdings = Holdings(GroupTable(), {}, {})
         self._shapes: Final = self.shape, self.service.shape_below_7
         self._trial: _Trial | None = None
-        """A cache of the newest trial, which a thread may fill."""
+        """A cache of the newest test load, which a thread may fill."""
 
     def instance_of(self, bucket: int) -> object:
-        """The instance of ``bucket``, or :class:`Moved` if this group does not serve it."""
+        """The instance of ``bucket``, or :class:`Moved` if this group does not serve the bucket."""
         place = self.instance.table.places[bucket]
         return self.instance.instances[bucket] if place.status == "serving" else Moved(place)
 
@@ -240,21 +246,24 @@ class ShardedMachine(ServiceMachine):
         if part.shape not in self._shapes:  # a replica with another shape may stop at this part
             return "this group's class has changed meanwhile. Repeat the command"
         if len(part.data) >= part.size and not self._why_unfit(part):
-            try:  # it may never be installed, and no other replica runs this
+            try:  # the bucket may never be installed, and no other replica runs this
                 return self.writer.run_apart(_why_declined, part, self.level)
-            except UnfitForFork:  # each replica still checks the part when it applies
+            except UnfitForFork:  # each replica still checks the part when applying it
                 return ""
             except StateUnwritable as error:
                 return str(error)
         return ""
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """A bucket that has all its parts is checked and decoded in a thread."""
+        """Return work to do ahead of ``apply``.
+
+        A bucket whose parts have all arrived is checked and decoded in a thread.
+        """
         if not (is_service(command) and is_for_admins(command)):
             return super().preparation(slot, command)
         try:
             step = decode_request(command)
-        except CommandError:  # no leader has checked it, if its slot holds no command
+        except CommandError:  # no leader has checked the bytes, if the slot holds no command
             return None
         if not isinstance(step, BucketStep) or (part := step.part) is None:
             return None
@@ -305,7 +314,7 @@ class ShardedMachine(ServiceMachine):
 
     def _init(self, request: ShardsInit) -> CallResult:
         held = self.instance
-        if not held.table.founders:  # so all its buckets are at epoch 0
+        if not held.table.founders:  # so all buckets are at epoch 0 here
             held.table = founded(request.group, request.founders)
             served = (at for at, place in enumerate(held.table.places) if place.epoch)
             held.instances = {bucket: self.service.cls() for bucket in served}
@@ -323,8 +332,9 @@ class ShardedMachine(ServiceMachine):
             del held.arriving[bucket]
 
     def _with_part(self, step: BucketStep, part: BucketPart) -> Arriving | None:
-        """What has arrived of the data that ``part`` belongs to, with it if it is the next one.
-        None if it is too late, or begins in the middle."""
+        """The parts that have arrived of the same data as ``part``, including ``part`` if it is
+        next. None if ``part`` is too late, or begins in the middle of the data.
+        """
         held = self.instance
         place, arriving = held.table.places[step.bucket], held.arriving.get(step.bucket)
         if place_after(place, step) is place or (arriving and arriving.epoch > step.epoch):
@@ -343,8 +353,10 @@ class ShardedMachine(ServiceMachine):
         return ""
 
     def _install(self, slot: int, step: BucketStep, place: BucketPlace) -> CallResult:
-        """Take a part. The last one installs the bucket, and a step without a part installs an
-        empty one."""
+        """Receive a part.
+
+        The last part installs the bucket, and a step without a part installs an empty bucket.
+        """
         held, bucket, part = self.instance, step.bucket, step.part
         if part is None:
             return self._serve(bucket, place, self.service.cls())
@@ -360,13 +372,13 @@ class ShardedMachine(ServiceMachine):
         if isinstance(loaded, Declined):
             if loaded is _WRONG_DIGEST:
                 del held.arriving[bucket]
-            elif is_last and part.shape not in self._shapes:  # the leader's class has loaded it
+            elif is_last and part.shape not in self._shapes:  # the leader's class could load it
                 versions = versions_in_words({}, self.origin.versions, "this program")
                 raise ClassTooOld(f"in slot {slot}, {loaded.why}. {versions}")
             return loaded
         if not is_last:
             return self._result(bucket, arriving.size)
-        self._trial = None  # its objects now belong to an instance
+        self._trial = None  # the loaded objects now belong to an instance
         self._time_ms = max(self._time_ms, part.source.time_ms)
         return self._serve(bucket, place, with_room(state.restored, self.service, loaded))
 
@@ -376,7 +388,7 @@ class ShardedMachine(ServiceMachine):
         return self._result(bucket)
 
     def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
-        """As :func:`_tried`, from the cache if it is there."""
+        """As :func:`_tried`, but the newest result is cached."""
         trial, data = self._trial, (parts, part.digest, part.source.level_known, self.level)
         if trial is None or trial.data != data:
             trial = self._trial = _Trial(data, _tried(self.service, parts, part, self.level))
@@ -398,7 +410,7 @@ class ShardedMachine(ServiceMachine):
         if (place := table.places[call.bucket]).status in _HELD:
             return parsed
         group = place.to or table.first_owner(call.bucket)
-        group = "" if group == table.group else group  # a move back to it was cancelled
+        group = "" if group == table.group else group  # a move back to this group was cancelled
         which = f"the group with the id {group}" if group else "its group"
         why = f"This group does not serve bucket {call.bucket}. Ask a listener of {which}"
         why += ": see `trex shards --json`"
@@ -452,7 +464,7 @@ class ShardedMachine(ServiceMachine):
     # --- snapshots --------------------------------------------------------------------------
 
     def instances(self) -> list[object]:
-        """The user's object of each bucket."""
+        """The instance of the user's class for each held bucket."""
         return list(self.instance.instances.values())
 
     def _packed_buckets(self) -> bytes:

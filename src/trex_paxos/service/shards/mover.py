@@ -1,7 +1,7 @@
 """Moving buckets between groups, by the steps of ``service.shards.buckets``.
 
-A mover keeps nothing: the groups' tables say what is left to do. So it may be killed at any moment
-and started again, and several may run at once.
+A mover keeps nothing: the groups' tables say what is left to do. So a mover may be killed at any
+moment and started again, and several movers may run at once.
 """
 
 from __future__ import annotations
@@ -42,15 +42,19 @@ from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 
 MOVES_MAX: Final = 3
-"""A mover that has moved one bucket this often, and finds it back again, has a rival."""
+"""A mover that has moved one bucket this often, and finds the bucket back again, concludes that
+another mover works against it.
+"""
 _HELD: Final = ("serving", "frozen")
 """The statuses in which a group has a bucket's data."""
 _T = TypeVar("_T")
 
 
 class BucketProgress(NamedTuple):
-    """A mover has sent ``step`` to ``group``. For an install, ``done`` of ``size`` bytes are
-    there."""
+    """A mover has sent ``step`` to ``group``.
+
+    For an install, ``done`` of ``size`` bytes have arrived.
+    """
 
     step: str
     bucket: int
@@ -60,8 +64,11 @@ class BucketProgress(NamedTuple):
 
 
 class Mover:
-    """An admin of ``groups``, which ends all its work within ``deadline_s``. Its methods raise
-    ``ConfigError`` for groups that do not fit together, ``Rejected``, and a driver's errors."""
+    """An admin of ``groups``, which ends all work within ``deadline_s``.
+
+    The methods raise ``ConfigError`` for groups that do not fit together, ``Rejected``, and a
+    driver's errors.
+    """
 
     def __init__(
         self,
@@ -75,7 +82,7 @@ class Mover:
 
     @property
     def _left_s(self) -> float:
-        """The deadline of the next request. So each loop ends by the mover's."""
+        """The seconds left for the next request. So each loop ends by the mover's deadline."""
         left_s = self._ends - asyncio.get_running_loop().time()
         if left_s <= 0:
             raise Unavailable("the deadline was over before the work was done")
@@ -111,7 +118,7 @@ class Mover:
         return [at for at, place in enumerate(group.table.places) if place.status == "serving"]
 
     def moves(self) -> list[tuple[ShardGroup, int]]:
-        """The frozen buckets at the last look, each with the group that it leaves."""
+        """The frozen buckets at the last look, each with the group that the bucket is leaving."""
         return [
             (group, bucket)
             for group in self.groups
@@ -138,16 +145,21 @@ class Mover:
         return ""
 
     def _is_behind(self, holder: ShardGroup, bucket: int) -> bool:
-        """Whether the epoch of ``holder`` must be raised. Otherwise its next move could look as if
-        it had arrived, and the only copy would be dropped."""
+        """True if the bucket's epoch at ``holder`` must be raised.
+
+        Otherwise the bucket's next move could look as if the bucket had arrived, and the only copy
+        would be dropped.
+        """
         place = holder.table.places[bucket]
         others = (group.table.places[bucket] for group in self.groups if group is not holder)
-        return place.to == holder.id or any(  # the first: a repair was interrupted
+        return place.to == holder.id or any(  # moving to itself: a repair was interrupted
             other.epoch - (2 if other.status == "refused" else 0) >= place.epoch for other in others
         )
 
     def _stale(self, bucket: int) -> list[ShardGroup]:
-        """The groups that would serve or pass on ``bucket``, although another has had it since."""
+        """The groups that would serve or pass on ``bucket``, although another group has a newer
+        epoch.
+        """
         holder, _ = newest(self.groups, bucket)
         ids = {group.id: group for group in self.groups}
 
@@ -161,7 +173,7 @@ class Mover:
     # --- the commands of an admin -----------------------------------------------------------
 
     async def init(self) -> None:
-        """Give the buckets their first owners. Repeating it changes nothing."""
+        """Give the buckets their first owners. A repeated call changes nothing."""
         _check_admin(*self.groups)
         await self.look()
         founders = tuple(sorted(group.id for group in self.groups))
@@ -188,9 +200,11 @@ class Mover:
         return await self._spread(group)
 
     async def cancel(self) -> int:
-        """End the moves under way: undo each, unless its bucket has arrived already. Returns how
-        many were undone. A move is ended as soon as its two groups have answered. The error of
-        another group or move is raised afterwards."""
+        """End the moves under way: undo each move, unless the bucket has arrived already.
+
+        Returns how many were undone. A move is ended as soon as both groups of the move have
+        answered. The error of another group or move is raised afterwards.
+        """
         asking = [asyncio.create_task(self._ask(group)) for group in self.groups]
         answered: dict[str, ShardGroup] = {}
         errors: list[Exception] = []
@@ -220,7 +234,10 @@ class Mover:
         return undone
 
     async def _undo(self, source: ShardGroup, bucket: int) -> bool:
-        """End the move of a frozen bucket without moving data. Returns whether it was undone."""
+        """End the move of a frozen bucket without moving data.
+
+        Returns True if the move was undone.
+        """
         place = source.table.places[bucket]
         if place.status != "frozen":
             return False
@@ -228,7 +245,10 @@ class Mover:
         return await self._end(source, bucket, place.epoch, seen) == "thaw"
 
     async def _refuse(self, source: ShardGroup, bucket: int) -> BucketPlace:
-        """See that a move is decided (S4). Returns the bucket's place at the receiving group."""
+        """Make sure that a move is decided (S4).
+
+        Returns the bucket's place at the receiving group.
+        """
         target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
         await self._join(target, source.table.founders)
         if last_step(epoch, target.table.places[bucket]) is None:
@@ -252,15 +272,19 @@ class Mover:
         return new[0]
 
     async def replace(self, lost: str) -> None:
-        """Give the place of a group that is gone for good to a new one. That is then like the lost
-        group restored as it was when it joined, so :meth:`repair` must follow."""
+        """Give the place of a group that is gone for good to a new group.
+
+        The new group is then like the lost group restored from the time of joining, so
+        :meth:`repair` must follow.
+        """
         group = await self.successor_of(lost)
         founders = next(each.table.founders for each in self.groups if each.table.founders)
         await self._init(group, ShardsInit(lost, founders))
 
     async def repair(self) -> list[int]:
-        """After a restore: keep only the newest copy of each bucket, and make an empty one where
-        none is left. What was written to another copy is lost. Returns the buckets."""
+        """After a restore: keep only the newest copy of each bucket, and make an empty bucket where
+        no copy is left. What was written to another copy is lost. Returns the repaired buckets.
+        """
         repaired: set[int] = set()
         while faulty := await self.faults():
             for bucket in faulty:  # first see that no newer copy can be in another group
@@ -288,14 +312,14 @@ class Mover:
             await self._step(target, BucketStep("install", "", bucket, epoch))
             return
         holder, _ = newest(copies, bucket)
-        while self._is_behind(holder, bucket):  # each thaw raises its epoch
+        while self._is_behind(holder, bucket):  # each thaw raises the bucket's epoch
             place = holder.table.places[bucket]
             if place.status == "serving":
                 await self._step(holder, BucketStep("freeze", "", bucket, place.epoch, holder.id))
             elif place.status != "frozen" or (
                 place.to != holder.id and (await self._refuse(holder, bucket)).status in _HELD
             ):
-                return  # another mover has moved it meanwhile
+                return  # another mover has moved the bucket meanwhile
             else:
                 await self._step(holder, BucketStep("thaw", "", bucket, place.epoch))
         for group in copies:
@@ -309,7 +333,7 @@ class Mover:
             raise ConfigError(faults[min(faults)])
         takers, moved = [group for group in self.groups if group is not drained], 0
         mine = Counter[int]()
-        while True:  # the deadline ends it
+        while True:  # the deadline ends this loop
             for source, bucket in self.moves():
                 moved += await self._finish(source, bucket)
             served = {group: self.served_by(group) for group in self.groups}
@@ -345,8 +369,8 @@ class Mover:
         await self._step(source, BucketStep("freeze", "", bucket, epoch, target.id))
 
     async def _finish(self, source: ShardGroup, bucket: int) -> bool:
-        """Take the remaining steps of a frozen bucket. Returns whether it has moved."""
-        if source.table.places[bucket].status != "frozen":  # another mover has ended it
+        """Take the remaining steps of a frozen bucket. Returns True if the bucket has moved."""
+        if source.table.places[bucket].status != "frozen":  # another mover has ended the move
             return False
         target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
         await self._join(target, source.table.founders)
@@ -354,7 +378,7 @@ class Mover:
         while last_step(epoch, result.place) is None:
             self._check_class(source, target)
             reply = await self._query(source, BucketRead(bucket, epoch, result.received))
-            if (place := moved_to(reply.body)) is not None:  # another mover has ended it
+            if (place := moved_to(reply.body)) is not None:  # another mover has ended the move
                 source.note(bucket, place)
                 return False
             part: BucketPart | None = _value_of_move(source, reply, BucketPart | None)  # type: ignore[arg-type]
@@ -363,7 +387,8 @@ class Mover:
                 part = msgspec.structs.replace(part, shape=target.report.shape)
                 step = BucketStep("install", "", bucket, epoch, part=part)
                 before, result = result, await self._install(source, target, step)
-                if result == before:  # it has parts of other bytes: a new leader encoded these
+                if result == before:
+                    # The target has parts of other bytes: a new leader encoded these.
                     result = StepResult(result.place)
         return await self._end(source, bucket, epoch, result.place) == "drop"
 
@@ -461,7 +486,7 @@ class Mover:
 
 
 def _check_admin(*groups: ShardGroup) -> None:
-    """Refuse early, so that no bucket is frozen for a step that its mover may not take."""
+    """Refuse early, so that no bucket is frozen for a step that this mover may not take."""
     for group in groups:
         if (grant := grant_held_by(group.driver)).role != "admin":
             raise Unauthorized(

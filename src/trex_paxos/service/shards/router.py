@@ -1,7 +1,7 @@
 """Routing the calls of a sharded service to the groups that serve their buckets.
 
-A command goes to another group only after the result *moved*, or if it surely was not proposed. So
-it is applied once, although sessions do not move with the data.
+A command goes to another group only after the result *moved*, or if the command surely was not
+proposed. So a command is applied once, although sessions do not move with the data.
 """
 
 from __future__ import annotations
@@ -41,11 +41,14 @@ from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
 ASK_EVERY_S: Final = 0.02
 """Minimum time between two questions for a group's table, in seconds."""
 PAUSE_S_MIN: Final = 0.005
-"""First pause of a call that waits for a group or a bucket. It grows up to PAUSE_S_MAX."""
+"""First pause of a call that waits for a group or a bucket. The pause grows up to PAUSE_S_MAX."""
 PAUSE_S_MAX: Final = 0.2
 GRACE_S: Final = 0.3
-"""How much longer a new router waits for a silent group, once another has answered: the silent one
-may have a higher epoch. In seconds. It does not wait for a group that refuses connections."""
+"""How many more seconds a new router waits for a silent group, once another group has answered.
+
+The silent group may have a higher epoch. The router does not wait for a group that refuses
+connections.
+"""
 TRY_S: Final = 1.0
 """After this many seconds without an answer, a query or an unsent command is routed again. Each
 further try takes twice as long."""
@@ -53,13 +56,16 @@ further try takes twice as long."""
 
 @dataclass(slots=True, eq=False)
 class _RoutedCommand:
-    """A command on its way. It has a ``ticket`` of ``group`` while that may apply it, or has."""
+    """A command on the way.
+
+    ``ticket`` is set while ``group`` may apply, or has applied, the command.
+    """
 
     data: bytes
     group: ShardGroup
     ticket: Ticket | None = None
     failure: TrexError | ConfigError | None = None
-    """The error with which a caller has learned that it was not applied. That must stay true."""
+    """The error that told a caller that the command was not applied. That must stay true."""
     resolving: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -67,9 +73,11 @@ class _RoutedCommand:
 
 
 class Router:
-    """Sends encoded calls as a ``Driver`` does, each to the right one of ``groups``. ``keys`` are
-    those of the caller's class, if it has the class. Groups that cannot work together give
-    ``ConfigError``, and a bucket that none of them serves gives ``Unavailable``."""
+    """Sends encoded calls as a ``Driver`` does, each to the right one of ``groups``.
+
+    ``keys`` are the keys in the caller's class, if the caller has the class. Groups that cannot
+    work together give ``ConfigError``, and a bucket that none of them serves gives ``Unavailable``.
+    """
 
     def __init__(self, groups: Sequence[ShardGroup], keys: Mapping[str, str] | None = None) -> None:
         self._groups = groups
@@ -77,9 +85,9 @@ class Router:
         self._deadline_s = groups[0].driver.deadline_s
         self._tracer = tracer_in_use()
         self._asked_at: dict[ShardGroup, float] = {}
-        """When the newest question that has ended was asked."""
+        """For each group, the start time of the newest finished request for the table."""
         self._errors: dict[ShardGroup, TrexError | ConfigError] = {}
-        """The errors that those questions ended with."""
+        """For each group, the error of that request, if the request failed."""
         self._fault = ""
         """Why the groups cannot work together."""
         self._starts_at = math.inf
@@ -100,8 +108,11 @@ class Router:
             return outcome
 
     async def resolve(self, error: OutcomeUnknown, deadline_s: float | None = None) -> Outcome:
-        """As ``Driver.resolve``. If the result is *moved*, the command follows its bucket, once,
-        however often this is called."""
+        """As ``Driver.resolve``.
+
+        If the result is *moved*, the command follows the bucket, once, however often this is
+        called.
+        """
         routed: _RoutedCommand | None = vars(error).get("routed")
         if routed is None or all(routed.group.driver is not each.driver for each in self._groups):
             advice = "only the proxy and process that sent it can resolve it. Read the state"
@@ -133,7 +144,7 @@ class Router:
             except OutcomeUnknown as error:
                 vars(error)["routed"] = routed
                 raise routed.group.named(error) from None
-            except (Unavailable, NoQuorum) as error:  # it surely was not proposed
+            except (Unavailable, NoQuorum) as error:  # the command surely was not proposed
                 routed.ticket, try_s = None, 2 * try_s
                 await self._before_retry(routed.group, error, ends)
                 continue
@@ -143,7 +154,10 @@ class Router:
             routed.group.note(bucket, place)
 
     async def _outcome_at_group(self, routed: _RoutedCommand, try_s: float, ends: float) -> Outcome:
-        """Send the command, unless it has a ticket. Give it up after one try if it is unsent."""
+        """Send the command if it has no ticket yet, and wait for the outcome.
+
+        A command that is still unsent after one try is given up.
+        """
         driver = routed.group.driver
         if routed.ticket is None:
             routed.ticket = await driver.begin(routed.data, _time_for(try_s, ends))
@@ -241,7 +255,7 @@ class Router:
         return Unavailable(f"{why_unserved(self._groups, bucket)}. Nothing was called")
 
     def _ask_all(self) -> None:
-        """Ask each group for its table in the background, unless that has just been done."""
+        """Ask each group for the table in the background, unless that has just been done."""
         for group in self._groups:
             is_due = loop_time() >= self._asked_at.get(group, -math.inf) + ASK_EVERY_S
             is_free = group.asking is None or group.asking.done()
@@ -267,7 +281,7 @@ class Router:
 
 
 def _time_for(try_s: float, ends: float) -> float:
-    """The seconds for one try. The last one gets all that is left."""
+    """The seconds for one try. The last try gets all the time that is left."""
     left_s = ends - loop_time()
     return try_s if left_s > 2 * try_s else left_s
 
