@@ -20,7 +20,7 @@ def open_shards_blocking(
     deadline_s: float = DEADLINE_S,
     check_state: bool = True,
 ) -> Iterator[list[BlockingCluster]]:
-    """As :func:`open_shards`, with each group in a thread of its own."""
+    """As :func:`open_shards`, with each group in a separate thread."""
     check_shards(service, groups)
     options: Options = {"service": service, "level": level, "deadline_s": deadline_s}
     with ExitStack() as stack:

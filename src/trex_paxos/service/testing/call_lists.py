@@ -62,7 +62,10 @@ _Reading: TypeAlias = tuple[Sequence[Any], Mapping[str, Any]]
 
 
 def _readings(values: Sequence[Any]) -> Iterator[_Reading]:
-    """What may follow the name of a method. The first reading that fits the method counts."""
+    """The ways to read the ``values`` after a method's name as arguments.
+
+    The first reading that fits the method counts.
+    """
     splits: list[_Reading] = [(values, {})]
     if values and isinstance(values[-1], dict) and all(type(key) is str for key in values[-1]):
         splits.append((values[:-1], values[-1]))

@@ -1,5 +1,7 @@
-"""Where a class is defined, so that another process can import it: also from a test module that
-pytest loaded under a name of its own, and from a script."""
+"""Where a class is defined, so that another process can import the class.
+
+That also works for a test module that pytest loaded under a special name, and for a script.
+"""
 
 from __future__ import annotations
 import __future__
@@ -18,7 +20,7 @@ from typing import Final, NamedTuple
 from trex_paxos.service import ServiceError
 
 _SCRIPT: Final = "__trex_main__"
-"""The name under which a script is imported, so that its ``if __name__ == "__main__"`` is false."""
+"""The name under which a script is imported, so that ``if __name__ == "__main__"`` is false."""
 _ADVICE: Final = "Define it at the top level of a module or script"
 
 
@@ -27,8 +29,11 @@ class StatementSkipped(BaseException):
 
 
 class ClassSource(NamedTuple):
-    """The class ``name`` of a module. ``line`` is where the module's own top level is running now,
-    or 0. ``path`` and ``argv`` are those of ``sys``."""
+    """The class ``name`` of a module.
+
+    ``line`` is where the module's own top level is running now, or 0. ``path`` and ``argv`` are
+    ``sys.path`` and ``sys.argv``.
+    """
 
     module: str
     package: str
@@ -82,7 +87,7 @@ def _find(module: ModuleType, name: str) -> object:
 
 
 def _imported(source: ClassSource) -> ModuleType | None:
-    """The module, if a plain import finds it and may run all of it."""
+    """The imported module, or None unless a plain import finds the module and may run all of it."""
     if source.line or source.module == "__main__":
         return None
     if source.package:  # pytest's mode importlib leaves the root of a package out of sys.path
@@ -109,6 +114,6 @@ def _executed(source: ClassSource) -> ModuleType:
         except StatementSkipped:
             has_skipped = True
         except (Exception, SystemExit):
-            if not has_skipped:  # else it may have needed what the skipped statement does
+            if not has_skipped:  # else the statement may have needed the skipped one
                 raise
     return module

@@ -1,4 +1,4 @@
-"""What a service adds to the test cluster: its level, the check of its state, and shards."""
+"""What a service adds to the test cluster: the service's level, the state check, and shards."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def state_check(service: type, report: Callable[[str], None]) -> StateCheck:
 
 
 async def take_buckets(cluster: InProcessCluster) -> None:
-    """Give ``cluster`` all buckets, if its class is sharded."""
+    """Give ``cluster`` all buckets, if the service is sharded."""
     if service_of(cluster.service_class).keys:
         await share_buckets([cluster])
 
@@ -52,9 +52,11 @@ async def open_shards(
     deadline_s: float = DEADLINE_S,
     check_state: bool = True,
 ) -> AsyncIterator[list[InProcessCluster]]:
-    """Run ``groups`` clusters that share the buckets of the sharded class ``service``. The other
-    arguments are those of :func:`open_cluster`. Give each one's ``config_path`` to
-    ``connect_service``."""
+    """Run ``groups`` clusters that share the buckets of the sharded class ``service``.
+
+    The other arguments are those of :func:`open_cluster`. Give each cluster's ``config_path`` to
+    ``connect_service``.
+    """
     check_shards(service, groups)
     opener = functools.partial(
         open_cluster, service=service, level=level, deadline_s=deadline_s, check_state=check_state

@@ -25,7 +25,10 @@ from trex_paxos.service.testing.outline import contrast
 from trex_paxos.service.testing.replay import IN_CHILD, ReplayJob, ReplayStep
 
 PROCESSES_MAX: Final = 16
-"""Two processes may toss a coin alike. So a service that uses chance or a clock gets this many."""
+"""Two processes may get the same random outcome.
+
+So a service that uses randomness or a clock runs in this many processes.
+"""
 
 _UNKNOWN_CAUSE: Final = (
     "it depends on something outside its state and arguments, such as a global variable, an "
@@ -39,20 +42,23 @@ class NotDeterministic(AssertionError, BaseTrexError):  # noqa: N818 - a finding
 
 def check_deterministic(service: type, calls: CallList, *, deadline_s: float = 60.0) -> None:
     """Run ``calls`` on the class ``service`` in processes with other hash seeds, clocks and random
-    seeds. One keeps its instance, and the other is restored from a snapshot after every call.
+    seeds. One process keeps the same instance, and the other process is restored from a snapshot
+    after every call.
 
     ``calls`` is a list such as ``[("deposit", "ann", 5), ("balance", {"name": "ann"})]``, or a
-    function that makes the calls on its argument. A sharded class gets an instance for each bucket.
+    function that makes the calls on the function's argument. A sharded class gets an instance for
+    each bucket.
 
     Raises :class:`NotDeterministic` for the first call after which results or states differ, a
     query has changed the state, or the state does not survive a snapshot. Raises ``ServiceError``
     if the class cannot work or be imported, ``TypeError`` for a bad call, and ``TimeoutError``
     after ``deadline_s`` seconds.
 
-    A last dict holds keyword arguments, unless the method takes it as an argument. In a
-    function, all calls return None. A class that uses a clock or chance runs in up to 16
-    processes, because two may toss a coin alike. A class with its own ``snapshot`` may keep
-    caches under names that begin with an underscore."""
+    A dict at the end of a call holds keyword arguments, unless the method takes that dict as an
+    argument. In a function, all calls return None. A class that uses a clock or randomness runs in
+    up to 16 processes, because two processes may get the same random outcome. A class with its own
+    ``snapshot`` may keep caches under names that begin with an underscore.
+    """
     __tracebackhide__ = True  # pytest shows the caller's line
     if IN_CHILD in os.environ:
         raise StatementSkipped
@@ -73,7 +79,7 @@ def check_deterministic(service: type, calls: CallList, *, deadline_s: float = 6
 
 
 class _Replayed:
-    """What one process did. ``code`` is its exit code; None if it ran out of time."""
+    """What one process did. ``code`` is the exit code, or None if the process ran out of time."""
 
     def __init__(self, out: Path, code: int | None) -> None:
         lines = out.read_text().split("\n")[:-1] if out.exists() else []

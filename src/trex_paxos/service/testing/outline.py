@@ -1,4 +1,4 @@
-"""The outline of a service's state: each value by its path, as a text that shows its exact type.
+"""The outline of a service's state: each value by path, as a text that shows the exact type.
 
 Two outlines tell where two states differ, also where ``==`` would not: in a type, an order, a time
 zone, or an object that is shared.
@@ -30,7 +30,7 @@ _SCALARS: Final = (
 
 
 class Leaf(NamedTuple):
-    """One value of an outline. The text of a container names its keys, but not its values."""
+    """One value of an outline. The text of a container names the keys, but not the values."""
 
     kind: str
     text: str
@@ -49,7 +49,10 @@ def attributes_of(value: object) -> dict[str, object]:
 
 
 def outline_of(attributes: Mapping[str, object]) -> dict[str, Leaf]:
-    """The outline of the ``attributes`` of an instance. A container comes before its values."""
+    """The outline of the ``attributes`` of an instance.
+
+    A container comes before the values in it.
+    """
     outline: dict[str, Leaf] = {}
     seen: dict[int, tuple[str, object]] = {}
     left = list(attributes.items())[::-1]
@@ -78,7 +81,7 @@ def text_of(value: object) -> str:
         if isinstance(value, datetime | time):
             text = f"{value.isoformat()} {value.tzname() or ''}".strip()
         elif isinstance(value, int) and value.bit_length() > 10_000:
-            text = hex(value)  # Python refuses to write it in decimal
+            text = hex(value)  # Python refuses to write so many decimal digits
         else:
             text = repr(bytes(value) if isinstance(value, memoryview) else value)
         return text if kind in _SCALARS else f"{name}({text})"
@@ -107,8 +110,11 @@ def clipped(text: str, start: int = 0) -> str:
 
 
 def differing(one: Mapping[str, Leaf], other: Mapping[str, Leaf]) -> list[str]:
-    """The paths at which two outlines differ. What only one has counts if it is an attribute: any
-    other shows in the text of its container."""
+    """The paths at which two outlines differ.
+
+    A path that only one outline has counts only if it is an attribute: any other such path shows in
+    the text of the container.
+    """
     return [
         path
         for path in {**one, **other}
@@ -118,7 +124,10 @@ def differing(one: Mapping[str, Leaf], other: Mapping[str, Leaf]) -> list[str]:
 
 
 def _inner(value: object) -> dict[str, object] | None:
-    """The values within ``value``, by the step of the path to each; None if it is no container."""
+    """The values within ``value``, by the path step to each.
+
+    None if ``value`` is not a container.
+    """
     if isinstance(value, (*_SCALARS, enum.Enum, set, frozenset, type)):
         return None
     if isinstance(value, dict):
@@ -159,7 +168,7 @@ def _tables(database: sqlite3.Connection) -> dict[str, object]:
 
 
 def _is_frozen(value: object) -> bool:
-    """Whether it does no harm that the object is shared."""
+    """True if ``value`` is frozen, so that sharing the object does no harm."""
     config = getattr(value, "__struct_config__", getattr(value, "__dataclass_params__", None))
     is_frozen_attrs = type(value).__setattr__.__name__ == "_frozen_setattrs"
     is_frozen_model = getattr(type(value), "model_config", {}).get("frozen", False)

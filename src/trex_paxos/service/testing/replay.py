@@ -1,8 +1,8 @@
-"""A child process of ``check_deterministic``: it runs the calls, and writes a line about each.
+"""A child process of ``check_deterministic``, which runs the calls and writes a line about each.
 
-Its arguments are the file with the :class:`ReplayJob`, the file for the lines, and its variant of
-the surroundings. Variant 0 is a replica that never stops. Each other one is restored from a
-snapshot after every call. The process ends when its standard input is closed, or at the deadline.
+The arguments are the file with the :class:`ReplayJob`, the file for the lines, and the variant of
+the surroundings. Variant 0 is a replica that never stops. Each other variant is restored from a
+snapshot after every call. The process ends when standard input is closed, or at the deadline.
 """
 
 from __future__ import annotations
@@ -48,15 +48,18 @@ from trex_paxos.service.testing.surroundings import Surroundings
 from trex_paxos.service.values.packing import decode_untyped
 
 IN_CHILD: Final = "TREX_DETERMINISM_CHILD"
-"""The variable that is set in these processes."""
+"""The environment variable that is set in these child processes."""
 FAULTS_MAX: Final = 10
 """Maximum number of paths that one finding names."""
 _ABSENT: Final = Leaf("", "not set")
 
 
 class ReplayJob(NamedTuple):
-    """``calls`` are encoded and in hex, each with whether it is a command. ``time_ms`` is the time
-    of the first."""
+    """The work for a child process.
+
+    Each of the ``calls`` is an encoded request in hex, and a flag that is true for a command.
+    ``time_ms`` is the time of the first call.
+    """
 
     source: ClassSource
     calls: list[tuple[str, bool]]
@@ -82,7 +85,7 @@ class _Finding(Exception):  # noqa: N818 - not an error of this program
 
 
 class _Replayer:
-    """A replica of ``cls``, and what it looked like after the last step."""
+    """A replica of ``cls``, with the replica's outline and snapshot after the last step."""
 
     def __init__(
         self, cls: type, surroundings: Surroundings, time_ms: int, *, restores: bool
@@ -111,8 +114,9 @@ class _Replayer:
         """Run one call."""
         self._slot, self._time_ms = self._slot + 1, self._time_ms + 1001
         with self._surroundings.watching() as used:
-            # A restart resets global variables, and a restore does not. To run the call on the
-            # previous machine too moves them on, so that a service that depends on one differs.
+            # A restart resets global variables, and a restore does not. Running the call on the
+            # previous machine too changes them a second time, so that a service that depends on a
+            # global variable differs.
             for machine in filter(None, (self._previous, self._machine)):
                 data = machine.apply(self._slot, request) if is_command else machine.query(request)
         result = decode_call_result(data)
@@ -151,8 +155,11 @@ class _Replayer:
         return {name: value for name, value in found.items() if name not in not_state}
 
     def _without_caches(self, paths: list[str]) -> list[str]:
-        """A class with its own snapshot may keep caches under private names. Among objects, only
-        the snapshot knows what is a cache."""
+        """``paths`` without those that may be caches.
+
+        A class with its own snapshot may keep caches under private names. In the object form, only
+        the snapshot knows what is a cache.
+        """
         if self._service.asks_for_objects:
             return []
         own = self._service.has_own_snapshot
@@ -177,7 +184,8 @@ class _Replayer:
             raise _Finding(f"its snapshot cannot be restored: {error}") from error
         old, new = self._attributes(self._previous), self._attributes(self._machine)
         self._outline, live, faults = outline_of(new), {}, []
-        # The trial has verified any other snapshot. This one may choose its own types and order.
+        # Any other snapshot has been verified. A class's own snapshot may choose other types and
+        # order.
         if self._service.has_own_snapshot:
             live = outline_of({k: v for k, v in old.items() if not _equal(v, new.get(k))})
         paths = [path for path in differing(live, self._outline) if path in live]
@@ -207,8 +215,9 @@ class _Replayer:
 
 
 class _BucketsReplayer:
-    """As :class:`_Replayer` for a sharded class, with one of those for each bucket that a call has
-    named. One more stands for all other buckets."""
+    """As :class:`_Replayer` for a sharded class, with one replayer for each bucket that a call has
+    named. One more replayer stands for all other buckets.
+    """
 
     def __init__(self, new: Callable[[], _Replayer]) -> None:
         self._new = new
@@ -220,7 +229,7 @@ class _BucketsReplayer:
         return self._buckets[None].start()
 
     def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
-        """Run one call in its bucket, or a query without a key in each."""
+        """Run one call in the call's bucket, or a query without a key in each bucket."""
         call, steps = decode_request(request), []
         assert isinstance(call, ServiceCall)
         if call.bucket not in self._buckets:

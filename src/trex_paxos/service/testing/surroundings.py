@@ -1,7 +1,8 @@
-"""What differs between hosts, made to differ for certain: clocks, chance, addresses, order of sets.
+"""Making processes differ as hosts do: in clocks, randomness, addresses and the order of sets.
 
-This changes the interpreter for good, so only the child processes of ``check_deterministic`` use
-it. Each use of one of these by the service is noted, as the likely cause of a difference.
+This module changes the interpreter for good, so only the child processes of ``check_deterministic``
+use it. Each time that the service uses one of these sources, the use is noted as the likely cause
+of a difference.
 """
 
 from __future__ import annotations
@@ -54,8 +55,11 @@ def environment(variant: int) -> dict[str, str]:
 
 
 class Surroundings:
-    """The surroundings of one process. Those of ``variant`` 0 have the true time. Create them
-    before the service is imported, so that ``from time import time`` gets the false clock."""
+    """The surroundings of one process.
+
+    ``variant`` 0 has the true time. Create this object before the service is imported, so that
+    ``from time import time`` gets the false clock.
+    """
 
     def __init__(self, variant: int) -> None:
         self._variant = variant
@@ -70,7 +74,10 @@ class Surroundings:
         self._watch_chance()
 
     def enclose(self, cls: type) -> None:
-        """Change what is left, after the service ``cls`` has been imported."""
+        """Patch ``id``, ``hash`` and sets.
+
+        Call this after the service ``cls`` has been imported.
+        """
         for name in {base.__module__ for base in cls.__mro__} - sys.stdlib_module_names:
             inside = getattr(sys.modules.get(name), "__dict__", {})
             inside.setdefault("id", self._id)
@@ -80,7 +87,10 @@ class Surroundings:
 
     @contextmanager
     def watching(self) -> Iterator[dict[str, str]]:
-        """Run code of the service. Yields the CAUSES that it uses, each with its place."""
+        """A block for the service's code.
+
+        Yields the CAUSES that the code uses, each with the place.
+        """
         before = random.getstate()
         used = self._used = {UNSEEN_SET: ""} if self._has_unseen_sets else {}
         try:
@@ -147,7 +157,11 @@ class Surroundings:
         _replace(date, "today", classmethod(lambda cls: cls.fromtimestamp(time.time())))
 
     def _shift_sql_clocks(self) -> None:
-        """SQLite asks the kernel itself. So its functions are given the time in place of 'now'."""
+        """Shift SQLite's clock.
+
+        SQLite asks the kernel directly, so the SQL time functions are given the shifted time in
+        place of 'now'.
+        """
         real = sqlite3.connect
         plain = real(":memory:", check_same_thread=False)
 
@@ -170,7 +184,7 @@ class Surroundings:
 
         vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = connect
 
-    # --- chance, addresses and hashes -----------------------------------------------------------
+    # --- randomness, addresses and hashes -------------------------------------------------------
 
     def _watch_chance(self) -> None:
         urandom, seed = os.urandom, random.Random.seed
@@ -201,8 +215,10 @@ class Surroundings:
     # --- sets -----------------------------------------------------------------------------------
 
     def _order_sets(self) -> None:
-        """Two hash seeds give a set of two strings the same order half of the time. So sets ascend
-        in one process and descend in the next."""
+        """Make sets iterate in ascending order in one process, and in descending order in the next.
+
+        Two hash seeds alone give a set of two strings the same order half of the time.
+        """
 
         def ordered(real: Callable[[Any], Iterator[object]], members: object) -> Iterator[object]:
             if self._used is None:
@@ -227,8 +243,9 @@ class Surroundings:
 
 
 def _has_unseen_sets(file: str | None) -> bool:
-    """Whether a module may read a set without ``iter``: ``dict.fromkeys`` does, and from Python
-    3.13 on ``list`` too. Only more hash seeds show the order there."""
+    """True if a module may read a set without ``iter``: ``dict.fromkeys`` does, and from Python
+    3.13 on ``list`` too. Only more hash seeds show the order there.
+    """
     try:
         nodes = list(ast.walk(ast.parse(Path(file or "").read_bytes())))
     except (OSError, SyntaxError, ValueError):
