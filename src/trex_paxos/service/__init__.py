@@ -1,8 +1,9 @@
 """Replicate a class of your own: mark its methods with :func:`command` and :func:`query`.
 
-Its annotated attributes are its state, or with ``state_form = "objects"`` all of them. In a
-command, :data:`current` has the time and the random numbers that are equal at every replica. See
-docs/guides/service.md.
+The state is the annotated attributes of the class, or all attributes with
+``state_form = "objects"``. In a command, :data:`current` has the time and the random numbers that
+are equal at every replica. See docs/guides/service.md. To read the code, start with ``machine`` (a
+replica) and ``proxies`` (a client).
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""Making and using an instance of a service's class."""
+"""Creating, checking and querying an instance of a service's class."""
 
 from __future__ import annotations
 
@@ -22,16 +22,19 @@ _restorable: Final[WeakSet[Service]] = WeakSet()
 
 
 def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  # noqa: ANN401
-    """An instance with the state before the first command. Raises :class:`ServiceError` with all
-    the reasons that show without a trial why its state cannot be kept."""
+    """Create an instance with the state before the first command.
+
+    Raises :class:`ServiceError` if the state cannot be kept, with every reason that shows without
+    verifying a snapshot.
+    """
     title = service.cls.__name__
     with making(service.cls):
         instance = run(service.cls)
-    service.initial  # noqa: B018 - the kinds learn from it
+    service.initial  # noqa: B018 - reading the property initializes the kinds
     if service.has_own_snapshot:
         faults = []
     else:
-        # Read now, before a command or a deployment can change them.
+        # Read these values now, before a command or a deployment can change them.
         constants_of(service), service.shared_variables, service.object_versions
         faults = _faults_of_holders(service, instance)
         if not service.asks_for_objects and (untyped := _faults_of_types(service, instance)):
@@ -42,8 +45,11 @@ def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  #
 
 
 def check_restorable(service: Service, instance: object) -> None:
-    """Raise :class:`ServiceError` if a new instance fails its trial. One trial serves all replicas
-    in a process. If it is aborted, the class may be right, and each snapshot reports that."""
+    """Raise :class:`ServiceError` if a snapshot of a new instance fails verification.
+
+    One verification serves all replicas in a process. An aborted verification raises nothing: the
+    class may be right, and each later snapshot reports the problem.
+    """
     if service in _restorable:
         return
     with suppress(TrialAborted):
@@ -53,7 +59,7 @@ def check_restorable(service: Service, instance: object) -> None:
 
 
 def _faults_of_holders(service: Service, instance: object) -> list[str]:
-    """What a restore could not put where the new instance expects it."""
+    """A message for each part of the state that a restore could not put back in place."""
     title, initial = service.cls.__name__, service.initial
     faults = [
         f"a database's function, or an attribute that is no state, holds a part of {title}.{name}, "
@@ -118,8 +124,11 @@ def as_query(
     capturing: AbstractContextManager[object],
     query: Callable[..., _T],
 ) -> Callable[..., _T]:
-    """``query``, so that it leaves the defaultdicts of ``instance`` as they were. Reading a missing
-    key adds it, and only one replica runs a query."""
+    """Wrap ``query`` so that the defaultdicts of ``instance`` stay unchanged.
+
+    Reading a missing key adds the key, and only one replica runs a query, so the replicas would
+    differ.
+    """
     if not service.initial.has_defaultdicts:
         return query
 

@@ -1,4 +1,4 @@
-"""The state machine of a service: a user's class, with the metadata beside it in the same log."""
+"""The state machine of a service: a user's class and the metadata, which share one log."""
 
 from __future__ import annotations
 
@@ -64,7 +64,10 @@ from trex_paxos.service.snapshots import state
 from trex_paxos.service.values.packing import encode_unsorted
 
 SHARDS: Final = "any keys"
-"""In the ``interface`` of a sharded class. No other class can apply the steps of a move."""
+"""The name that a sharded class adds to ``interface``.
+
+Only a sharded class can apply the steps of a bucket's move.
+"""
 
 _NONE: Final = encode_call_result(Returned(encode_unsorted(None)))
 
@@ -80,8 +83,10 @@ class ClassTooOld(TooOld):
 
 
 class ServiceMachine(BaseServiceMachine):
-    """A replica of the class ``cls``. Make it in the thread that applies, because a SQLite
-    connection belongs to one thread. Raises ``ServiceError`` if the class cannot work.
+    """A replica of the class ``cls``.
+
+    Create the machine in the thread that applies commands, because a SQLite connection belongs to
+    one thread. Raises ``ServiceError`` if the class cannot work.
 
     A method's exception is a result, and only an open SQLite transaction is undone. So ``apply``
     raises only ``TooOld`` and ``MemoryError``.
@@ -95,10 +100,13 @@ class ServiceMachine(BaseServiceMachine):
         self.reader: Final = RequestReader(self.service)
         self.shape: Final = self.service.shape
         if self.service.has_own_snapshot:
-            object_versions(cls)  # it reads the source now, before a deployment can replace it
+            object_versions(cls)  # reads the source now, before a deployment replaces the files
         commands = [each for each in self.service.methods.values() if each.is_command]
         self.result_fields: Final = " ".join(sorted({*map(_fields_in_result, commands)} - {""}))
-        """Versions of the class that differ in this write equal results as different bytes."""
+        """The field names in the commands' results.
+
+        Versions of the class that differ in these names encode equal results as different bytes.
+        """
         names = [name for each in commands for name in each.names_in()]
         names += [SHARDS] if self.service.keys else []
         self.interface = frozenset(crc32(name.encode()) for name in names)
@@ -106,21 +114,23 @@ class ServiceMachine(BaseServiceMachine):
         """Warnings about the class, for the log, ``trex status`` and ``trex doctor``."""
         self.watch: Final = CommandWatch(self.service, self.notices)
         self.instance: Any = new_instance(self.service, partial(self.watch.run, INIT))
-        """The user's object. A restore replaces it."""
+        """The instance of the user's class. A restore replaces the instance."""
         self.origin: Final = origin_of(self.service)
         self.writer: Final = state.StateWriter(self.service, self.notices)
         check_restorable(self.service, self.instance)
         self.service_level = 1
         self.service_level_known = self.service.level_known
         self.request_slot = 0
-        """The newest slot with a request for the service that this object has applied."""
+        """The newest slot with a request for the service that this machine has applied."""
         self.counts: Final = counts_for(self.service.methods.values())
         self._pages: Final = MethodPages(self.counts.values())
         self.replies = {}
         self.before_command: Callable[[Method, int, object, bytes], None] | None = None
-        """As ``after_command``, before it runs, and with the encoded command."""
+        """Like ``after_command``, but called before the command runs, and also given the encoded
+        command.
+        """
         self.after_command: Callable[[Method, int, object], None] | None = None
-        """Gets the method, slot and instance of each command that has run. It must not raise."""
+        """Called with the method, slot and instance after each command. Must not raise."""
         self._time_ms = 0
         self._databases = self.service.initial.databases
         self._loaded: tuple[bytes, StateHead, bytes, Any, Edits] | None = None
@@ -139,7 +149,7 @@ class ServiceMachine(BaseServiceMachine):
         return self._figures(size, self._pages.whole())
 
     def figures_page(self, size: tuple[int, int], now_s: float) -> ServiceFigures | None:
-        """The counts of the next few methods; None if it is too early for them."""
+        """The counts of the next few methods, or None if the next page is not due yet."""
         page = self._pages.next_page(now_s)
         return None if page is None else self._figures(size, page)
 
@@ -148,8 +158,9 @@ class ServiceMachine(BaseServiceMachine):
         return encode_request(ServiceRaise(level))
 
     def why_no_call(self, command: bytes) -> str:
-        """Why a leader must not propose a client's command for the service; "" if it may. Any
-        replica with the same class can then run it."""
+        """Why a leader must not propose a client's command for the service, or "" if the leader
+        may. Any replica with the same class can run a command that passes this check.
+        """
         try:
             call = decode_request(command)
             if encode_request(call) != command:  # a surplus field may nest too deep for a replica
@@ -163,7 +174,7 @@ class ServiceMachine(BaseServiceMachine):
         return ""
 
     def why_too_new(self, command: bytes, lacking: Mapping[int, frozenset[int]]) -> str:
-        """Why the call would stop a voter whose class lacks a name in it; "" if it would not."""
+        """Why the call would stop a voter whose class lacks a name that the call uses, or ""."""
         call = decode_request(command)
         names = self.reader.names_in(command, call) if isinstance(call, ServiceCall) else [SHARDS]
         for name in names:
@@ -176,7 +187,7 @@ class ServiceMachine(BaseServiceMachine):
         return ""
 
     def why_not_reached(self, method: str, level: int) -> str:
-        """Why a method of ``level`` cannot be called yet; "" if it can."""
+        """Why a method of ``level`` cannot be called yet, or "" if the level has been reached."""
         if level <= self.service_level:
             return ""
         return (
@@ -205,7 +216,8 @@ class ServiceMachine(BaseServiceMachine):
         try:
             method = self._method(request, is_command=True)
             args, kwargs = self.reader.logged(slot, request, self.level)
-        except TypeError as error:  # the leader's class took it, so to go on would be to differ
+        except TypeError as error:
+            # The leader's class accepted the call, so skipping it would diverge.
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
         if isinstance(instance := self._instance_for(request), Moved):
             return encode_call_result(instance)
@@ -233,18 +245,21 @@ class ServiceMachine(BaseServiceMachine):
             ) from error
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """As for the metadata. The arguments of a large call are decoded in a thread."""
+        """As for the metadata, return work that can be done before ``command`` is applied.
+
+        The arguments of a large call are decoded in a thread.
+        """
         if is_service(command):
             return self.reader.preparation(slot, command, self.level)
         return super().preparation(slot, command)
 
     def bound(self, query: Method, instance: object) -> Callable[..., Any]:
-        """The plain method ``query`` of ``instance``, as a replica runs it."""
+        """The method ``query``, bound to ``instance`` and wrapped as a replica runs a query."""
         plain = MethodType(query.function, instance)
         return as_query(self.service, instance, self.writer.capturing, plain)
 
     def query(self, query: bytes) -> bytes:
-        """Answer a query of the service or of the metadata; total."""
+        """Answer a query of the service or of the metadata. A bad query gets an answer too."""
         if not is_service(query):
             return super().query(query)
         try:
@@ -259,17 +274,17 @@ class ServiceMachine(BaseServiceMachine):
         return joined_state(head, super().snapshot(), self._captured())
 
     def snapshot_of_calls(self, kept: KeptCalls) -> Iterator[bytes]:
-        """As :meth:`snapshot`, with the calls that make the service's state in place of it."""
+        """Like :meth:`snapshot`, but store the calls ``kept`` in place of the service's state."""
         head = StateHead(**asdict(self._head()), layout=KEPT_LAYOUT)
         return joined_state(head, super().snapshot(), [kept.encode()])
 
     def prepare_restore(self, data: bytes | None) -> None:
-        """As for the metadata."""
+        """Decode the snapshot ``data`` ahead of :meth:`restore`. None drops what was decoded."""
         self._loaded = None if data is None else self._load(data)
         super().prepare_restore(self._loaded and self._loaded[2])
 
     def restore(self, data: bytes) -> None:
-        """Replace the state. Raises ``StateError`` or ``TooOld``, and then leaves it unchanged."""
+        """Replace the state. After ``StateError`` or ``TooOld``, the state is unchanged."""
         ready, self._loaded = self._loaded, None
         _, head, metadata, loaded, edits = ready if ready and ready[0] is data else self._load(data)
         with naming_versions(self.service, head.origin):
@@ -293,11 +308,11 @@ class ServiceMachine(BaseServiceMachine):
         return [self.instance]
 
     def _instance_for(self, call: ServiceCall) -> object:  # noqa: ARG002
-        """The instance that runs ``call``, or :class:`Moved`."""
+        """The instance that runs ``call``, or :class:`Moved` if the call is for another group."""
         return self.instance
 
     def _placed(self, parsed: ParsedCall) -> ParsedCall:
-        """``parsed``, or the fault that another group serves it."""
+        """Return ``parsed``, or a fault if another group serves the call."""
         return parsed
 
     def _why_not_proposed(self, request: ServiceRequest) -> str:  # noqa: ARG002
@@ -362,7 +377,10 @@ class ServiceMachine(BaseServiceMachine):
         return data, head, metadata, loaded, edits
 
     def _rerun(self, kept: KeptCalls) -> object:
-        """The instance that ``kept`` makes. A second machine runs the calls, which may fail."""
+        """Rebuild the instance from the calls ``kept``.
+
+        A second machine runs the calls, because they may fail.
+        """
         second = type(self)(self.service.cls)
         warning = kept.run(second, self.service.cls)
         for text in filter(None, (warning, *second.notices.texts)):
@@ -429,7 +447,7 @@ class ServiceMachine(BaseServiceMachine):
             return ParsedCall(fault="level", why=why)
         try:
             call = self.reader.read(query, request, self.level)
-        except TypeError as error:  # it may quote much of the body
+        except TypeError as error:  # the message may quote much of the body
             return ParsedCall(fault="invalid", why=message_of(error))
         return self._placed(ParsedCall(call, method.is_command))
 
@@ -475,7 +493,7 @@ def _fields_in_result(method: Method) -> str:
 
 
 def _is_of_this_host(error: BaseException, method: Method) -> bool:
-    """Whether other replicas do not get ``error``, so that it must not become a result."""
+    """True if other replicas do not get ``error``, which therefore must not become a result."""
     if isinstance(error, KeyboardInterrupt):
         is_main = threading.current_thread() is threading.main_thread()
         return is_main and signal.getsignal(signal.SIGINT) is signal.default_int_handler

@@ -1,7 +1,7 @@
 """Proxies: objects with the methods of a service, which run them on the cluster.
 
-A command is applied exactly once, and a query is linearizable. A proxy has no names of its own, so
-none can hide a method of the service.
+A command is applied exactly once, and a query is linearizable. A proxy has no public names of its
+own, so nothing can hide a method of the service.
 """
 
 from __future__ import annotations
@@ -57,14 +57,15 @@ async def connect_service(
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> AsyncIterator[type[T]]:
-    """Open a proxy of the class ``service``, whose commands and queries are awaited. The other
-    arguments are those of :func:`connect`. For a sharded class, ``cluster`` is a list with each
-    group's cluster file, and ``credentials`` one of their folders. Raises ServiceError and
-    ConfigError.
+    """Open a proxy of the class ``service``, whose commands and queries are awaited.
 
-    A call raises what the method raised, if that is built in or covered by the class's ``raises``,
-    and else Failed. It raises ``TypeError`` for a bad argument before anything is sent, ResultLost,
-    and the errors of a :class:`Client`.
+    The other arguments are those of :func:`connect`. For a sharded class, ``cluster`` is a list
+    with each group's cluster file, and ``credentials`` a list of the groups' folders. Raises
+    ServiceError and ConfigError.
+
+    A call raises what the method raised, if that exception is built in or covered by the class's
+    ``raises``, and else Failed. A call also raises ``TypeError`` for a bad argument before anything
+    is sent, ResultLost, and the errors of a :class:`Client`.
     """
     defined = service_of(service)
     async with _opener(defined, cluster, credentials, deadline_s, in_flight_max)() as caller:
@@ -79,8 +80,11 @@ def connect_service_blocking(
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> AbstractContextManager[T]:
-    """As :func:`connect_service`, for programs with threads. Any thread may call the proxy, also in
-    a forked process. It works without ``with`` too, and is then closed when the program ends."""
+    """As :func:`connect_service`, for programs with threads.
+
+    Any thread may call the proxy, also in a forked process. The proxy works without ``with`` too,
+    and is then closed when the program ends.
+    """
     from trex_paxos.voters.client.threaded import Threaded
 
     defined = service_of(service)
@@ -166,7 +170,7 @@ def _blocking_proxy(
 def _proxy(
     service: Service, remote: Callable[[Method], Callable[..., Any]], resolve: Callable[..., Any]
 ) -> object:
-    """The only instance of a new class, which has ``remote(method)`` for each method."""
+    """Create a proxy class with ``remote(method)`` for each method, and return an instance."""
 
     def missing(_self: object, name: str) -> NoReturn:
         raise AttributeError(
@@ -198,7 +202,11 @@ def resolve_call(proxy: object, error: OutcomeUnknown, *, deadline_s: float | No
 
 
 def _encoded(method: Method, args: tuple[object, ...], kwargs: dict[str, object]) -> bytes:
-    """The call. Its error is marked, because the method could raise one of the same class."""
+    """Encode a call.
+
+    An encoding error is marked with ``ran = False``, because the method could raise an error of the
+    same class.
+    """
     try:
         return method.encode_call(args, kwargs)
     except Exception as error:
@@ -216,8 +224,11 @@ def _mark(error: OutcomeUnknown, method: Method) -> None:
 
 
 def returned(reply: Outcome | Answer, title: str, service: Service | None = None) -> bytes:
-    """The encoded value that the method ``title`` has returned. Raises its exception (without
-    ``service``, always as Failed), ResultLost, or Rejected if it was not run."""
+    """The encoded value that the method ``title`` has returned.
+
+    Raises the method's exception (always as Failed if ``service`` is None), ResultLost, or Rejected
+    if the method was not run.
+    """
     try:
         result = decode_call_result(reply.body)
     except CommandError as error:
@@ -240,7 +251,7 @@ def returned(reply: Outcome | Answer, title: str, service: Service | None = None
 
 
 def _value_of(reply: Outcome | Answer | list[Answer], method: Method, service: Service) -> object:
-    if isinstance(reply, list):  # from each bucket
+    if isinstance(reply, list):  # one answer from each bucket
         return [_value_of(each, method, service) for each in reply]
     data = returned(reply, method.title, service)
     try:
