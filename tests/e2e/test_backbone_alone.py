@@ -180,7 +180,9 @@ def test_a_cluster_with_its_users_and_tools(source, started, monkeypatch):
             *("trex_paxos.listeners", "run", "--name", "web", "--dir", folder),
             *("--http", f"unix:{folder}/http.sock", "--http-write"),
         )
-        assert python("-c", USERS_PROGRAM) == "locked partitions 0 1 node current"
+        said = python("-c", USERS_PROGRAM)
+        assert said.startswith("locked client.group.created group=mail "), said
+        assert said.endswith(" partitions 0 1 node current"), said
 
         listener.wait_for_line('"event": "listener.http.ready"', SOON_S)
         transport = httpx.HTTPTransport(uds=f"{folder}/http.sock")

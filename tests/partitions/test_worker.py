@@ -17,7 +17,7 @@ from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected, do
 from trex_paxos.voters.client.base import keeper_of
 from trex_paxos.voters.client.partitions import owning, runs, worker
-from trex_paxos.voters.client.partitions.partition import Grant, Partition
+from trex_paxos.voters.client.partitions.partition import Partition
 
 pytestmark = pytest.mark.anyio
 
@@ -258,7 +258,7 @@ async def test_a_function_is_not_called_again_on_a_lease_that_may_have_ended():
         lease.held = False  # as after a blocked event loop, before anybody has stopped the run
         raise ValueError
 
-    partition = Partition(layout.Keys("mail"), "0", 1, Grant(lease), asyncio.Event())
+    partition = Partition(layout.Keys("mail"), "0", 1, lease, asyncio.Event())
     await runs.Run(partition, runs.Job(work, stop_s=1), None, on_change=lambda _: None).task
     assert calls == [True]
 

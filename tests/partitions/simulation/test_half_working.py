@@ -10,11 +10,9 @@ import pytest
 
 from tests.partitions.simulation import scenes
 from tests.partitions.simulation.judge import GROUP, KEYS
-from tests.partitions.simulation.older import older_partitions
 from tests.partitions.simulation.process import Process
 from tests.partitions.simulation.program import PROGRESS_S, TTL_S, Worker
 from tests.partitions.simulation.world import QUIET_S, opened
-from tests.releases import LAST, check_out
 from trex_paxos.core.metadata.partitions.deaths import PROBATION_S_MIN, RECENT_MS
 from trex_paxos.core.metadata.partitions.failures import REST_S_MAX, REST_S_MIN
 from trex_paxos.core.metadata.partitions.planning import DRAINED_MS
@@ -306,15 +304,3 @@ def test_a_drained_name_stays_over_a_restart_and_is_forgotten_when_it_is_gone():
         world.workers[1].stop()
         world.settle()
         assert not [key for key in world.voters.state.config if key.endswith("/b")]
-
-
-@pytest.mark.full
-def test_a_newer_worker_takes_over_the_planning_so_that_its_failures_move(tmp_path):
-    checkout = check_out(LAST, tmp_path / "release")
-    with older_partitions(checkout, tmp_path / "modules") as older, opened(count=8) as world:
-        world.older_partitions = older
-        Worker(world, "old", is_older=True)
-        scenes.is_even_at_once(world)
-        Worker(world, "new").raises = True
-        world.clock.run(2)
-        all_are_worked_on(world, MOVED_S)

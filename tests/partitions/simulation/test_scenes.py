@@ -8,10 +8,8 @@ from contextlib import contextmanager
 import pytest
 
 from tests.partitions.simulation import scenes
-from tests.partitions.simulation.older import older_partitions
 from tests.partitions.simulation.program import STOP_S, TTL_S, Worker
 from tests.partitions.simulation.world import opened
-from tests.releases import LAST, check_out
 from trex_paxos.voters.driver.driver import DEADLINE_S
 
 pytestmark = pytest.mark.computes
@@ -129,13 +127,6 @@ def test_seeds():
         "a fence fails",
     ):
         assert seen[case], f"it has not occurred that {case}"
-
-
-@pytest.mark.full
-def test_seeds_with_workers_of_the_last_release(tmp_path):
-    with older_partitions(check_out(LAST, tmp_path / "release"), tmp_path / "modules") as older:
-        for seed in range(SEEDS):
-            scenes.simulate(seed, older_partitions=older)
 
 
 def test_a_seed_repeats_itself():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
@@ -29,7 +30,8 @@ class Grant:
     def __init__(self, lease: HeldLease) -> None:
         self.lease: Final = lease
         self.has_ended = False
-        self.clock: Final = asyncio.get_running_loop().time
+        self.clock: Callable[[], float] = time.monotonic
+        """The worker replaces this clock with that of its event loop."""
         self.signs = 0
         """The number of signs of progress in the present call."""
         self.sign_s = 0.0
@@ -41,13 +43,13 @@ class Grant:
 class BasePartition(Generic[E]):
     """What :class:`Partition` and :class:`BlockingPartition` have in common."""
 
-    def __init__(self, keys: Keys, name: str, token: int, grant: Grant, stopping: E) -> None:
+    def __init__(self, keys: Keys, name: str, token: int, lease: HeldLease, stopping: E) -> None:
         self.group: Final = keys.name
         self.name: Final = name
         self.token: Final = token
         self.fence: Final[ConfigCompare] = steps.fence(keys, name, token)
         self.stopping: E = stopping
-        self._grant = grant
+        self._grant = Grant(lease)
 
     def __repr__(self) -> str:
         return f"<partition {self.name!r} of {self.group!r}, token {self.token}>"

@@ -20,6 +20,7 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.partitions.waiting import LOG
 
@@ -80,7 +81,7 @@ async def _is_own_thread_seen() -> bool:
     if anyio.to_thread.current_default_thread_limiter().statistics().tasks_waiting:
         await anyio.to_thread.run_sync(bool)
     try:
-        return id(mark) in await asyncio.to_thread(marks_of_threads)
+        return id(mark) in await call_in_pool(marks_of_threads)
     except RuntimeError:  # the pool is shut down, so no function can use the pool
         return True
 

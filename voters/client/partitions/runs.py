@@ -22,7 +22,6 @@ from trex_paxos.voters.client.partitions import pool_threads
 from trex_paxos.voters.client.partitions.partition import (
     AnyPartition,
     BlockingPartition,
-    Grant,
     Partition,
     grant_of,
 )
@@ -268,9 +267,10 @@ class Runs:
         assert name not in self.by_name, f"partition {name!r} has a run already"
         partition: AnyPartition
         if self.job.in_threads:
-            partition = BlockingPartition(self._keys, name, token, Grant(lease), threading.Event())
+            partition = BlockingPartition(self._keys, name, token, lease, threading.Event())
         else:
-            partition = Partition(self._keys, name, token, Grant(lease), asyncio.Event())
+            partition = Partition(self._keys, name, token, lease, asyncio.Event())
+        grant_of(partition).clock = asyncio.get_running_loop().time
         run = self.by_name[name] = Run(partition, self.job, self.streaks.get(name), self._changed)
         run.task.add_done_callback(lambda _: self._ended(name))
 
