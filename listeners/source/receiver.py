@@ -148,7 +148,7 @@ def drop_share(share: float, seed: str) -> Keep:
 
 class Sockets:
     """The real network of ``cluster`` for the listener ``name``. Unfinished downloads are kept in
-    ``directory`` (None: the system's temporary folder). With ``helps``, the listener serves other
+    ``directory`` (None: in memory). With ``helps``, the listener serves other
     listeners."""
 
     def __init__(

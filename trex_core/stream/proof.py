@@ -3,7 +3,7 @@
 Any holder of the stream key can multicast anything, but cannot sign as a voter. A tip is a signed
 pair of a slot and the chain there. Each run of slots carries the chain before its first slot. So a
 verified tip proves the run that ends there, that run proves the previous run, and so on backwards,
-regardless of arrival order and of how slots were split into datagrams (DESIGN §5). A forgery proves
+regardless of arrival order and of how slots were split into datagrams. A forgery proves
 nothing and harms nothing else. Unproven runs wait in a bounded buffer, and their slots are
 requested again like lost slots.
 

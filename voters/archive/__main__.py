@@ -131,7 +131,7 @@ def main(arguments: list[str] | None = None) -> int:
         "--credentials", type=Path, default=None, help="folder of the voter's credentials"
     )
     parser.add_argument(
-        "--setup", default="", help="config.Setup as JSON, instead of the other options"
+        "--setup", default="", help="An ArchiveSetup as JSON, instead of the other options"
     )
     parser.add_argument(
         "--pair", type=int, default=-1, help="file descriptor of the channel to the voter"

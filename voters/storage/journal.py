@@ -149,8 +149,8 @@ def format_journal(
     prepare: Callable[[], None] = lambda: None,
 ) -> int:
     """Create the journal of a new voter and return the journal's incarnation, which is random
-    unless given. Raises :class:`JournalError` if the directory is not empty. See DESIGN §4,
-    amnesia.
+    unless given. Raises :class:`JournalError` if the directory is not empty: a voter that
+    forgets its promises is unsafe.
 
     ``after`` is the slot and chain of the voter's initial snapshot, if there is one. ``prepare``
     writes that snapshot, and is called only once the voter is known to be new.
