@@ -43,7 +43,7 @@ LATE_LEASE_WORDS: Final = (
 LATE_LEASE_ADVICE: Final = (
     "As the leader it was paused, overloaded or without a majority, and holders may have been "
     "unable to renew. Check the load of its machine, and whether a client floods it. See "
-    "docs/protocol.md, Leases."
+    "docs/internals/protocol.md, Leases."
 )
 OVERLOAD_S: Final = 60.0
 """For how many seconds a voter reports an overload."""

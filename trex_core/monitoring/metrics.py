@@ -257,7 +257,7 @@ VOTER: Final = (
     Metric(
         "trex_lease_uncounted_seconds_total",
         "counter",
-        "Time that it did [not count](protocol.md#leases) for some lease while it led",
+        "Time that it did [not count](internals/protocol.md#leases) for some lease while it led",
         lambda v, _: v.status.counters.get("lease.uncounted_ms", 0) / 1000,
     ),
     Metric(

@@ -1,7 +1,7 @@
 """The leader's lease clock, which decides when a lease has expired.
 
 The module is pure: the caller passes in the time, and the heartbeat rounds that an accept quorum
-has acknowledged. Rules (docs/protocol.md, "Leases"):
+has acknowledged. Rules (docs/internals/protocol.md, "Leases"):
 
 1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. The
    clock then counts the real time since the last advance. But a long round may have been a pause,

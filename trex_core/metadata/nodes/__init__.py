@@ -1,7 +1,7 @@
 """Feature level 7: the nodes of a store. They are members that go down instead of leaving.
 
 A node is *current* if it has every acknowledged write of its ranges. *m* is the fewest current
-owners that a write needs. The modules here cite these rules, which docs/protocol.md explains:
+owners that a write needs. The modules here cite these rules (docs/internals/protocol.md):
 
 1. Silence moves nothing. The ring changes only by plans.
 2. A write goes to every live owner, and to the owners that a plan adds. The write is acknowledged
