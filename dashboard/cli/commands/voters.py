@@ -353,7 +353,7 @@ def tables_of(cluster: ClusterConfig) -> str:
             f"archive_port = {entry.archive_port}",
             f'directory = "{entry.directory}"',
         ]
-        for name in ("journal_directory", "listen_host"):
+        for name in ("journal_directory", "listen_host", "http", "health"):
             if value := getattr(entry, name):
                 lines.append(f'{name} = "{value}"')
         lines.append("")

@@ -21,9 +21,9 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS, mean_interval_ms
+from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS
 from trex_paxos.dashboard.fmt import age, count, plural
-from trex_paxos.dashboard.health.view import ListenerView, View
+from trex_paxos.dashboard.health.view import ListenerView, View, listener_silent_ms
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, look, wrap
@@ -75,11 +75,6 @@ LEGEND: Final = (
     ("-", "dim", "left"),
 )
 """The characters of the map, the mildest first: (mark, tone, meaning)."""
-
-
-def silent_ms(known: int) -> int:
-    """The milliseconds without a report after which one of ``known`` listeners is silent."""
-    return SILENT_INTERVALS * mean_interval_ms(known)
 
 
 def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
@@ -395,7 +390,7 @@ One character for each listener, in order of name, so that each keeps its place:
 
     def _draw(self) -> None:
         view = self._view
-        limit_ms = silent_ms(len(view.listeners))
+        limit_ms = listener_silent_ms(view)
         now_ms = view.now_ms
         everyone = {
             key: standing(listener, now_ms, limit_ms) for key, listener in view.listeners.items()

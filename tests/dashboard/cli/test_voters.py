@@ -82,6 +82,19 @@ def test_voters_of_today_are_shown_not_those_of_the_file(fake):
     assert written.voter(5).client_port == fake.config.voter(5).client_port
 
 
+def test_the_tables_keep_every_key_of_a_voter(fake):
+    optional = {
+        "journal_directory": "journal",
+        "listen_host": "127.0.0.2",
+        "http": "127.0.0.1:8081",
+        "health": "127.0.0.1:8082",
+    }
+    first = msgspec.structs.replace(fake.config.voters[0], **optional)
+    cluster = msgspec.structs.replace(fake.config, voters=(first, *fake.config.voters[1:]))
+    head = Path(os.environ["TREX_CONFIG"]).read_text().partition("[[voters]]")[0]
+    assert parse_cluster(head + voters.tables_of(cluster)).voters == cluster.voters
+
+
 def test_a_dead_voter_is_to_be_started_or_replaced(fake):
     fake.stopped(3)
     out = " ".join(Ran("voters").out.split())

@@ -1,6 +1,7 @@
 """The tab Listeners: each key, each state, from none to a thousand listeners."""
 
 from statistics import median
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -15,12 +16,11 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     VoterDigest,
 )
-from trex_paxos.dashboard.health.view import ListenerView, View, VoterView
+from trex_paxos.dashboard.health.view import ListenerView, View, VoterView, listener_silent_ms
 from trex_paxos.dashboard.tui.tabs.listeners import (
     MAP_LISTENERS,
     HeatMap,
     ListenersPane,
-    silent_ms,
     standing,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Subject
@@ -96,6 +96,10 @@ def test_a_listener_has_a_sign_and_a_word(told, age_ms, word, mark):
     how = standing(listener, NOW_MS, silent_ms(3))
     assert (how.word, how.mark) == (word, mark)
     assert how.sign.strip()
+
+
+def silent_ms(known):
+    return listener_silent_ms(SimpleNamespace(listeners=range(known)))
 
 
 def test_each_is_heard_more_seldom_the_more_there_are_so_silent_comes_later():

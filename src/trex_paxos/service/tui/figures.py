@@ -12,8 +12,8 @@ from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.core.monitoring.services import unpack_buckets
 from trex_paxos.dashboard.fmt import count, micros, one_line, plural, size
 from trex_paxos.dashboard.health.service_view import MethodView, ServiceView
-from trex_paxos.dashboard.health.view import VOTER_SILENT_MS, View
-from trex_paxos.dashboard.tui.tabs.listeners import silent_ms, standing
+from trex_paxos.dashboard.health.view import VOTER_SILENT_MS, View, listener_silent_ms
+from trex_paxos.dashboard.tui.tabs.listeners import standing
 from trex_paxos.dashboard.tui.tabs.service import service_name
 from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut
@@ -66,7 +66,7 @@ def _facts(view: View, service: ServiceView, width: int) -> Iterator[tuple[str, 
     ago = plural(max(0, view.tip_slot - figures.state_slot), "slot")
     state = f"{size(figures.state_bytes)} encoded, measured {ago} ago"
     yield "state", [(state if figures.state_slot else "not measured yet", "")]
-    limit_ms = silent_ms(len(view.listeners))
+    limit_ms = listener_silent_ms(view)
     replicas = [it for it in view.listeners.values() if it.report.service_level_known > 0]
     found = [(standing(it, view.now_ms, limit_ms), one_line(it.report.name)) for it in replicas]
     found.sort(key=lambda each: (-each[0].rank, each[1]))
