@@ -27,7 +27,7 @@ from trex_paxos.dashboard.health.ring_report import (
 from trex_paxos.dashboard.health.topics import Finding, Level
 
 CHECK: Final = "rings"
-STAMPS_PAGE: Final = "docs/upgrading.md#a-store-of-030"
+STAMPS_PAGE: Final = "docs/versions.md#a-store-of-030"
 LONG_MS: Final = 600_000
 """The doctor warns of a plan that has not taken a step for this long."""
 

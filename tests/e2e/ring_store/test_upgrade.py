@@ -1,4 +1,4 @@
-"""A store of version 0.3.0 takes the steps of docs/upgrading.md, and loses no write.
+"""A store of version 0.3.0 takes the steps of docs/versions.md, and loses no write.
 
 ``operations/test_level_8.py`` tests the raise itself.
 """
