@@ -10,6 +10,7 @@ from pathlib import Path
 
 README = Path(__file__).parent.parent / "README.md"
 API = README.parent / "docs" / "api.md"
+LAPTOPS = README.parent / "docs" / "laptops.md"
 
 
 def blocks(language: str, document: Path = README) -> list[str]:

@@ -1,4 +1,4 @@
-"""The code blocks of the README and of docs/api.md work as described.
+"""The code blocks of the README, of docs/api.md and of docs/laptops.md work as described.
 
 The two set-up commands: see tests/test_house.py, and `.ci/run`, which runs them.
 """
@@ -17,7 +17,7 @@ import pytest
 
 import trex_paxos
 from tests.e2e.harness import LocalCluster
-from tests.readme import API, blocks, run_block, shell_blocks
+from tests.readme import API, LAPTOPS, blocks, run_block, shell_blocks
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 VENV = Path(sys.executable).parent.parent
@@ -26,13 +26,13 @@ PROGRAMS = blocks("python", API)
 
 
 def test_no_block_is_left_out():
-    assert len(shell_blocks()) == 4
-    assert len(blocks("python")) == 3
+    assert len(shell_blocks()) == 6
+    assert len(blocks("python")) == 1
 
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_the_service_and_etcds_api(tmp_path):
-    program, (session,) = blocks("python")[2], blocks("console")
+    (program,), (session,) = blocks("python", LAPTOPS), blocks("console", LAPTOPS)
     assert len(program.splitlines()) <= 15
     (tmp_path / "accounts.py").write_text(program)
     lines = session.splitlines()
@@ -55,9 +55,16 @@ def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     """Typed in the order of the README."""
     (tmp_path / ".venv").symlink_to(VENV)
     (tmp_path / "engine.py").write_text(blocks("python")[0])
-    output = run_block("\n".join(shell_blocks()[2:]), tmp_path)
-    (shown,) = blocks("text")
-    assert shown in output, output
+    start, program, join, stop = shell_blocks()[2:]
+
+    def wait_for(lines):
+        return f"until [ $(wc -l <said) -ge {lines} ]; do kill -0 $!; sleep 0.05; done"
+
+    second_terminal = f"touch said; env -u TREX_CONFIG {program} >>said &"
+    stop_at_failure = "trap 'kill $(jobs -p) 2>/dev/null || :' EXIT"
+    typed = (stop_at_failure, start, second_terminal, wait_for(1), join, wait_for(2), stop)
+    run_block("\n".join(typed), tmp_path, TREX_DEADLINE="60")
+    assert [(tmp_path / "said").read_text().strip()] == blocks("text")
 
 
 @pytest.fixture(scope="module")
@@ -67,18 +74,6 @@ def cluster(tmp_path_factory):
         with trex_paxos.connect_blocking(here.config_path, here.credentials()) as client:
             client.put("ready", "yes", deadline_s=60)  # the programs wait 10 s, not for an election
         yield here
-
-
-def test_a_lone_worker_gets_all_the_shared_work(cluster):
-    command = [sys.executable, "-c", blocks("python")[1]]
-    environment = {**os.environ, **cluster.environment}
-    limited = ["timeout", "120", *command]  # so that the reading below ends
-    with subprocess.Popen(limited, env=environment, stdout=subprocess.PIPE, text=True) as worker:
-        try:
-            said = {worker.stdout.readline() for _ in range(8)}
-        finally:
-            worker.terminate()
-    assert said == {f"working on {number}\n" for number in range(8)}
 
 
 def test_the_api_has_a_program_for_each_use():

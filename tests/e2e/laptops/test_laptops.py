@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import MARK, Child, LocalCluster, marked_processes, wait_until_gone
-from tests.readme import blocks, run_block
+from tests.readme import LAPTOPS, blocks, run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 BIN = Path(sys.executable).parent
@@ -54,9 +54,9 @@ def test_fixture(trex_client):
 
 @pytest.fixture
 def place():
-    """A folder with the README's service, near the root: paths of sockets must be short."""
+    """A folder with the page's service, near the root: paths of sockets must be short."""
     with tempfile.TemporaryDirectory(prefix="trex-test-") as directory:
-        Path(directory, "accounts.py").write_text(blocks("python")[2])
+        Path(directory, "accounts.py").write_text(*blocks("python", LAPTOPS))
         yield Path(directory)
 
 
@@ -88,7 +88,7 @@ def assert_only_full_syncs(place):
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_macos_runs_the_first_screen_and_leaves_no_process_behind(place):
-    (session,) = (each for each in blocks("console") if "$ trex dev" in each)
+    (session,) = blocks("console", LAPTOPS)
     lines = session[session.index("$ trex dev") :].splitlines()
     start, *typed = (line[2:].partition("#")[0] for line in lines if line.startswith("$ "))
     mark = uuid.uuid4().hex
