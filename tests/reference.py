@@ -43,9 +43,26 @@ INTERNAL = {
     "Voter": "access aclose bind inject install start turn until",
 }
 """Members without an underscore that only other modules of TRex use."""
+COMMON_PARAMETERS = (
+    "cluster: ClusterSource = None",
+    "credentials: Path | str | None = None",
+    "deadline_s: float | None = None",
+    "read: ReadLevel = 'linearizable'",
+    "at_least: int = 0",
+    "linearizable: bool = True",
+    "address: str | None = None",
+    "zone: str | None = None",
+    "attributes: Mapping[str, str] | None = None",
+    "tokens: tuple[int, ...] | None = None",
+)
+"""Parameters that many signatures share. The page gives their types and defaults once."""
 WIDTH = 100
 _PROPERTIES = {"property", "cached_property"}
-_ERRORS = "An `except` clause for a class also catches all the classes that are indented below it."
+_ERRORS = (
+    "An `except` clause for a class also catches all the classes that are indented below it. "
+    "Some errors are also built-in exceptions."
+)
+_COMMON = "Where a signature has `NAME=...`, the parameter has this type and default:"
 
 
 class Entry(NamedTuple):
@@ -163,7 +180,9 @@ def undocumented() -> list[str]:
 
 def reference() -> str:
     """All public names, by module."""
-    parts, described = ["## The tree of errors", _ERRORS, "\n".join(_errors(BaseTrexError))], set()
+    parts = ["## Common parameters", _COMMON, _code("\n".join(COMMON_PARAMETERS))]
+    parts += ["## The tree of errors", _ERRORS, "\n".join(_errors(BaseTrexError))]
+    described: set[Entry] = set()
     for module, names in public().items():
         entries = [definition(module, name) for name in sorted(names, key=str.lower)]
         if entries:
@@ -179,7 +198,7 @@ def reference() -> str:
 def _errors(kind: type, depth: int = 0) -> Iterator[str]:
     """``kind`` and the public errors below it, as the lines of a nested list."""
     built_in = next(each for each in kind.__mro__ if each.__module__ == "builtins")
-    also = "" if built_in is Exception else f", also a built-in `{built_in.__name__}`"
+    also = "" if built_in is Exception else f", also `{built_in.__name__}`"
     yield f"{'    ' * depth}- {_link(kind.__name__)}{also}"
     for each in sorted(_public_errors(), key=lambda each: each.__name__):
         if next((base for base in each.__mro__[1:] if base in _public_errors()), None) is kind:
@@ -193,28 +212,79 @@ def _public_errors() -> set[type]:
 
 
 def _section(entry: Entry) -> str:
-    parts = [f"### {titles()[entry]}"]
-    if signature := _heading_code(entry):
-        parts.append(f"```py\n{signature}\n```")
+    title = titles()[entry]
+    parts = [f"### {title}"]
+    if _repeats_parameters(entry, _async_form(entry)):
+        parts.append(_code(_signature(entry, inside="...")))
+    else:
+        parts.append(_code(_heading_code(entry)))
     parts.append(_markdown(entry.doc))
     same, plain, items, methods = [], [], [], []
+    inherited: dict[str, list[str]] = {}
     for each in _shown(entry):
+        owner = _first_owners()[each]
         if _only_refers(each):
             same.append(f"`{each.name}`")
+        elif owner != title and each.doc:
+            inherited.setdefault(owner, []).append(f"`{each.name}`")
+        elif _repeats_parameters(each, _async_member(entry, each.name)):
+            items.append(_item(_signature(each, inside="..."), each.doc))
         elif _is_method(each):
-            methods.append(_method(titles()[entry], each))
+            methods.append(_method(title, each))
         elif each.doc:
-            text = _markdown(each.doc).replace("\n", "\n  ").replace("\n  \n", "\n\n")
-            items.append(f"- `{_signature(each)}`\\\n  {text}")
+            items.append(_item(_signature(each), each.doc))
         else:
             plain.append(f"`{_signature(each)}`")
     if plain:
         parts.append(f"Attributes: {', '.join(plain)}.")
     if same:
         parts.append(f"As in the async class: {', '.join(same)}.")
-    if items:
-        parts.append("\n".join(items))
-    return "\n\n".join(parts + methods)
+    parts += [f"As in {_link(owner)}: {', '.join(names)}." for owner, names in inherited.items()]
+    parts.append("\n".join(items))
+    return "\n\n".join(filter(None, parts + methods))
+
+
+@cache
+def _first_owners() -> dict[Entry, str]:
+    """The class that describes each member, which several classes may inherit."""
+    owners: dict[Entry, str] = {}
+    async_first = sorted(titles(), key=lambda entry: entry.name.startswith("Blocking"))
+    for entry in async_first:
+        for member in _shown(entry):
+            owners.setdefault(member, titles()[entry])
+    return owners
+
+
+def _async_form(entry: Entry) -> Entry | None:
+    """``connect`` for ``connect_blocking``, and ``Client`` for ``BlockingClient``."""
+    name = entry.name.removeprefix("Blocking").removesuffix("_blocking")
+    if name == entry.name:
+        return None
+    return next((each for each, title in titles().items() if title == name), None)
+
+
+def _async_member(blocking_class: Entry, name: str) -> Entry | None:
+    async_class = _async_form(blocking_class)
+    if async_class is None:
+        return None
+    return next((each for each in _shown(async_class) if each.name == name), None)
+
+
+def _repeats_parameters(blocking: Entry, twin: Entry | None) -> bool:
+    """Whether ``blocking`` is a function with the same parameters as its async ``twin``."""
+    if twin is None or not (_is_method(blocking) and _is_method(twin)):
+        return False
+    ours = _parameters(blocking.module, blocking.node.args)
+    return bool(ours) and ours == _parameters(twin.module, twin.node.args)
+
+
+def _item(name: str, doc: str) -> str:
+    text = _markdown(doc).replace("\n", "\n  ").replace("\n  \n", "\n\n")
+    return f"- `{name}`\\\n  {text}"
+
+
+def _code(text: str) -> str:
+    return f"```py\n{text}\n```" if text else ""
 
 
 def _is_method(member: Entry) -> bool:
@@ -227,7 +297,7 @@ def _method(title: str, method: Entry) -> str:
     With a dot, ``Listener.status`` would get the anchor of a class ``ListenerStatus``.
     """
     heading = f"#### {title}: {method.name}"
-    return f"{heading}\n\n```py\n{_heading_code(method)}\n```\n\n{_markdown(method.doc)}"
+    return f"{heading}\n\n{_code(_heading_code(method))}\n\n{_markdown(method.doc)}"
 
 
 def _only_refers(member: Entry) -> bool:
@@ -242,7 +312,10 @@ def _heading_code(entry: Entry) -> str:
     node = entry.node
     if isinstance(node, Function):
         line = _signature(entry)
-        return line if len(line) <= WIDTH else _signature(entry, is_long=True)
+        if len(line) <= WIDTH:
+            return line
+        lines = [f"    {each},\n" for each in _parameters(entry.module, node.args)]
+        return _signature(entry, inside="\n" + "".join(lines))
     if not isinstance(node, ast.ClassDef):
         return (
             "" if isinstance(node.value, ast.Call) else f"{entry.name} = {ast.unparse(node.value)}"
@@ -256,16 +329,17 @@ def _heading_code(entry: Entry) -> str:
     }:  # users make these
         (start,) = (each for each in node.body if getattr(each, "name", "") == "__init__")
         return _heading_code(entry._replace(node=start))
-    bases = [
-        base.__name__
-        for base in cls.__bases__
-        if issubclass(base, Exception) or base.__name__ in titles().values()
-    ]
+    if issubclass(cls, BaseTrexError):  # the tree of errors shows the bases
+        return ""
+    bases = [base.__name__ for base in cls.__bases__ if base.__name__ in titles().values()]
     return f"class {entry.name}({', '.join(bases)})" if bases else ""
 
 
-def _signature(entry: Entry, is_long: bool = False) -> str:
-    """A function as it is called, or an attribute with its type and default."""
+def _signature(entry: Entry, inside: str = "") -> str:
+    """A function as it is called, or an attribute with its type and default.
+
+    ``inside`` replaces the text between the function's brackets.
+    """
     node = entry.node
     if not isinstance(node, Function):
         kind = ast.unparse(node.annotation) if isinstance(node, ast.AnnAssign) else ""
@@ -287,15 +361,15 @@ def _signature(entry: Entry, is_long: bool = False) -> str:
         use, result = "with ", block[2]
     elif block and block[1] in {"AsyncIterator", "AsyncGenerator"}:
         use = ""
-    each = _parameters(entry.module, node.args)
-    inside = "".join(f"\n    {one}," for one in each) + "\n" if is_long else ", ".join(each)
+    inside = inside or ", ".join(_parameters(entry.module, node.args))
     return f"{use}{entry.name}({inside})" + ("" if result == "None" else f" -> {result}")
 
 
 def _parameters(module: str, args: ast.arguments) -> list[str]:
     def shown(arg: ast.arg, default: ast.expr | None = None) -> str:
         kind = f": {ast.unparse(arg.annotation)}" if arg.annotation else ""
-        return arg.arg + kind + _default(module, default)
+        whole = arg.arg + kind + _default(module, default)
+        return f"{arg.arg}=..." if whole in COMMON_PARAMETERS else whole
 
     first = [*args.posonlyargs, *args.args]
     defaults = [None] * (len(first) - len(args.defaults)) + args.defaults
