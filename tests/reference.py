@@ -180,7 +180,8 @@ def undocumented() -> list[str]:
 
 def reference() -> str:
     """All public names, by module."""
-    parts = ["## Common parameters", _COMMON, _code("\n".join(COMMON_PARAMETERS))]
+    common = "\n".join(COMMON_PARAMETERS).replace("'", '"')  # the formatter checks this block
+    parts = ["## Common parameters", _COMMON, _code(common)]
     parts += ["## The tree of errors", _ERRORS, "\n".join(_errors(BaseTrexError))]
     described: set[Entry] = set()
     for module, names in public().items():
