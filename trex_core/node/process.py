@@ -259,9 +259,9 @@ class NodeProcess(msgspec.Struct):
         return is_on_probation(view, view.members[self.name])
 
     def must_ask_voters(self, view: NodeRing) -> bool:
-        """True if the voters must confirm a write without stamps.
+        """True if a write that carries no stamp needs the confirmation of the voters.
 
-        The lease is then not enough, because nodes that copy may not wait for this node (rules 4
+        The lease is then not enough, because nodes that copy might not wait for this node (rules 4
         and 9).
         """
         return self.carries_stamps or view.is_leaving(self.name)

@@ -47,7 +47,7 @@ def proof_key(ring: str) -> str:
 
 
 def text_of(settings: RingSettings) -> str:
-    """The value of an :func:`asked_key`."""
+    """``settings`` as the text that is stored under an :func:`asked_key`."""
     return " ".join(str(getattr(settings, part)) for part in SETTINGS)
 
 

@@ -433,5 +433,5 @@ class TextKind(ValueKind):
         return self.unpack([loose])[0] if type(loose) is str else loose
 
     def forms(self) -> list[StoredForm]:
-        """One form, named after the class."""
+        """The ways in which a value of this type may be stored: only one, with the type's name."""
         return [StoredForm(self.name, self.name)]

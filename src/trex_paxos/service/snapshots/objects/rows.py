@@ -77,7 +77,7 @@ class Forms(dict[type, Form]):
         return form
 
     def of_service(self, instance: object) -> Described:
-        """The row of the service's instance.
+        """The snapshot's entry for the service's own object: a shape, and the attributes' values.
 
         The copy hooks are not called, since a restore creates the instance by ``__init__``.
         """
