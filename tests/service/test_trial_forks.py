@@ -234,13 +234,13 @@ def test_a_capture_without_a_fork_ends_with_the_time_of_a_stop():
 
 
 def test_a_trial_that_takes_long_is_logged_while_it_runs(monkeypatch, caplog, tmp_path):
+    live = holder()  # first, because a warning at its start would find no reader of the pipe
     monkeypatch.setattr(processes, "SLOW_S", 0)
     processes._log_slow_trial.cache_clear()
     os.mkfifo(pipe := tmp_path / "pipe")
     handler = logging.Handler()
     handler.emit = lambda _: pipe.write_bytes(b"")  # only the warning lets the hook go on
     monkeypatch.setattr(logging.getLogger("trex.service.trial"), "handlers", [handler])
-    live = holder()
     HOOKS["write"] = lambda: HOOKS.pop("write") and pipe.read_bytes()
     assert live.snapshot() and "service.trial.slow" in caplog.text
 

@@ -90,6 +90,7 @@ def test_shards_are_made_grown_restored_and_repaired(tmp_path):
     output = run_block(kept, tmp_path, PATH=PATH, TREX_DEADLINE=str(SOON_S))
     assert (tmp_path / "said").read_text() == "10\nbob has 7\nall have 17\n10\n"
     table, claim = blocks("text", SHARDS)
+    output = re.sub(r'{"time": .*\n', "", output)  # a voter may log between any two lines
 
     def plain(text):
         """Which group gets which buckets depends on their random ids."""
