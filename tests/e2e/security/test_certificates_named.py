@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from tests.waiting import SOON_S
-from trex_paxos import connect
+from trex_paxos import connect, connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.health import status_report
 from trex_paxos.dashboard.local import LocalCluster, PortBlock
@@ -21,6 +21,9 @@ from trex_paxos.voters.driver import driver
 def cluster(tmp_path_factory):
     with LocalCluster(tmp_path_factory.mktemp("named"), 1) as made:
         made.start_voters()
+        # A request for a status is not repeated, so the voter must be listening first.
+        with connect_blocking(made.config_path, deadline_s=SOON_S) as client:
+            client.put("a", "0")
         yield made
 
 
