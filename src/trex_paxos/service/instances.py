@@ -59,7 +59,9 @@ def check_restorable(service: Service, instance: object) -> None:
 
 
 def _faults_of_holders(service: Service, instance: object) -> list[str]:
-    """A message for each part of the state that a restore could not put back in place."""
+    """A message for each part of the state that a restore could not replace, such as a value that
+    instances share, or a database in a file.
+    """
     title, initial = service.cls.__name__, service.initial
     faults = [
         f"a database's function, or an attribute that is no state, holds a part of {title}.{name}, "

@@ -64,7 +64,8 @@ from trex_paxos.service.snapshots import state
 from trex_paxos.service.values.packing import encode_unsorted
 
 SHARDS: Final = "any keys"
-"""The name that a sharded class adds to ``interface``.
+"""The name that a sharded class adds to ``interface``, the names that voters compare to learn which
+calls all of them can apply.
 
 Only a sharded class can apply the steps of a bucket's move.
 """
@@ -137,19 +138,22 @@ class ServiceMachine(BaseServiceMachine):
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The texts of :attr:`notices`."""
+        """The warnings about the service's class, for the log and the operator's tools."""
         return self.notices.texts
 
     def report_warnings_to(self, report: Callable[[str], None]) -> None:
-        """Give ``report`` each text of :attr:`notices`."""
+        """Give ``report`` each warning about the service's class."""
         self.notices.report_to(report)
 
     def figures(self, size: tuple[int, int]) -> ServiceFigures:
-        """The counts of all methods."""
+        """The call counts of all methods, for the metrics.
+
+        ``size`` is the bytes of the encoded state, and the slot at which they were counted.
+        """
         return self._figures(size, self._pages.whole())
 
     def figures_page(self, size: tuple[int, int], now_s: float) -> ServiceFigures | None:
-        """The counts of the next few methods, or None if the next page is not due yet."""
+        """The call counts of the next few methods, or None if the last were taken too recently."""
         page = self._pages.next_page(now_s)
         return None if page is None else self._figures(size, page)
 
@@ -174,7 +178,9 @@ class ServiceMachine(BaseServiceMachine):
         return ""
 
     def why_too_new(self, command: bytes, lacking: Mapping[int, frozenset[int]]) -> str:
-        """Why the call would stop a voter whose class lacks a name that the call uses, or ""."""
+        """Why ``command`` would stop a voter whose class lacks a method, argument or field that the
+        call uses, or "". ``lacking`` has the hashes of the missing names, by voter.
+        """
         call = decode_request(command)
         names = self.reader.names_in(command, call) if isinstance(call, ServiceCall) else [SHARDS]
         for name in names:
@@ -245,16 +251,18 @@ class ServiceMachine(BaseServiceMachine):
             ) from error
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """As for the metadata, return work that can be done before ``command`` is applied.
+        """Work that a thread can do before ``command`` is applied, or None.
 
-        The arguments of a large call are decoded in a thread.
+        For a large call of the service, the work is to decode the arguments.
         """
         if is_service(command):
             return self.reader.preparation(slot, command, self.level)
         return super().preparation(slot, command)
 
     def bound(self, query: Method, instance: object) -> Callable[..., Any]:
-        """The method ``query``, bound to ``instance`` and wrapped as a replica runs a query."""
+        """The method ``query``, bound to ``instance``, and wrapped so that reading a defaultdict
+        adds no key.
+        """
         plain = MethodType(query.function, instance)
         return as_query(self.service, instance, self.writer.capturing, plain)
 
@@ -274,7 +282,9 @@ class ServiceMachine(BaseServiceMachine):
         return joined_state(head, super().snapshot(), self._captured())
 
     def snapshot_of_calls(self, kept: KeptCalls) -> Iterator[bytes]:
-        """Like :meth:`snapshot`, but store the calls ``kept`` in place of the service's state."""
+        """Like :meth:`snapshot`, for a service's state that cannot be written. In its place, store
+        ``kept``: an earlier state and the commands since.
+        """
         head = StateHead(**asdict(self._head()), layout=KEPT_LAYOUT)
         return joined_state(head, super().snapshot(), [kept.encode()])
 
@@ -308,11 +318,13 @@ class ServiceMachine(BaseServiceMachine):
         return [self.instance]
 
     def _instance_for(self, call: ServiceCall) -> object:  # noqa: ARG002
-        """The instance that runs ``call``, or :class:`Moved` if the call is for another group."""
+        """The instance that runs ``call``, or :class:`Moved` if the service is sharded and this
+        group does not serve the call's bucket.
+        """
         return self.instance
 
     def _placed(self, parsed: ParsedCall) -> ParsedCall:
-        """Return ``parsed``, or a fault if another group serves the call."""
+        """Return ``parsed``, or a fault if the call is for another group of a sharded service."""
         return parsed
 
     def _why_not_proposed(self, request: ServiceRequest) -> str:  # noqa: ARG002
@@ -377,7 +389,7 @@ class ServiceMachine(BaseServiceMachine):
         return data, head, metadata, loaded, edits
 
     def _rerun(self, kept: KeptCalls) -> object:
-        """Rebuild the instance from the calls ``kept``.
+        """Rebuild the instance from ``kept``: an earlier state and the commands since.
 
         A second machine runs the calls, because they may fail.
         """

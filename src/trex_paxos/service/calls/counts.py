@@ -38,7 +38,7 @@ class MethodCount:
 
     @property
     def figures(self) -> MethodFigures:
-        """The counts so far."""
+        """The calls, errors and running times that have been counted so far."""
         times_us = self.time_ns // 1000, self.longest_ns // 1000
         return MethodFigures(self.name, self.is_command, self.calls, self.errors, *times_us)
 

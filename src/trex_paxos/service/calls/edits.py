@@ -1,4 +1,4 @@
-"""What the fingerprints in a snapshot say about the current code.
+"""What the fingerprints (hashes of the code) in a snapshot say about the current code.
 
 They show whether the code has changed, and if so, which stored objects the changed code loads
 unconverted. Nothing here judges what an edit means.
@@ -66,7 +66,10 @@ class Edits:
         return found
 
     def modules_without_prints(self, stored: Counter[type]) -> set[str]:
-        """The modules of ``stored`` classes that no import statement of the service leads to."""
+        """The modules of ``stored`` classes whose edits cannot be detected.
+
+        They have no fingerprint, because no import statement of the service leads to them.
+        """
         names, versions = self._service.object_rules.names, self._new.versions
         return {
             base.__module__

@@ -1,4 +1,7 @@
-"""The counts of a service's methods, cut into pages that fit into a voter's tip."""
+"""The call counts of a service's methods, cut into pages of a few methods.
+
+A page fits into a voter's tip (the voter's heartbeat on the stream to listeners).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from trex_paxos.core.wire.messages import MethodFigures
 from trex_paxos.service.calls.counts import MethodCount
 
 PAGE_S: Final = 0.2
-"""Minimum time between two tips with a page, in seconds.
+"""Minimum time between two tips (a voter's heartbeats) with call counts, in seconds.
 
 The other tips use the room to report more listeners.
 """
@@ -23,14 +26,14 @@ NAME_BYTES_MAX: Final = 48
 
 
 class Page(NamedTuple):
-    """The figures of some ``methods``, and the index of the ``first`` among all methods."""
+    """The call counts of some ``methods``, and the index of the ``first`` among all methods."""
 
     first: int
     methods: tuple[MethodFigures, ...]
 
 
 class MethodPages:
-    """Cycles through the ``counts``, one page at a time."""
+    """Cycles through the methods' call ``counts``, a few methods (a page) at a time."""
 
     def __init__(self, counts: Iterable[MethodCount]) -> None:
         self._counts = list(counts)
@@ -42,7 +45,7 @@ class MethodPages:
         return Page(0, tuple(count.figures for count in self._counts))
 
     def next_page(self, now_s: float) -> Page | None:
-        """The page with the next methods, or None if that page is not due yet."""
+        """The call counts of the next few methods, or None within PAGE_S of the previous page."""
         if now_s < self._next_page_s:
             return None
         self._next_page_s, first = now_s + PAGE_S, next(self._firsts)

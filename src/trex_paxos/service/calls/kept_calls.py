@@ -19,8 +19,11 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.runtime.code_fingerprint import Code, changed_parts, code_of, parts_in_words
 
 KEPT_LAYOUT: Final = b"calls"
-"""The ``StateHead.layout`` of this form. The mark is in the head, because the bytes of a class's
-own ``snapshot`` may be anything that a caller has stored."""
+"""The ``StateHead.layout`` that marks a snapshot with an earlier state and the later commands.
+
+The marker is in the snapshot's header, because the bytes of a class's own ``snapshot`` may be
+anything that a caller has stored.
+"""
 
 
 class KeptCall(NamedTuple):
@@ -33,7 +36,9 @@ class KeptCall(NamedTuple):
 
 
 def checksum_of(command: bytes, result: bytes) -> int:
-    """A checksum of what must be equal in each run of ``command``."""
+    """A checksum of ``result`` without error texts, which must be equal in each run of ``command``.
+    0 if the command is not for the service.
+    """
     return crc32(without_texts(result)) if is_service(command) else 0
 
 
@@ -49,9 +54,9 @@ class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     def run(self, machine: MetadataMachine, cls: type) -> str:
-        """Bring a second ``machine`` of the class ``cls`` to this state.
+        """Restore ``base`` into a spare ``machine`` of the class ``cls``, and replay the calls.
 
-        Returns a warning if the result may not be the state that was kept, and else "".
+        Returns a warning if the code or a result differs from the first run, and else "".
         """
         machine.restore(self.base)
         other_results = 0

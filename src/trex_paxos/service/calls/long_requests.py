@@ -1,4 +1,4 @@
-"""Reading the arguments of a request, and telling which requests take long to read.
+"""Decoding ("reading") the arguments of a request, and finding the requests that are slow to read.
 
 Reading needs the class, but no state. So a thread may read a long request ahead, while the voter's
 loop goes on. The loop then gets a :class:`ReadAhead` in place of the request's bytes.
@@ -29,13 +29,13 @@ from trex_paxos.service.values.packing import RUNS_SETTERS
 from trex_paxos.service.values.steps import PackedCounts, StepBudget, values_in_json
 
 QUICK_BYTES: Final = 64 << 10
-"""A request with more bytes counts as long, whatever the content."""
+"""A request with more bytes counts as slow to decode, whatever the content."""
 QUICK_VALUES: Final = 1000
-"""A call with more values counts as long, unless the call has at most SMALL_BYTES."""
+"""A call with more values counts as slow to decode, unless the call has at most SMALL_BYTES."""
 SMALL_BYTES: Final = 4 << 10
 """Up to this size, counting a call's values would cost the loop more than it can save."""
 QUICK_JSON_VALUES: Final = 200
-"""As QUICK_VALUES, for JSON and for the words of a command line."""
+"""A call in JSON, or from a command line, with more values counts as slow to decode."""
 
 
 _WithArguments: TypeAlias = ServiceCall | ServiceParse | ServiceParseJson
@@ -43,16 +43,16 @@ _Arguments: TypeAlias = tuple[list[Any], dict[str, Any]]
 
 
 class ReadAhead(bytes):
-    """The bytes of a request, with the ``outcome`` or the ``fault`` of reading the request."""
+    """The bytes of a request that a thread has decoded, with the ``outcome`` or the ``fault``."""
 
     outcome: Any = None
     fault = ""
     names: list[str] | None = None
-    """For a command, the result of ``Method.names_in``."""
+    """For a command, the names of the method, arguments and fields that the call uses."""
 
 
 class RequestReader:
-    """Reads the requests for ``service``. ``level`` is always the cluster's feature level."""
+    """Decodes the requests for ``service``. ``level`` is always the cluster's feature level."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -62,7 +62,8 @@ class RequestReader:
         self._has_validators = any(each.has_validators for each in service.methods.values())
 
     def read(self, data: bytes, request: _WithArguments, level: int) -> Any:  # noqa: ANN401
-        """The arguments of a call, or the encoded call for JSON or words.
+        """Decode the arguments of a call. If ``request`` has the arguments as JSON or as words of a
+        command line, return the encoded call that they stand for.
 
         ``data`` is the encoded ``request``, whose method must exist. Raises ``TypeError``.
         """
@@ -84,7 +85,10 @@ class RequestReader:
         return call
 
     def names_in(self, data: bytes, call: ServiceCall) -> list[str]:
-        """``Method.names_in``, for a call that :meth:`read` has accepted."""
+        """The names of the method, arguments and fields that ``call`` uses.
+
+        :meth:`read` must have accepted the call. ``data`` is the encoded call.
+        """
         known = data.names if type(data) is ReadAhead else None
         return known or self._service.methods[call.method].names_in(call)
 
@@ -110,7 +114,10 @@ class RequestReader:
         return method.takes_objects or values_in_json(text) > QUICK_JSON_VALUES
 
     def read_ahead(self, data: bytes, level: int) -> ReadAhead:
-        """Read a request that :meth:`is_long`. Any thread may call this."""
+        """Decode a slow request (see :meth:`is_long`) in advance. Any thread may call this.
+
+        Returns the same bytes, with the outcome or the error message attached.
+        """
         ahead, (request, method) = ReadAhead(data), self._decoded(data)
         if request is None or method is None:
             raise AssertionError("no such request is long")
@@ -123,7 +130,9 @@ class RequestReader:
         return ahead
 
     def logged(self, slot: int, call: ServiceCall, level: int) -> _Arguments:
-        """The arguments of the command in ``slot``, to which no limit applies."""
+        """Decode the arguments of the committed ``call`` in ``slot``, without the limits that apply
+        to a new request.
+        """
         if self._prepared:
             prepared, self._prepared = self._prepared, {}
             if slot in prepared:
@@ -134,7 +143,9 @@ class RequestReader:
         return _with_setters(method, call, is_logged=True, is_below_6=level < SERVICES_LEVEL)
 
     def preparation(self, slot: int, command: bytes, level: int) -> Callable[[], None] | None:
-        """For a large call, a function that does the work of :meth:`logged` in any thread."""
+        """A function that decodes the arguments of ``command`` in advance, in any thread, for
+        :meth:`logged`. None unless the command is a large call.
+        """
         if len(command) <= SMALL_BYTES:
             return None
         call, method = self._decoded(command)

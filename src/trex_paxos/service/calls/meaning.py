@@ -23,9 +23,9 @@ from trex_paxos.service.values.packing import encode_unsorted
 class _Recorded(msgspec.Struct, frozen=True, array_like=True):
     level_known: int
     layouts: dict[str, bytes]
-    """The layout of each command's arguments, by command.
+    """The encoded description of the types of each command's arguments, by command.
 
-    The key "" has the layout of the state.
+    The key "" has the description of the state's types.
     """
     defaults: dict[str, dict[str, bytes]]
     """The encoded default of each argument, by command and argument."""
@@ -34,7 +34,9 @@ class _Recorded(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CallMeaning:
-    """The meaning that ``service`` gives to logged calls."""
+    """What decides the effect of a logged call in ``service``, apart from the method's code: the
+    types, the default arguments, and the state that ``__init__`` makes.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -54,7 +56,8 @@ class CallMeaning:
     def changes(
         self, data: bytes, given: Collection[tuple[str, tuple[str, ...]]], *, is_from_start: bool
     ) -> list[str]:
-        """The ways in which the calls meant something else to the class that recorded ``data``.
+        """A message for each type, default or initial value that replayed calls depend on, and that
+        has changed since an earlier class recorded ``data``.
 
         ``given`` has the calls' methods, with the names of their arguments. ``is_from_start`` means
         that the replay began without a snapshot. Damaged data gives an empty list.

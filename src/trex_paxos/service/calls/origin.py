@@ -34,9 +34,10 @@ WAY_ON: Final = (
 
 
 class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
-    """What a call of a command takes for granted.
+    """The signature of a command, as a snapshot records it.
 
-    Without a ``layout``, only the command's level and the names of the arguments are known.
+    ``layout`` describes the types of the arguments. Without a layout, only the service level that
+    the command needs and the names of the arguments are known.
     """
 
     level: int
@@ -46,9 +47,9 @@ class StoredCommand(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fingerprints(msgspec.Struct, frozen=True, array_like=True):
-    """Fingerprints of a program's ``code``, and of the content of the ``constants``.
+    """Hashes of a program's ``code``, and of the content of the ``constants``.
 
-    ``unread`` lists the modules whose source could not be read. ``results`` has the layout of what
+    ``unread`` lists the modules whose source could not be read. ``results`` describes the type that
     each method returns.
     """
 
@@ -71,7 +72,9 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     prints: Fingerprints | None = None
 
     def encode(self, level: int = ORIGIN_LEVEL) -> bytes:
-        """The bytes for ``StateHead.origin`` at the feature level ``level``."""
+        """Encode this description for a snapshot's header, without the fields that the feature
+        level ``level`` does not have yet.
+        """
         if level >= CODE_PRINTS_LEVEL:
             return encode_unsorted(self)
         without_prints = self.versions, self.commands, self.classes
@@ -90,7 +93,10 @@ class VersionChange(NamedTuple):
 
 
 def decode_origin(data: bytes) -> Origin:
-    """Decode ``StateHead.origin``. Damaged data gives an empty origin."""
+    """Decode a snapshot's description of the program that wrote the snapshot.
+
+    Damaged data gives an empty description.
+    """
     try:
         return msgspec.msgpack.decode(data, type=Origin)
     except (ValueError, RecursionError, OverflowError):
@@ -99,7 +105,7 @@ def decode_origin(data: bytes) -> Origin:
 
 @functools.lru_cache(maxsize=64)
 def origin_of(service: Service) -> Origin:
-    """The origin of this program.
+    """Describe this program for its snapshots: package versions, commands and hashes of the code.
 
     Call this at startup, because a deployment may replace the program's files later.
     """
@@ -147,7 +153,7 @@ def outdated_attributes(service: Service, instance: object, old: Origin) -> Iter
 
 
 def layout_of(method: Method) -> StateLayout:
-    """The layout of a method's arguments."""
+    """A description of the types of a method's arguments, to compare with another version's."""
     return StateLayout({name: codec.kind for name, codec in method.parameters.items()})
 
 
@@ -167,7 +173,9 @@ def _stored(method: Method) -> StoredCommand:
 
 
 def misread_calls(service: Service, commands: Mapping[str, StoredCommand], level: int) -> list[str]:
-    """How ``service`` would refuse or misread calls of ``commands`` at the service ``level``."""
+    """A message for each way in which ``service`` would refuse or misread calls of an older
+    version's ``commands``, while the cluster is at the service level ``level``.
+    """
     faults: list[str] = []
     for name, old in commands.items():
         if old.level > level:  # no such call can be in the log
@@ -238,7 +246,11 @@ def versions_in_words(old: Mapping[str, str], new: Mapping[str, str], reader: st
 
 @contextmanager
 def naming_versions(service: Service, origin: bytes) -> Iterator[None]:
-    """Add both sides' versions, and advice, to a refusal of a snapshot with this ``origin``."""
+    """Add advice and package versions to a ``StateError`` that the block raises.
+
+    The versions are those of this program, and of the snapshot's writer, which ``origin``
+    describes.
+    """
     try:
         yield
     except StateError as error:

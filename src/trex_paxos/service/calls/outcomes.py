@@ -122,7 +122,9 @@ def _is_built_in(kind: type) -> bool:
 
 
 def _lineage(kind: type, service: Service) -> Iterator[_Place]:
-    """The places of ``kind`` and of the bases that ``raises`` covers, the nearest first."""
+    """How a caller finds ``kind`` and each base class that the service's ``raises`` covers, the
+    nearest class first.
+    """
     for each in kind.__mro__:
         if each is BaseTrexError and each not in service.raises.values():
             continue  # version 0.2.0 has no such class, and every voter must log the same result
@@ -136,7 +138,7 @@ def _place(kind: type, base: type) -> _Place:
 
 
 def _loaded(place: _Place, service: Service) -> type[Exception] | None:
-    """The loaded class at ``place``.
+    """The already imported exception class that ``place`` names, or None.
 
     The newest of several wins: ``slots=True`` defines a class twice.
     """

@@ -164,9 +164,10 @@ class ServiceSchemas:
         return {"anyOf": _ReadLastFirst(members)}
 
     def _named(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
-        """A reference to the schema of a class.
+        """A ``$ref`` to the schema of a class.
 
-        Each codec has a separate kind for the same class, so equal kinds share one schema.
+        Each codec has a separate ``kind`` (description of a type) for the same class, so equal
+        kinds share one schema.
         """
         same = is_input, *((it.classes, repr(it.wire), _keys(it)) for it in kind.within())
         if same not in self._names:
@@ -205,7 +206,9 @@ class ServiceSchemas:
 
 
 def _hide_fields(schema: Schema, kind: ValueKind) -> None:
-    """Adapt a result class's schema to the fields that ``values.for_callers.hiding`` hides."""
+    """Adapt a result class's ``schema``, in place, to the fields that are hidden from callers (see
+    ``values.for_callers.hiding``).
+    """
     for key, rule in field_rules(kind).items() if "properties" in schema else ():
         if rule == "excluded":
             del schema["properties"][key]
@@ -215,7 +218,7 @@ def _hide_fields(schema: Schema, kind: ValueKind) -> None:
 
 
 def _is_shown_otherwise(kind: ValueKind) -> bool:
-    """True if a result has this part of a model in another form than pydantic reads."""
+    """True if this type within a pydantic model has other JSON in a result than pydantic reads."""
     if isinstance(kind, ValidatedKind):
         return any(alias_of(kind.cls, each.name) != each.name for each in kind.fields)
     return isinstance(kind, ClassUnionKind)

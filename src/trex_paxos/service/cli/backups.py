@@ -12,11 +12,11 @@ from trex_paxos.service.cli.groups import GroupResults, read_groups
 from trex_paxos.service.cli.shard_views import survey
 
 SETS_MAX: Final = 3
-"""How many attempts to back up all groups are made before a move is reported."""
+"""How often the backup of all groups is attempted, if buckets keep moving between them."""
 
 
 def save_groups(call: Call, folder: Path, save: Callable[[Call, Path], None]) -> None:
-    """Save each group into ``folder``. ``save`` writes the backup of one group to a file.
+    """Back up each group of a sharded service into ``folder``. ``save`` writes one group's file.
 
     A bucket's entry in a group's table only ever advances. So if the tables are the same before and
     after, no bucket is missing from the backups or is served in two backups.

@@ -175,7 +175,10 @@ async def _call(
 
 
 async def _first_to_answer(groups: list[ShardGroup]) -> ShardGroup:
-    """A group that can describe the service. Raises the first group's error if all fail."""
+    """A group of the sharded service that can describe the methods.
+
+    Raises the first group's error if all fail.
+    """
     import asyncio
 
     if len(groups) == 1:

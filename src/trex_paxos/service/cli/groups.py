@@ -35,7 +35,9 @@ Work: TypeAlias = Callable[[Call], None]
 
 
 def read_groups(call: Call) -> list[GroupFile]:
-    """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
+    """The cluster file and credentials of each group of a sharded service (``--group``), or else of
+    the one cluster. Raises :class:`ConfigError`.
+    """
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.runtime.files import is_stream
     from trex_paxos.service.shards.groups import find_groups
@@ -52,7 +54,9 @@ def read_groups(call: Call) -> list[GroupFile]:
 
 
 class GroupResults:
-    """The results of the groups of ``call``: the JSON rows, and each failed group's exit code."""
+    """Collects a command's results from the groups of a sharded service: the JSON rows, and each
+    failed group's exit code.
+    """
 
     def __init__(self, call: Call) -> None:
         self.call = call
@@ -95,14 +99,17 @@ class GroupResults:
 
 
 def run_in_groups(call: Call, work: Work) -> None:
-    """Do ``work`` for each group, and report on all."""
+    """Do ``work`` for each group of a sharded service, and report on all."""
     results = GroupResults(call)
     results.run(work)
     results.finish()
 
 
 def watch_groups(call: Call, work: Work, interval_s: float, count: int) -> None:
-    """Repeat ``work`` for each group ``count`` times (0: for ever). Each update is shown whole."""
+    """Repeat ``work`` for each group of a sharded service, ``count`` times (0: for ever).
+
+    Each update is shown whole.
+    """
     for update in itertools.count(1):
         results, text = GroupResults(call), io.StringIO()
         with redirect_stdout(text), redirect_stderr(text):

@@ -112,7 +112,9 @@ def names_commands(seed: Seed) -> bool:
 
 
 class Rehearsal:
-    """The rehearsal of the class ``cls``, against one backup of each group."""
+    """A dry run of a voter's start with the new class ``cls``, from a backup of the cluster, or of
+    each group of a sharded service.
+    """
 
     def __init__(self, cls: type) -> None:
         self._service: Final = service_of(cls)

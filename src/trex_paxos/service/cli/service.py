@@ -95,7 +95,10 @@ def dump(
 
 
 def _taken(call: Call, what: str = "a dump") -> list[Seed]:
-    """Take a new backup of each group. ``what`` names the purpose in error messages."""
+    """Take a new backup of the cluster, or of each group of a sharded service.
+
+    ``what`` names the purpose in error messages.
+    """
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
@@ -311,7 +314,7 @@ def _rehearsed(call: Call, service: str, backups: list[Path], outs: list[Path]) 
 
 
 def _commands_of(call: Call) -> dict[str, dict[str, StoredCommand]]:
-    """The commands that each group reports, by the group's name."""
+    """The signatures of the service's commands in each group (cluster), by the group's name."""
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX

@@ -28,7 +28,7 @@ from trex_paxos.service.shards.mover import BucketProgress, Mover
 from trex_paxos.voters.driver.errors import TrexError
 
 RANGES_SHOWN: Final = 6
-"""A table shows this many ranges of a group. The JSON output has all ranges."""
+"""A table shows this many ranges of a group's buckets. The JSON output has all ranges."""
 SILENCE_S: Final = 10.0
 """After this many seconds without a step, the progress line says that the move is waiting."""
 BAR_COLUMNS: Final = 20
@@ -57,7 +57,9 @@ def _having(group: ShardGroup, *statuses: str) -> list[int]:
 
 
 class ShardSurvey:
-    """The tables of ``groups``, with the size or the error of each, and the faults by bucket."""
+    """What the ``groups`` of a sharded service have answered: the buckets, and the size or the
+    error of each group. ``faults`` says what is wrong with each faulty bucket.
+    """
 
     def __init__(self, groups: Sequence[ShardGroup]) -> None:
         self.groups = groups
@@ -128,7 +130,9 @@ class ShardSurvey:
 
 
 async def survey(files: Sequence[GroupFile], deadline_s: float, sizes: bool = True) -> ShardSurvey:
-    """Ask all groups, and skip the groups that do not answer. Raises ConfigError."""
+    """Ask the groups of a sharded service for their buckets and sizes, and skip the groups that do
+    not answer. Raises ConfigError.
+    """
     async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
         found, mover = ShardSurvey(groups), Mover(groups, deadline_s)
 
@@ -174,7 +178,7 @@ async def repair_plan(mover: Mover) -> list[str]:
 
 
 class ProgressLine:
-    """A mover's progress on stderr: a bar on a terminal, and else a few lines.
+    """The progress of moving buckets, on stderr: a bar on a terminal, and else a few lines.
 
     ``total`` is the number of buckets that will move, or 0 if unknown.
     """
@@ -197,7 +201,7 @@ class ProgressLine:
         self._replace("")
 
     def note(self, progress: BucketProgress) -> None:
-        """Show a step."""
+        """Show that one more step of a bucket's move is done."""
         self._timer.cancel()
         self.__enter__()
         self.step_s = time.monotonic()

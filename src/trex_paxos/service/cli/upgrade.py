@@ -10,8 +10,9 @@ from trex_paxos.voters.driver.driver import grant_held_by
 
 
 def check_groups(call: Call, level: int | None) -> None:
-    """Exit unless all groups are ready for the same levels. ``level`` is the feature level that the
-    user has asked for."""
+    """Exit unless all groups of a sharded service can be raised to the same feature level and
+    service level. ``level`` is the feature level that the user has asked for.
+    """
     goals: dict[str, str] = {}
 
     async def check(client: Client, one: Call) -> None:
@@ -30,7 +31,9 @@ def check_groups(call: Call, level: int | None) -> None:
 
 
 async def _goal(client: Client, call: Call, level: int | None) -> str:
-    """The levels to which a group would be raised. Exits if its leader would refuse."""
+    """A text that names the levels to which ``trex upgrade raise`` would raise one group of a
+    sharded service. Exits if the group's leader would refuse.
+    """
     if (grant := grant_held_by(client.driver)).role != "admin":
         end(REFUSED, f"{grant.name!r} has the role {grant.role}. Name an admin with --credentials")
     nodes, _, judged, service = await judge_levels(client, call)

@@ -34,7 +34,11 @@ class _Before(NamedTuple):
 
 
 class CopyCheck:
-    """Checks replicas that run in one thread. The first replica to apply a slot checks for all."""
+    """Runs a command that used a clock or randomness twice more, on copies of the state, and
+    replies with an error if the two runs differ.
+
+    All checked replicas run in one thread. The first replica to apply a slot checks for all.
+    """
 
     def __init__(self) -> None:
         self.replies: Final[dict[int, bytes]] = {}
@@ -59,7 +63,9 @@ class CopyCheck:
             machine.watch.due_ns[method.name] = 0
 
     def after(self, method: Method, slot: int) -> None:
-        """Check the command that has just run."""
+        """If the command that has just run used a clock or randomness, run it twice on copies of
+        the previous state. If the runs differ, put an error into ``replies``.
+        """
         before, self._before = self._before, None
         if before is None:
             return

@@ -75,7 +75,9 @@ class ServiceInDev(DevService):
 
 
 async def _take_buckets(cluster: DevCluster) -> None:
-    """Serve all buckets, unless ``cluster`` is in a set of groups already."""
+    """Give ``cluster`` all buckets, unless it has joined the groups of a sharded service
+    already.
+    """
     files = find_groups(cluster.config_path, cluster.credentials())
     async with open_groups(files, SERVICE_PREFIX, START_S) as groups:
         try:

@@ -31,7 +31,9 @@ Each check counts as at least half the size limit, because a check starts two pr
 
 
 class StateCheck:
-    """Checks replicas of the class ``cls`` that run in one thread, and reports the first fault."""
+    """Checks after commands that the state of the class ``cls`` survives a snapshot, and reports
+    the first fault. All checked replicas run in one thread.
+    """
 
     def __init__(self, cls: type, report: Callable[[str], None]) -> None:
         self._service = service_of(cls)
@@ -46,7 +48,7 @@ class StateCheck:
         """The instances that are no longer checked, by id, each with the last checked slot."""
 
     def machine(self) -> ServiceMachine:
-        """A new replica that is checked."""
+        """A new replica of the service, whose state is checked after commands."""
         machine = machine_for(self._service.cls)
         machine.before_command = partial(self._before_command, machine)
         machine.after_command = partial(self._after_command, machine.notices)

@@ -56,7 +56,7 @@ class _Turns:
         self._lock.release()
 
     def guarded(self, query: Target, forked: Target) -> Target:
-        """Wrap ``query`` to run between two turns of the loop.
+        """Wrap ``query`` to run under the lock, while the event loop applies no commands.
 
         A forked child runs ``forked`` instead.
         """

@@ -53,7 +53,7 @@ _T = TypeVar("_T")
 
 
 class _CallOrder(Order):
-    """A command of the service. The receipt has the encoded result."""
+    """A service's command that came over HTTP. The receipt has the encoded result."""
 
     def receipt(self, data: bytes, slot: int) -> Receipt:
         _result_in(data)  # raises if the method did not run, so that the key is not used up
@@ -63,8 +63,9 @@ class _CallOrder(Order):
 class ServiceCalls:
     """Answers HTTP calls of a service.
 
-    Commands go through ``sender``. ``once`` is None if this listener may not write. While the
-    sender has no driver, ``reader`` returns a driver with the listener's own credentials.
+    Commands go through ``sender``. ``once`` keeps a repeated request from running twice, and is
+    None if this listener may not write. While the sender has no driver (client of the voters),
+    ``reader`` returns one with the listener's own credentials.
     """
 
     def __init__(
@@ -152,7 +153,7 @@ class ServiceCalls:
             raise RefusedError(status, reason, f"Nothing was done: {error}") from None
 
     async def _value(self, ask: calls.ServiceRequest, kind: type[_T], until_s: float) -> _T:
-        """The answer to a request that runs no method.
+        """Ask the voters for the methods' schemas, or to build a call from JSON. No method runs.
 
         A request to build a call is linearizable, because only the leader's class may build a call.
         """

@@ -28,7 +28,10 @@ _PASSED: Final[dict[object, str]] = {
 
 
 class LocalQueries:
-    """Holds the object ``local`` for ``service``. Call :meth:`aim` before ``local`` is used."""
+    """Holds ``local``, a read replica's object with one method for each query of ``service``.
+
+    Call :meth:`aim` before ``local`` is used, to say what the methods run.
+    """
 
     def __init__(self, service: Service) -> None:
         queries = [method for method in service.methods.values() if not method.is_command]
@@ -56,13 +59,13 @@ class LocalQueries:
             names["owner"] = owner
 
     def aim(self, target_of: Callable[[Method], Target]) -> None:
-        """Replace the target of each query."""
+        """Make each method of :attr:`local` call the function that ``target_of`` returns for it."""
         for query, names in self._globals.items():
             names[_TARGET] = target_of(query)
 
 
 def answering(machine: ServiceMachine, query: Method, instance: object) -> Target:
-    """A target that runs ``query`` on ``instance``.
+    """A function that runs ``query`` on ``instance``.
 
     A mutable result is copied, by the same encoding as for a client.
     """
@@ -84,9 +87,10 @@ def answering(machine: ServiceMachine, query: Method, instance: object) -> Targe
 
 
 def routing(machine: ServiceMachine, query: Method, instance_of: Callable[[int], object]) -> Target:
-    """A target that runs ``query`` on the instance of the key's bucket.
+    """A function that runs ``query`` on the instance of the bucket to which the call's shard key
+    belongs.
 
-    For a query without a key, the target returns a list with the answer of each bucket.
+    For a query without a key, the function returns a list with the answer of each bucket.
     """
     key = query.key
     if key is None:
@@ -104,7 +108,7 @@ def routing(machine: ServiceMachine, query: Method, instance_of: Callable[[int],
 
 
 def refusing(error: Callable[[], Exception]) -> Target:
-    """A target that raises ``error()``."""
+    """A function that takes any arguments, and raises ``error()``."""
 
     def refuse(*_args: object, **_kwargs: object) -> NoReturn:
         raise error()
@@ -120,7 +124,7 @@ def _absent(why: str) -> property:
 
 
 def _forwarder(function: Target, names: dict[str, Any]) -> Target:
-    """A method with the parameters of ``function`` that passes them to the target in ``names``.
+    """A method with the parameters of ``function`` that passes them to ``names[_TARGET]``.
 
     The method is compiled from source, because ``*args`` and ``**kwargs`` would cost more than a
     simple query does.

@@ -71,13 +71,15 @@ class ReadReplica(Listener, Generic[T]):
         self._aim()
 
     def apply_within(self, exclusive: AbstractContextManager[object]) -> None:
-        """Hold ``exclusive`` whenever a turn of the loop changes the state or :attr:`local`."""
+        """Hold the lock ``exclusive`` whenever the event loop changes the state or
+        :attr:`local`.
+        """
         self._replica.exclusive = exclusive
 
     def _aim(self) -> None:
         """Bind the methods of :attr:`local` to the current instance, or make them raise.
 
-        This is called after each turn, and at the end.
+        This is called each time the event loop has applied commands, and when the replica stops.
         """
         machine = self._machine
         closed, ready = self._waiting.window.closed, self._replica.ready.is_set()

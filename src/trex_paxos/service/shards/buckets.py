@@ -1,4 +1,4 @@
-"""The rules by which a bucket moves between groups.
+"""The rules by which a bucket (a shard) moves between the groups (clusters) of a sharded service.
 
 A move from group A to group B begins at the bucket's epoch e. Each step is one command. A step may
 be delayed and repeated at will, and any admin may take any step. Two groups never serve the same
@@ -40,10 +40,11 @@ def data_hash() -> hashlib.blake2b:
 
 
 class GroupTable(msgspec.Struct, frozen=True, array_like=True):
-    """What a group's replicated state says about the shards.
+    """What one group of a sharded service knows about the buckets. The table is replicated.
 
     ``group`` is the group's own id, ``founders`` are the groups that shared the buckets at first,
-    and ``places`` has the place of each bucket. A group in no set has no ``founders``.
+    and ``places`` has each bucket's status and epoch at this group. A group that has not joined a
+    set of groups has no ``founders``.
     """
 
     group: str = ""
@@ -52,25 +53,26 @@ class GroupTable(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def set_id(self) -> str:
-        """The id of the set of groups, or "" if this group is in no set."""
+        """The id of the set of groups that share the buckets, or "" if this group is in no set."""
         hashed = hashlib.blake2b(" ".join(self.founders).encode(), digest_size=16)
         return hashed.hexdigest() if self.founders else ""
 
     def first_owner(self, bucket: int) -> str:
-        """The founder that ``bucket`` is given to."""
+        """The id of the group that gets ``bucket`` when the buckets are first shared out."""
         return self.founders[bucket * len(self.founders) // BUCKETS]
 
     def with_place(self, bucket: int, place: BucketPlace) -> GroupTable:
-        """This table with one place replaced."""
+        """A copy of this table in which ``bucket`` has the status and epoch ``place``."""
         places = (*self.places[:bucket], place, *self.places[bucket + 1 :])
         return GroupTable(self.group, self.founders, places)
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
-    """A group's table, and a description of the group's class (see ``definition.Service``).
+    """A group's table of buckets, and a description of the sharded class that the group runs.
 
-    ``keys`` has every method, with "" for a method without a key. ``shape`` is the shape that the
-    parts of a bucket carry. ``stable_shape`` does not depend on the feature level, and older
+    ``keys`` names the shard key of every method, with "" for a method without one. ``shape`` is
+    equal for classes that write equal states as equal bytes, and is sent with each part of a moving
+    bucket. ``stable_shape`` is a shape that does not depend on the feature level, and older
     versions do not report it.
     """
 
@@ -85,8 +87,8 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StepResult(msgspec.Struct, frozen=True, array_like=True):
-    """The place of a bucket after a step, and how many of the bucket's bytes an install has
-    gathered.
+    """A group's answer to a step of a bucket's move: the bucket's status and epoch there
+    (``place``), and how many of the bucket's bytes have arrived.
     """
 
     place: BucketPlace
@@ -94,9 +96,9 @@ class StepResult(msgspec.Struct, frozen=True, array_like=True):
 
 
 def founded(group: str, founders: tuple[str, ...]) -> GroupTable:
-    """The table of a group that joins a set.
+    """The first table of buckets of a ``group`` that joins a sharded service.
 
-    A founder serves its share of the buckets at epoch 1.
+    One of the ``founders`` (the first groups) serves its share at epoch 1. Any other has no bucket.
     """
     table = GroupTable(group, founders)
     mine = (table.first_owner(bucket) == group for bucket in range(BUCKETS))
@@ -105,7 +107,10 @@ def founded(group: str, founders: tuple[str, ...]) -> GroupTable:
 
 
 def place_after(place: BucketPlace, step: BucketStep) -> BucketPlace:
-    """The place after ``step``; ``place`` itself if the step has no effect."""
+    """A bucket's status and epoch at a group after ``step`` of a move.
+
+    Returns ``place`` itself if the step has no effect.
+    """
     epoch = step.epoch
     match step.step:
         case "freeze" if place.status == "serving" and place.epoch == epoch:  # S1
@@ -123,9 +128,11 @@ def place_after(place: BucketPlace, step: BucketStep) -> BucketPlace:
 
 
 def last_step(epoch: int, seen: BucketPlace) -> Literal["drop", "thaw"] | None:
-    """The step that ends a move from ``epoch``, given the bucket's place ``seen`` at the receiver.
+    """The step that ends a bucket's move from ``epoch`` at the sending group.
 
-    None while the move is undecided.
+    ``seen`` is the bucket's status and epoch at the receiver. Returns "drop" (delete the old copy)
+    if the bucket has arrived, "thaw" (serve it again) if it was refused, and None while the move is
+    undecided.
     """
     if seen.epoch <= epoch:
         return None

@@ -38,7 +38,7 @@ _T = TypeVar("_T")
 
 
 class GroupFile(NamedTuple):
-    """A group's cluster file and credentials, as the user named them."""
+    """The cluster file and credentials of a group of a sharded service, as the user named them."""
 
     name: str
     cluster: ClusterConfig
@@ -46,7 +46,10 @@ class GroupFile(NamedTuple):
 
 
 class ShardGroup:
-    """The client's view of one group. ``name`` is the group's cluster file, for messages."""
+    """The client's view of one group (cluster) of a sharded service.
+
+    ``name`` is the group's cluster file, for messages.
+    """
 
     def __init__(self, name: str, driver: Driver) -> None:
         self.name = name
@@ -62,12 +65,16 @@ class ShardGroup:
 
     @property
     def id(self) -> str:
-        """The id of the cluster with which the group joined the set. A restore keeps this id."""
+        """The cluster id with which the group joined the sharded service. A restore keeps it."""
         return self.table.group or self.driver.cluster.cluster_id_bytes.hex()
 
     async def ask(self, deadline_s: float | None = None) -> GroupReport:
-        """Renew ``report`` and ``table``. Raises ConfigError if the group runs no sharded version
-        of the service, and the errors of a query."""
+        """Fetch the group's table of buckets and the description of its class, into ``table`` and
+        ``report``.
+
+        Raises ConfigError if the group runs no sharded version of the service, and the errors of a
+        query.
+        """
         try:
             reply = await self.driver.query(encode_request(ShardsAsk()), deadline_s=deadline_s)
             report = self.value_in(reply, GroupReport)
@@ -104,7 +111,10 @@ class ShardGroup:
 def find_groups(
     clusters: ClusterSource | Sequence[ClusterSource], credentials: Folders
 ) -> list[GroupFile]:
-    """Read the cluster file of each group, or of one cluster. Raises ConfigError."""
+    """Read the cluster file of each group of a sharded service, or of one cluster.
+
+    Raises ConfigError.
+    """
     is_pair = isinstance(clusters, tuple) and [type(each) for each in clusters[:1]] == [
         ClusterConfig
     ]
@@ -146,7 +156,10 @@ def _folders(given: Folders, groups: int) -> Sequence[Path | str | None]:
 async def open_groups(
     found: Sequence[GroupFile], machine: str, deadline_s: float, in_flight_max: int = IN_FLIGHT_MAX
 ) -> AsyncIterator[list[ShardGroup]]:
-    """Open a driver for each group, which sends nothing to a cluster with another ``machine``."""
+    """Open a client for each group of a sharded service.
+
+    A client sends nothing to a cluster whose state machine is not the one that ``machine`` names.
+    """
     groups = [
         ShardGroup(name, Driver(cluster, folder, deadline_s, in_flight_max, machine=machine))
         for name, cluster, folder in found
@@ -186,9 +199,9 @@ async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
 
 
 def check_together(groups: Sequence[ShardGroup], keys: Mapping[str, str] | None = None) -> None:
-    """Raise ConfigError unless the groups that have answered can serve one class together.
+    """Raise ConfigError unless the groups that have answered can serve one sharded class together.
 
-    ``keys`` are the keys in the caller's class, if the caller has the class.
+    ``keys`` names the shard key of each method in the caller's class, if the caller has the class.
     """
     known = {method: (key, "your class") for method, key in (keys or {}).items()}
     seen: list[tuple[ShardGroup, GroupReport]] = []
@@ -217,7 +230,8 @@ def check_together(groups: Sequence[ShardGroup], keys: Mapping[str, str] | None 
 
 
 def newest(groups: Sequence[ShardGroup], bucket: int) -> tuple[ShardGroup, BucketPlace]:
-    """The group that has held ``bucket`` at the highest epoch, and the bucket's place there.
+    """The group that has held ``bucket`` at the highest epoch, and the bucket's status and epoch
+    there.
 
     Only a restore makes two epochs equal, and then the order of ``groups`` does not decide.
     """

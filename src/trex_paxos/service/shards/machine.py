@@ -71,9 +71,9 @@ from trex_paxos.service.snapshots.typed import PIECE_ITEMS
 from trex_paxos.service.values.packing import encode_unsorted
 
 SLICE_S: Final = 0.01
-"""The time for which one query encodes a frozen bucket, in seconds."""
+"""The time for which one query encodes a bucket that is leaving this group, in seconds."""
 EXPORT_KEPT_S: Final = 60.0
-"""How long a voter keeps the encoded data of a frozen bucket that nobody reads, in seconds."""
+"""How long a voter keeps the encoded data of a leaving bucket that nobody reads, in seconds."""
 PARTS_KEPT_MS: Final = 3_600_000
 """How long a group keeps a bucket's parts after the newest part came, by the time in the log."""
 
@@ -101,7 +101,9 @@ class Arriving(NamedTuple):
 
 
 class Holdings:
-    """The replicated state of a group, with the instances of the served and the frozen buckets."""
+    """The replicated state of one group of a sharded service: the table of buckets, an instance for
+    each bucket that is served or frozen for a move, and the parts of arriving buckets.
+    """
 
     def __init__(
         self, table: GroupTable, instances: dict[int, Any], arriving: dict[int, Arriving]
@@ -125,7 +127,10 @@ class _Trial(NamedTuple):
 
 
 class _Export:
-    """The data of a frozen bucket, which is encoded in slices, so that the voter's loop goes on."""
+    """The data of a bucket that is frozen for a move.
+
+    The data is encoded in slices, so that the voter's loop goes on.
+    """
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.data = bytearray()
@@ -332,8 +337,10 @@ class ShardedMachine(ServiceMachine):
             del held.arriving[bucket]
 
     def _with_part(self, step: BucketStep, part: BucketPart) -> Arriving | None:
-        """The parts that have arrived of the same data as ``part``, including ``part`` if it is
-        next. None if ``part`` is too late, or begins in the middle of the data.
+        """The parts of a moving bucket that have arrived so far, including ``part`` if it is next.
+
+        Only parts with the same epoch and digest count. None if ``part`` is too late, or would be
+        the first but begins in the middle of the data.
         """
         held = self.instance
         place, arriving = held.table.places[step.bucket], held.arriving.get(step.bucket)
@@ -353,7 +360,7 @@ class ShardedMachine(ServiceMachine):
         return ""
 
     def _install(self, slot: int, step: BucketStep, place: BucketPlace) -> CallResult:
-        """Receive a part.
+        """Receive a part of the data of a bucket that moves to this group.
 
         The last part installs the bucket, and a step without a part installs an empty bucket.
         """
@@ -388,7 +395,7 @@ class ShardedMachine(ServiceMachine):
         return self._result(bucket)
 
     def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
-        """As :func:`_tried`, but the newest result is cached."""
+        """Check, decode and test-restore a bucket from ``parts``. The newest result is cached."""
         trial, data = self._trial, (parts, part.digest, part.source.level_known, self.level)
         if trial is None or trial.data != data:
             trial = self._trial = _Trial(data, _tried(self.service, parts, part, self.level))
@@ -489,7 +496,7 @@ class ShardedMachine(ServiceMachine):
         return chunks()
 
     def _state_from(self, data: bytes, decode: Callable[[bytes], Any]) -> Holdings:
-        """The holdings in a snapshot, with decoded states in place of instances."""
+        """Decode a group's table and buckets from a snapshot, without creating the instances."""
         table, stored, arriving = split_holdings(data)
         states = {at: decode(it) for at, it in stored.items()}
         return Holdings(table, states, arriving)

@@ -1,4 +1,4 @@
-"""Moving buckets between groups, by the steps of ``service.shards.buckets``.
+"""Moving buckets between the groups of a sharded service, by the steps of ``shards.buckets``.
 
 A mover keeps nothing: the groups' tables say what is left to do. So a mover may be killed at any
 moment and started again, and several movers may run at once.
@@ -51,7 +51,7 @@ _T = TypeVar("_T")
 
 
 class BucketProgress(NamedTuple):
-    """A mover has sent ``step`` to ``group``.
+    """A ``step`` of a bucket's move that has been sent to ``group``.
 
     For an install, ``done`` of ``size`` bytes have arrived.
     """
@@ -64,7 +64,7 @@ class BucketProgress(NamedTuple):
 
 
 class Mover:
-    """An admin of ``groups``, which ends all work within ``deadline_s``.
+    """Moves buckets between the ``groups`` of a sharded service, all within ``deadline_s``.
 
     The methods raise ``ConfigError`` for groups that do not fit together, ``Rejected``, and a
     driver's errors.
@@ -91,7 +91,7 @@ class Mover:
     # --- looking ----------------------------------------------------------------------------
 
     async def look(self) -> None:
-        """Renew the table of each group."""
+        """Fetch each group's table of buckets again, and check that the groups fit together."""
         await all_of(map(self._ask, self.groups))
         check_together(self.groups)
 
@@ -100,8 +100,11 @@ class Mover:
         return group
 
     async def faults(self) -> dict[int, str]:
-        """What is wrong with each bucket that two groups claim, or that none holds. The groups
-        answer at different moments, so only what two looks agree on counts."""
+        """What is wrong with each bucket that two groups claim, or that none holds.
+
+        The groups answer at different moments. So they are asked twice, and only a bucket whose
+        entries have not changed counts.
+        """
         await self.look()
         before = [group.table.places for group in self.groups]
         await self.look()
@@ -114,11 +117,13 @@ class Mover:
         return group.value_in(await self._query(group, BucketSize(bucket)), int)
 
     def served_by(self, group: ShardGroup) -> list[int]:
-        """The buckets that ``group`` served at the last look."""
+        """The buckets that ``group`` serves, according to the table that was last fetched."""
         return [at for at, place in enumerate(group.table.places) if place.status == "serving"]
 
     def moves(self) -> list[tuple[ShardGroup, int]]:
-        """The frozen buckets at the last look, each with the group that the bucket is leaving."""
+        """The buckets that are frozen for a move, each with the group that the bucket is leaving,
+        according to the tables that were last fetched.
+        """
         return [
             (group, bucket)
             for group in self.groups
@@ -145,7 +150,8 @@ class Mover:
         return ""
 
     def _is_behind(self, holder: ShardGroup, bucket: int) -> bool:
-        """True if the bucket's epoch at ``holder`` must be raised.
+        """True if the bucket's epoch at ``holder`` is too low beside those at the other groups, as
+        after a restore, and must be raised.
 
         Otherwise the bucket's next move could look as if the bucket had arrived, and the only copy
         would be dropped.
@@ -245,9 +251,10 @@ class Mover:
         return await self._end(source, bucket, place.epoch, seen) == "thaw"
 
     async def _refuse(self, source: ShardGroup, bucket: int) -> BucketPlace:
-        """Make sure that a move is decided (S4).
+        """Make sure that a move is decided: unless the bucket has arrived, have the receiving group
+        refuse it (step S4).
 
-        Returns the bucket's place at the receiving group.
+        Returns the bucket's status and epoch at the receiving group.
         """
         target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
         await self._join(target, source.table.founders)
@@ -361,7 +368,7 @@ class Mover:
     # --- one move ---------------------------------------------------------------------------
 
     async def freeze(self, source: ShardGroup, bucket: int, target: ShardGroup) -> None:
-        """Begin to move ``bucket``, if ``target`` can take it (S1)."""
+        """Begin to move ``bucket``, if ``target`` can take it: stop serving at ``source`` (S1)."""
         self._check_class(source, target)
         _check_admin(source, target)
         await self._join(target, source.table.founders)
@@ -369,7 +376,9 @@ class Mover:
         await self._step(source, BucketStep("freeze", "", bucket, epoch, target.id))
 
     async def _finish(self, source: ShardGroup, bucket: int) -> bool:
-        """Take the remaining steps of a frozen bucket. Returns True if the bucket has moved."""
+        """Complete the move of a bucket that is frozen at ``source``: send the data, and drop the
+        old copy. Returns True if the bucket has moved, False if the move was ended otherwise.
+        """
         if source.table.places[bucket].status != "frozen":  # another mover has ended the move
             return False
         target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
@@ -395,7 +404,10 @@ class Mover:
     async def _install(
         self, source: ShardGroup, target: ShardGroup, step: BucketStep
     ) -> StepResult:
-        """Send a part. A refusal names the versions of both groups, if they differ."""
+        """Send a part of a bucket's data to ``target``.
+
+        A refusal names the package versions of both groups, if they differ.
+        """
         assert source.report is not None
         assert target.report is not None
         old, new = source.report.versions, target.report.versions
@@ -486,7 +498,10 @@ class Mover:
 
 
 def _check_admin(*groups: ShardGroup) -> None:
-    """Refuse early, so that no bucket is frozen for a step that this mover may not take."""
+    """Raise ``Unauthorized`` unless the caller has the role admin in all ``groups``.
+
+    This is checked early, so that no bucket is frozen for a move that the caller may not finish.
+    """
     for group in groups:
         if (grant := grant_held_by(group.driver)).role != "admin":
             raise Unauthorized(

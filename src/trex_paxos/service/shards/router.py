@@ -39,7 +39,7 @@ from trex_paxos.voters.driver.pipeline import Ticket
 from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
 
 ASK_EVERY_S: Final = 0.02
-"""Minimum time between two questions for a group's table, in seconds."""
+"""Minimum time between two requests for a group's table of buckets, in seconds."""
 PAUSE_S_MIN: Final = 0.005
 """First pause of a call that waits for a group or a bucket. The pause grows up to PAUSE_S_MAX."""
 PAUSE_S_MAX: Final = 0.2
@@ -56,16 +56,17 @@ further try takes twice as long."""
 
 @dataclass(slots=True, eq=False)
 class _RoutedCommand:
-    """A command on the way.
+    """A command on the way to the group that serves its bucket.
 
-    ``ticket`` is set while ``group`` may apply, or has applied, the command.
+    ``ticket``, the handle of the submitted command, is set while ``group`` may apply, or has
+    applied, the command.
     """
 
     data: bytes
     group: ShardGroup
     ticket: Ticket | None = None
     failure: TrexError | ConfigError | None = None
-    """The error that told a caller that the command was not applied. That must stay true."""
+    """The error that reported the command as not applied. That report must stay true."""
     resolving: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -73,10 +74,11 @@ class _RoutedCommand:
 
 
 class Router:
-    """Sends encoded calls as a ``Driver`` does, each to the right one of ``groups``.
+    """Sends each encoded call of a sharded service to the group that serves the call's bucket.
 
-    ``keys`` are the keys in the caller's class, if the caller has the class. Groups that cannot
-    work together give ``ConfigError``, and a bucket that none of them serves gives ``Unavailable``.
+    The methods are like those of a ``Driver``, the client of one cluster. ``keys`` names the shard
+    key of each method in the caller's class, if the caller has the class. Groups that cannot work
+    together give ``ConfigError``, and a bucket that none of them serves gives ``Unavailable``.
     """
 
     def __init__(self, groups: Sequence[ShardGroup], keys: Mapping[str, str] | None = None) -> None:
@@ -96,7 +98,11 @@ class Router:
     # --- commands ---------------------------------------------------------------------------
 
     async def submit(self, command: bytes, deadline_s: float | None = None) -> Outcome:
-        """As ``Driver.submit``. The outcome is never *moved*."""
+        """Have ``command`` applied once, by the group that serves its bucket.
+
+        If the bucket has moved, the command follows, so the outcome is never *moved*. Errors are as
+        for ``Driver.submit``.
+        """
         routed, ends = _RoutedCommand(command, self._groups[0]), self._ends(deadline_s)
         if self._tracer is None:
             return await self._deliver(routed, ends)
@@ -108,9 +114,9 @@ class Router:
             return outcome
 
     async def resolve(self, error: OutcomeUnknown, deadline_s: float | None = None) -> Outcome:
-        """As ``Driver.resolve``.
+        """Wait for the outcome of the command that raised ``error``, as ``Driver.resolve`` does.
 
-        If the result is *moved*, the command follows the bucket, once, however often this is
+        If the bucket had moved, the command goes to the new group, once, however often this is
         called.
         """
         routed: _RoutedCommand | None = vars(error).get("routed")
@@ -154,7 +160,7 @@ class Router:
             routed.group.note(bucket, place)
 
     async def _outcome_at_group(self, routed: _RoutedCommand, try_s: float, ends: float) -> Outcome:
-        """Send the command if it has no ticket yet, and wait for the outcome.
+        """Submit the command to its group, unless that has been done, and wait for the outcome.
 
         A command that is still unsent after one try is given up.
         """
@@ -170,7 +176,10 @@ class Router:
     # --- queries ----------------------------------------------------------------------------
 
     async def query(self, query: bytes, deadline_s: float | None = None) -> Answer | list[Answer]:
-        """As ``Driver.query``. A query without a key gives the answer of each bucket, in order."""
+        """Ask the group that serves the query's bucket, as ``Driver.query`` does.
+
+        A query without a shard key gives the answer of each bucket, in order.
+        """
         call, ends = _call_in(query), self._ends(deadline_s)
         if call.bucket is not None:
             return await self._answer(query, call.bucket, ends)
@@ -255,7 +264,7 @@ class Router:
         return Unavailable(f"{why_unserved(self._groups, bucket)}. Nothing was called")
 
     def _ask_all(self) -> None:
-        """Ask each group for the table in the background, unless that has just been done."""
+        """Ask each group for its table of buckets in the background, unless that was just done."""
         for group in self._groups:
             is_due = loop_time() >= self._asked_at.get(group, -math.inf) + ASK_EVERY_S
             is_free = group.asking is None or group.asking.done()

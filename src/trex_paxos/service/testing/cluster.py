@@ -24,7 +24,10 @@ def checked_level(service: type, level: int | None) -> int:
 
 
 def state_check(service: type, report: Callable[[str], None]) -> StateCheck:
-    """The check for the voters of one cluster. ``report`` gets the first fault."""
+    """The check that the service's state survives a snapshot, for the voters of one test cluster.
+
+    ``report`` gets the first fault.
+    """
     return StateCheck(service, report)
 
 
@@ -35,7 +38,7 @@ async def take_buckets(cluster: InProcessCluster) -> None:
 
 
 async def share_buckets(clusters: Sequence[InProcessCluster]) -> None:
-    """Do what `trex shards init` does."""
+    """Give each of ``clusters`` an equal share of the buckets, as `trex shards init` does."""
     deadline_s = clusters[0].deadline_s
     files = find_groups([c.config_path for c in clusters], [c.credentials() for c in clusters])
     async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:

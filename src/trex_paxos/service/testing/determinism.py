@@ -91,7 +91,10 @@ class _Replayed:
 
 
 class _Comparison:
-    """One check of the class ``name``. ``titles`` name the steps."""
+    """One check that the class ``name`` behaves equally in several processes.
+
+    ``titles`` name the steps: ``__init__`` and each call.
+    """
 
     def __init__(self, name: str, titles: list[str], job: ReplayJob, folder: Path) -> None:
         self._name = name
@@ -102,7 +105,10 @@ class _Comparison:
         self._job_file.write_text(json.dumps(job))
 
     def run(self, variants: Sequence[int]) -> list[_Replayed]:
-        """Run one process for each of ``variants``, side by side."""
+        """Run the calls in one process for each of ``variants``, side by side.
+
+        A variant's number chooses the hash seed, clock and random seed of the process.
+        """
         outs = [self._job_file.with_name(f"{variant}.out") for variant in variants]
         codes: list[int | None] = []
         with ExitStack() as stack:
@@ -140,7 +146,7 @@ class _Comparison:
                 child.wait()
 
     def compare(self, first: _Replayed, second: _Replayed) -> None:
-        """Raise for the first step that went wrong."""
+        """Raise for the first step at which the two processes differ, or one has failed."""
         __tracebackhide__ = True
         for number, title in enumerate(self._titles):
             steps = [each.steps[number] for each in (first, second) if number < len(each.steps)]

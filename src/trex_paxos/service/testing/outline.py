@@ -30,7 +30,9 @@ _SCALARS: Final = (
 
 
 class Leaf(NamedTuple):
-    """One value of an outline. The text of a container names the keys, but not the values."""
+    """One value of a service's state, as text. The text of a container names the keys, but not the
+    values.
+    """
 
     kind: str
     text: str
@@ -49,7 +51,7 @@ def attributes_of(value: object) -> dict[str, object]:
 
 
 def outline_of(attributes: Mapping[str, object]) -> dict[str, Leaf]:
-    """The outline of the ``attributes`` of an instance.
+    """Each value within an instance's ``attributes``, by path, as a text that shows the exact type.
 
     A container comes before the values in it.
     """
@@ -110,7 +112,7 @@ def clipped(text: str, start: int = 0) -> str:
 
 
 def differing(one: Mapping[str, Leaf], other: Mapping[str, Leaf]) -> list[str]:
-    """The paths at which two outlines differ.
+    """The paths at which two outlines (the values of a state, by path) differ.
 
     A path that only one outline has counts only if it is an attribute: any other such path shows in
     the text of the container.

@@ -68,9 +68,12 @@ class ReplayJob(NamedTuple):
 
 
 class ReplayStep(NamedTuple):
-    """What ``__init__`` or one call did. ``changes`` are the new texts in the state's outline,
-    ``used`` the causes of ``surroundings``. ``fault`` is a finding that needs no second process,
-    and ``error`` says why the class cannot be checked."""
+    """What ``__init__`` or one call did, in a child process of ``check_deterministic``.
+
+    ``changes`` has the new text of each changed value of the state, by path. ``used`` has the
+    causes of non-determinism that the code used, each with its source line. ``fault`` is a finding
+    that needs no second process, and ``error`` says why the class cannot be checked.
+    """
 
     result: str = ""
     snapshot: str = ""
@@ -81,11 +84,13 @@ class ReplayStep(NamedTuple):
 
 
 class _Finding(Exception):  # noqa: N818 - not an error of this program
-    """The service breaks a rule."""
+    """The service breaks a rule for replicas: for example, a query changes the state."""
 
 
 class _Replayer:
-    """A replica of ``cls``, with the replica's outline and snapshot after the last step."""
+    """Runs calls on a replica of ``cls``, and keeps the state after the last call, both as texts by
+    path and as a snapshot.
+    """
 
     def __init__(
         self, cls: type, surroundings: Surroundings, time_ms: int, *, restores: bool
@@ -155,10 +160,10 @@ class _Replayer:
         return {name: value for name, value in found.items() if name not in not_state}
 
     def _without_caches(self, paths: list[str]) -> list[str]:
-        """``paths`` without those that may be caches.
+        """``paths`` into the state, without those that may be caches.
 
-        A class with its own snapshot may keep caches under private names. In the object form, only
-        the snapshot knows what is a cache.
+        A class with its own snapshot may keep caches under private names. With ``state_form =
+        "objects"``, only the snapshot knows what is a cache.
         """
         if self._service.asks_for_objects:
             return []
@@ -225,7 +230,7 @@ class _BucketsReplayer:
         self._calls = 0
 
     def start(self) -> ReplayStep:
-        """As :meth:`_Replayer.start`."""
+        """Run ``__init__`` for the replayer that stands for the buckets without a call."""
         return self._buckets[None].start()
 
     def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
@@ -288,7 +293,7 @@ def _end_with_parent(lifeline: int) -> None:
 
 
 def main() -> None:
-    """Run the job."""
+    """Run the calls in the job file that ``sys.argv`` names, and write a JSON line about each."""
     job_file, out_file, variant = sys.argv[1:]
     fields: list[Any] = json.loads(Path(job_file).read_text())
     job = ReplayJob(ClassSource(*fields[0]), *fields[1:])

@@ -31,9 +31,11 @@ HASH: Final = "uses hash(){}, which varies between processes. Use hashlib"
 SET_ORDER: Final = "iterates over a set{}. Use sorted(), or a dict"
 CAUSES: Final = (CLOCK, CHANCE, ADDRESS, HASH, SET_ORDER)
 UNSEEN_SET: Final = "unseen set"
-"""Noted for every call of a class whose use of a set may go unseen."""
+"""The possible cause of a difference that is noted for every call of a class that may iterate over
+a set undetected.
+"""
 CERTAIN: Final = {SET_ORDER}
-"""The causes whose effect two processes show for certain."""
+"""The causes of non-determinism whose effect two processes show for certain."""
 
 SHIFT_S: Final = ((401 * 24 + 7) * 60 + 37) * 60 + 31.5
 """A step of the clock that changes each field of a date and a time, and the weekday."""
@@ -44,7 +46,9 @@ _TP_ITER: Final = 62
 
 
 def environment(variant: int) -> dict[str, str]:
-    """The variables with which the process of ``variant`` must start."""
+    """The environment variables that give process number ``variant`` its hash seed, memory
+    allocator and time zone.
+    """
     return {
         "PYTHONHASHSEED": str(variant + 1),
         "PYTHONMALLOC": "malloc"
@@ -55,7 +59,8 @@ def environment(variant: int) -> dict[str, str]:
 
 
 class Surroundings:
-    """The surroundings of one process.
+    """Patches this process's clocks, randomness, addresses and order of sets, so that they differ
+    from those of another ``variant``.
 
     ``variant`` 0 has the true time. Create this object before the service is imported, so that
     ``from time import time`` gets the false clock.
@@ -87,9 +92,10 @@ class Surroundings:
 
     @contextmanager
     def watching(self) -> Iterator[dict[str, str]]:
-        """A block for the service's code.
+        """A block in which to run the service's code.
 
-        Yields the CAUSES that the code uses, each with the place.
+        Yields a dict that collects the causes of non-determinism that the code uses (see CAUSES),
+        each with its source line.
         """
         before = random.getstate()
         used = self._used = {UNSEEN_SET: ""} if self._has_unseen_sets else {}
@@ -202,7 +208,7 @@ class Surroundings:
         _replace(random.Random, "seed", seeded)
 
     def _id(self, value: object, /) -> int:
-        """An address that ascends in one process and descends in the next."""
+        """The stand-in for ``id``: addresses ascend in one process, and descend in the next."""
         self._note(ADDRESS)
         step = 16 * (len(self._addresses) + 1)
         address = (1 << 46) + 104_729 * 16 * self._variant + (-step if self._odd else step)

@@ -1,8 +1,8 @@
 """What a voter needs to run a service. The voter loads this package by name.
 
-The voter loads the package before creating the machine, which forks the template for snapshots. So
-all code of a service is in memory by then, and neither process imports a file that was deployed
-later. Start with ``long_calls`` and ``replay_check``.
+The voter loads the package before creating the machine, which forks the template process from which
+the processes for snapshots are forked. So all code of a service is in memory by then, and neither
+process imports a file that was deployed later. Start with ``long_calls`` and ``replay_check``.
 """
 
 from trex_paxos.service.definition.marks import ServiceError

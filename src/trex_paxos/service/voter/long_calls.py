@@ -28,9 +28,9 @@ _Waiting: TypeAlias = tuple[ClientConnection, Query | Submit]
 
 
 class LongCalls:
-    """The long requests that ``clients`` have for ``machine``.
+    """Has a thread decode the requests of ``clients`` that ``machine`` would be slow to decode.
 
-    ``wake`` is called after requests have been passed on.
+    ``wake`` is called after decoded requests have been passed on to the voter.
     """
 
     def __init__(
@@ -46,9 +46,10 @@ class LongCalls:
         self._is_reading = False
 
     def take(self, client: ClientConnection, request: ClientRequest) -> bool | None:
-        """Queue ``request`` if it has to wait here, and return the result of ``Inbox.add``.
+        """Queue ``request`` if it is slow to decode, or is a command behind such a command.
 
-        Returns None for a request that need not wait.
+        Returns True if the request was queued, False if the queue is full, and None if the request
+        need not wait.
         """
         is_long = self._machine.reader.is_long
         if type(request) is Submit:
@@ -76,7 +77,10 @@ class LongCalls:
         done.add_done_callback(lambda _: self._pass_on(batch))
 
     def _read(self, batch: list[_Waiting], level: int) -> None:
-        """Replace the bytes of each long request by a ``ReadAhead``. This runs in the thread."""
+        """Decode each slow request of ``batch``, and attach the outcome to the request's bytes.
+
+        This runs in the thread.
+        """
         reader = self._machine.reader
         for at, (client, request) in enumerate(batch):
             field = "command" if isinstance(request, Submit) else "query"

@@ -17,7 +17,9 @@ from trex_paxos.voters.storage.results import MEANING_FILE, VERSIONS_FILE, Resul
 
 
 class ServiceReplayCheck(ReplayCheck):
-    """The check of a ``replica`` whose machine runs a service."""
+    """Checks whether a restarted voter's replay of a service's calls may have given another state
+    than their first run.
+    """
 
     def __init__(self, replica: Replica, files: ResultFiles) -> None:
         assert isinstance(replica.machine, ServiceMachine)
@@ -29,7 +31,11 @@ class ServiceReplayCheck(ReplayCheck):
         self._meaning = b""
 
     def check_meaning(self, *, is_from_start: bool) -> None:
-        """Compare what the replayed calls mean to this class and to the class of the last run."""
+        """Note the types, defaults and initial values that the replayed calls depend on, and that
+        have changed since the voter's last run.
+
+        ``is_from_start`` means that the replay began without a snapshot.
+        """
         self._machine.watch.end_replay()
         meaning = CallMeaning(self._machine.service)
         recorded, self._meaning = self.files.notes[MEANING_FILE], meaning.data

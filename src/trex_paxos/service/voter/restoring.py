@@ -1,4 +1,4 @@
-"""Restoring a service.
+"""Restoring a service from the backups or salvaged files of a lost cluster.
 
 A state that cannot be written is kept as the calls that rebuild the state
 (``service.calls.kept_calls``).
@@ -22,7 +22,12 @@ from trex_paxos.voters.server.replica import Replica
 
 
 def first_life(merged: Merged, machine: ServiceMachine, warn: Callable[[str], None]) -> Replica:
-    """As ``voters.recovery.restore.first_life``, for a new ``machine`` of a service."""
+    """The replica from which a restored cluster starts: the snapshot and the later commands of
+    ``merged``, applied to the new ``machine`` of a service.
+
+    If the resulting state cannot be written, the replica holds the earlier state and the commands
+    instead. ``warn`` gets each warning. See ``voters.recovery.restore.first_life``.
+    """
     snapshot = merged.newest.snapshot
     base = snapshot.machine if snapshot.slot else b"".join(machine.snapshot())
     calls: list[KeptCall] = []

@@ -16,13 +16,13 @@ from functools import cache
 from typing import Any, Final
 
 WATCHED_S_MAX: Final = 0.04
-"""The processor time after which a watch is ended, in seconds."""
+"""The processor time after which the profiling of a call is ended, in seconds."""
 
 
 class WatchCutoff:
-    """Ends the overlong watches of all threads.
+    """Removes the profile function of any thread whose call has been watched for too long.
 
-    The cutoff's thread runs only while watches keep coming.
+    The cutoff has a thread of its own, which runs only while new calls are being watched.
     """
 
     def __init__(self) -> None:

@@ -39,8 +39,10 @@ _NUMPY: Final = ValueSource("numpy.random", is_clock=False)
 
 
 class CallObservation:
-    """What this thread does between :meth:`begin` and :meth:`end`, for a service in ``package``.
-    The thread must have no profile function yet."""
+    """Records this thread's uses of clocks and randomness between :meth:`begin` and :meth:`end`.
+
+    The service is in ``package``. The thread must have no profile function yet.
+    """
 
     def __init__(self, package: str) -> None:
         self.uses: Final[set[SourceUse]] = set()
@@ -61,13 +63,13 @@ class CallObservation:
         """The SQLite connection that runs a statement now."""
 
     def begin(self) -> None:
-        """Begin to watch."""
+        """Set this thread's profile function, to watch for clocks and randomness."""
         CUTOFF.begin()
         with suppress(Exception):  # an audit hook may refuse the call
             sys.setprofile(self._on_event)
 
     def end(self) -> None:
-        """End the watch, and complete :attr:`uses`."""
+        """Stop profiling, and complete :attr:`uses`, the uses of clocks and randomness found."""
         self.is_cut = getattr(sys.getprofile(), "__self__", None) is not self
         if not self.is_cut:
             sys.setprofile(None)
@@ -141,9 +143,9 @@ class CallObservation:
                 self._traced = connection
 
     def _on_statement(self, statement: str) -> None:
-        """The trace callback, which notes the sources in ``statement``.
+        """SQLite's trace callback, which notes the clocks and randomness in ``statement``.
 
-        SQLite ignores its exceptions.
+        SQLite ignores the callback's exceptions.
         """
         if self._events_left < 0:
             return

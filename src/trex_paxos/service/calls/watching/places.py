@@ -14,7 +14,10 @@ from trex_paxos.service.calls.watching.sources import ValueSource
 _EXEMPT: Final = frozenset(
     ("logging", "structlog", "loguru", "opentelemetry", "prometheus_client", "importlib")
 )
-"""The packages whose clocks reach no state. ``importlib`` runs the top level of modules."""
+"""The packages that may read clocks without a warning, because the values reach no state.
+
+``importlib`` runs the top level of modules.
+"""
 _TIMING_ITSELF: Final = ("sqlalchemy.pool.base", "sqlalchemy.sql.compiler")
 """Modules that read the clock for each statement.
 
@@ -23,7 +26,7 @@ A warning about them would hide the warning about a default that reads the clock
 
 
 class SourceUse(NamedTuple):
-    """A use of ``source`` at ``place``, such as "shop.py:15".
+    """A use of a clock or of randomness (``source``) at ``place``, such as "shop.py:15".
 
     ``library`` is the function that this line calls, if a library then uses the source. ``is_sure``
     is False if the line was only found in the text, after a call that was too long to watch.
@@ -52,7 +55,10 @@ def is_own(frame: FrameType, package: str) -> bool:
 
 
 def commands_stack(frame: FrameType) -> list[FrameType] | None:
-    """The frames from ``frame`` out to the command; None if one of them is exempt."""
+    """The stack frames from ``frame`` out to the service's command.
+
+    None if one of them may use clocks and randomness freely, as logging may.
+    """
     stack: list[FrameType] = []
     caller: FrameType | None = frame
     while caller is not None and _package_of(caller) != "trex_paxos":
@@ -64,7 +70,10 @@ def commands_stack(frame: FrameType) -> list[FrameType] | None:
 
 
 def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | None:
-    """The use of ``source`` by ``frame``, or None if the use is exempt or TRex's own."""
+    """Find the user's line that has led ``frame`` to use ``source``, a clock or randomness.
+
+    None if the use is TRex's own, or is exempt from warnings, as logging is.
+    """
     if frame.f_globals.get("__name__") in _TIMING_ITSELF or _is_seed_to_replace(frame):
         return None
     stack = commands_stack(frame)
@@ -96,7 +105,8 @@ def _is_generated(frame: FrameType) -> bool:
 
 
 def _is_exempt(frame: FrameType) -> bool:
-    """True if ``frame`` is of an exempt package, or is run by the garbage collector.
+    """True if ``frame`` may use clocks and randomness without a warning: its package is exempt,
+    like ``logging``, or the garbage collector runs the frame.
 
     The collector runs the code of any part of the program in the midst of a command.
     """

@@ -37,7 +37,7 @@ _OF_DATES: Final = ("now", "utcnow", "today")
 _DRAWS: Final = ("random", "getrandbits")
 """The basic draws. Each other method of a ``Random`` calls one of these."""
 NATIVE_NAMES: Final = frozenset((*(name for _, name in _OF_MODULES), *_OF_DATES, *_DRAWS))
-"""The names of all functions for which :func:`native_source` may find a source."""
+"""The names of all functions written in C that may read a clock or randomness."""
 
 _SQL_TEXTS: Final = re.compile(r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?(?:\*/|$)""", re.DOTALL)
 _SQL_CLOCK: Final = re.compile(
@@ -49,7 +49,7 @@ _SQL_CHANCE: Final = re.compile(r"\b(random|randomblob)\s*\(")
 
 
 def native_source(function: BuiltinFunctionType) -> ValueSource | None:
-    """The source that a function written in C reads, if any."""
+    """The clock or source of randomness that a function written in C reads, if any."""
     name, owner = function.__name__, function.__self__
     if isinstance(owner, ModuleType):
         return _OF_MODULES.get((owner.__name__, name))
@@ -61,7 +61,7 @@ def native_source(function: BuiltinFunctionType) -> ValueSource | None:
 
 
 def sql_sources(statement: str) -> list[ValueSource]:
-    """The sources that a statement of SQLite names, outside of strings and comments."""
+    """The clocks and random functions in a SQLite statement, outside of strings and comments."""
 
     def blanked(text: re.Match[str]) -> str:
         return text[0] if text[0] == "'now'" else "''"

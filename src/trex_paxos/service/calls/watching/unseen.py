@@ -33,10 +33,10 @@ _CHANCE_IN_PYTHON: Final = ("uuid.uuid1", "uuid.uuid4", "uuid.uuid7", "secrets.t
 
 
 def uses_in(code: CodeType, names: dict[str, Any], *, is_cut: bool) -> Iterator[SourceUse]:
-    """The unseen uses in ``code``, whose module has the variables ``names``.
+    """The uses of clocks and randomness in ``code`` that a profile function cannot see.
 
-    If the watch was cut short (``is_cut``), the uses that a full watch would have seen are
-    included.
+    ``names`` are the variables of the code's module. If profiling was cut short (``is_cut``), the
+    uses that full profiling would have seen are included.
     """
     its_class = names.get(code.co_qualname.partition(".")[0])
     local = dict.fromkeys((*code.co_varnames, *code.co_cellvars, *code.co_freevars))
@@ -112,7 +112,7 @@ def _plain_source(call: ast.Call, known: Mapping[str, Any]) -> ValueSource | Non
 
 
 def _source_of(function: Any, arguments: int = 0) -> ValueSource | None:  # noqa: ANN401
-    """The source that a call of ``function`` reads without running any Python code."""
+    """The clock or randomness that a call of ``function`` reads without running Python code."""
     kind = type(function)
     if kind is partial:
         return _source_of(function.func, arguments + len(function.args))
@@ -134,7 +134,9 @@ def _is_of_numpy(function: Any) -> bool:  # noqa: ANN401
 
 
 def _default_of(cls: type, call: ast.Call | None) -> ValueSource | None:
-    """The source that a factory of ``cls`` reads, for a field to which ``call`` gives no value."""
+    """The clock or randomness that a default factory of ``cls`` reads, for a field to which the
+    constructor ``call`` gives no value.
+    """
     if (cls.__module__, cls.__name__) == ("numpy.random.mtrand", "RandomState"):
         has_seed = call is not None and (call.args or call.keywords)
         return None if has_seed else ValueSource("numpy.random.RandomState", is_clock=False)
@@ -151,7 +153,10 @@ def _default_of(cls: type, call: ast.Call | None) -> ValueSource | None:
 
 
 def _fields_of(cls: Any) -> list[tuple[str, str | None, object]]:  # noqa: ANN401
-    """The name, alias and factory of each field. A factory whose call is seen is left out."""
+    """The name, alias and default factory of each field of ``cls``.
+
+    A factory is left out if a profile function sees its call anyway.
+    """
     if fields := getattr(cls, "__pydantic_fields__", None):
         return [(name, each.alias, each.default_factory) for name, each in fields.items()]
     if issubclass(cls, msgspec.Struct):

@@ -19,19 +19,24 @@ from trex_paxos.service.definition.service import Service
 
 INIT: Final = "__init__"
 FIRST_CALLS: Final = 3
-"""The number of first calls of each command that are watched, whatever the cost."""
+"""This many first calls of each command are watched for clocks and randomness, whatever the
+cost.
+"""
 PAUSE_RATIO: Final = 100
-"""Later, a command is left alone for this many times as long as the last watched call took.
+"""After its first calls, a command goes unwatched for this many times as long as the last watched
+call took.
 
 So each call of a quiet service is watched, and a busy service spends a hundredth of the time on
 watched calls.
 """
 BURST_NS: Final = 500_000_000
-"""How far pauses may be put off, so that a short series of calls is watched in full."""
+"""How far the pauses between watched calls may be put off, so that a short series of calls is
+watched in full.
+"""
 REPLAY_NS: Final = 2_000_000_000
-"""A replay is watched without pauses for this long."""
+"""For this long, each call of a replay is watched for clocks and randomness."""
 USES_MAX: Final = 10
-"""Maximum number of uses that are reported. Other warnings need a place too."""
+"""Maximum number of reported uses of clocks and randomness. Other warnings need room too."""
 
 WATCHES_MAX: Final = 6_000_000 if sys.version_info >= (3, 13) else sys.maxsize
 """From Python 3.13 on, a process can set and remove a profile function only 8 million times. After
@@ -47,8 +52,10 @@ _T = TypeVar("_T")
 
 
 class CommandWatch:
-    """The watch over one replica of ``service``. Raises :class:`ServiceError` for a wrong
-    ``harmless_uses``."""
+    """Watches the commands of one replica of ``service``, and warns of clocks and randomness.
+
+    Raises :class:`ServiceError` if the class's ``harmless_uses`` is malformed.
+    """
 
     def __init__(self, service: Service, notices: Notices) -> None:
         self.found: Final[dict[tuple[str, str], str]] = {}
@@ -66,7 +73,9 @@ class CommandWatch:
         self._unseen: dict[tuple[CodeType, bool], list[SourceUse]] = {}
 
     def begin_replay(self) -> None:
-        """Watch all calls, as long as that does not delay a voter's start by much."""
+        """Watch all replayed calls for clocks and randomness, as long as that does not delay a
+        voter's start by much.
+        """
         self._spare_ns = REPLAY_NS
 
     def end_replay(self) -> None:
