@@ -81,7 +81,7 @@ def call_(
         ),
     ] = None,
 ) -> None:
-    """Call a command or query of the cluster's service. Without METHOD, list them.
+    """Call a command or query of the cluster's service. Without METHOD, list the methods.
 
     Each argument is read by its annotation: text, dates and enums as they are, anything else as
     JSON. For example: trex call deposit ann --amount 5

@@ -55,15 +55,15 @@ def dump(
             envvar="TREX_SERVICE_DUMP_FROM",
             metavar="FILE",
             dir_okay=False,
-            help="Read this backup or seed instead of a running cluster. Give one for each group. "
-            "`-`: standard input.",
+            help="Read this backup or seed instead of a running cluster. If sharded, give one for "
+            "each group. `-`: standard input.",
         ),
     ] = None,
 ) -> None:
     """Print the state of a service as JSON, with every write that was acknowledged before.
 
-    It needs the role admin, and no class. With --group, or with TREX_GROUP and no other cluster
-    file, it shows all groups as one state.
+    A dump needs the role admin, and no class. With --group, or with TREX_GROUP and no other cluster
+    file, all groups of a sharded service are shown as one state.
     """
     from trex_paxos.core.metadata.state import StateError
     from trex_paxos.dashboard.admin.backup import read_seeds
@@ -162,7 +162,8 @@ def load(
             envvar="TREX_SERVICE_LOAD_METADATA_OF",
             metavar="N",
             min=1,
-            help="If several groups have keys or members: keep those of the Nth, and no others.",
+            help="If several groups of a sharded service have keys or members: keep only those of "
+            "the Nth.",
         ),
     ] = None,
 ) -> None:
@@ -218,8 +219,8 @@ def rehearse(
             envvar="TREX_SERVICE_REHEARSE_FROM",
             metavar="FILE",
             dir_okay=False,
-            help="Read this backup or salvaged file instead of a running cluster. Give one for "
-            "each group. `-`: standard input.",
+            help="Read this backup or salvaged file instead of a running cluster. If sharded, "
+            "give one for each group. `-`: standard input.",
         ),
     ] = None,
     outs: Annotated[
@@ -229,8 +230,8 @@ def rehearse(
             envvar="TREX_SERVICE_REHEARSE_OUT",
             metavar="FILE",
             dir_okay=False,
-            help="Save the state as the new code would write it, to rehearse the way back. Give a "
-            "new file for each group.",
+            help="Save the state as the new code would write it, to rehearse a rollback. Give a "
+            "new file, or one for each group if sharded.",
         ),
     ] = None,
     is_after_stop: Annotated[
@@ -253,9 +254,9 @@ def rehearse(
 ) -> None:
     """Say whether this class, with this Python and these libraries, would start on the state.
 
-    It restores the state in this process, runs the migration hook, and tries the next snapshot. It
-    lists the edited code, and what would be added, changed or lost. It changes nothing. A cluster
-    needs the role admin.
+    The rehearsal restores the state in this process, runs the migration hook, and verifies the next
+    snapshot. It lists the edited code, and what would be added, changed or lost. Nothing is
+    changed. Reading from a cluster needs the role admin.
 
     Exit code 1: a voter would not start, would keep an outdated attribute, or could not run
     beside those with the old code.

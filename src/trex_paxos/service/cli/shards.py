@@ -42,7 +42,7 @@ AGAIN: Final = "Give the same command again to go on. Until then, calls for a mo
 def shards(call: Call) -> None:
     """Show which group of a sharded service serves which buckets, or move them.
 
-    It shows estimated sizes, and the moves under way. A reader's certificate is enough.
+    The table has estimated sizes, and the moves under way. A reader's certificate is enough.
 
     Exit code 1: two groups claim a bucket, or none serves it. 4: a group does not answer.
     """
@@ -64,7 +64,7 @@ def shards(call: Call) -> None:
 def init(call: Call) -> None:
     """Give the 256 buckets their first owners: an equal share for each group.
 
-    Repeating it changes nothing. To add a group later, use `balance`.
+    A second run changes nothing. To add a group later, use `balance`.
     """
 
     async def work(mover: Mover) -> tuple[str, int]:
@@ -100,7 +100,7 @@ def drain(
     call: Call,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The group's cluster file.")],
 ) -> None:
-    """Move all buckets of one group to the others. Then it can be shut down."""
+    """Move all buckets of one group to the others. The group can then be shut down."""
     from trex_paxos.runtime.cluster_file import read_cluster
 
     wanted, found = read_cluster(file)[0].cluster_id_bytes, read_groups(call)
@@ -144,14 +144,14 @@ def repair(
             envvar="TREX_SHARDS_REPAIR_LOST",
             metavar="ID",
             help="The id of a group that is gone for good, without a usable backup. Name a "
-            "new, empty group instead of it: that takes its place.",
+            "new, empty group to replace the lost one.",
         ),
     ] = None,
 ) -> None:
     """After a group was restored from an old backup, give each bucket one owner again. This loses
-    data, so it shows what it would do, and asks.
+    data, so the command shows its plan, and asks.
 
-    Of two copies of a bucket, it deletes the one with the lower epoch. A bucket of which no copy is
+    Of two copies of a bucket, the one with the lower epoch is deleted. A bucket of which no copy is
     left starts empty.
     """
     from trex_paxos.service.cli.shard_views import repair_plan

@@ -463,8 +463,8 @@ class Mover:
         for bucket, place in enumerate(founded(group.id, founders).places):
             if place.epoch and newest(self.groups, bucket)[1].epoch:
                 raise ConfigError(
-                    f"{group.name} has lost its state: it would serve bucket {bucket} anew, which "
-                    "has moved on. Restore it from a backup that was made after `trex shards init`"
+                    f"{group.name} has lost its state: it would serve bucket {bucket}, which has "
+                    "moved on. Restore it from a backup that was made after `trex shards init`"
                 )
         await self._init(group, ShardsInit(group.id, founders))
 
