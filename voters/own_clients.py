@@ -39,7 +39,7 @@ class DriverOptions(ClientOptions, total=False):
 
 class OwnClients:
     """The part of a voter that opens clients. These clients have the rights of a writer while the
-    voter has a seat.
+    voter is one of the cluster's voters.
     """
 
     def __init__(self, cluster: ClusterConfig, credentials: Path, machine: Machine) -> None:

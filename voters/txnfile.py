@@ -96,7 +96,7 @@ def rows_of(asked: TxnFile, done: TxnDone) -> Iterator[TxnRow]:
 
 
 def member_fields(member: Member) -> dict[str, Any]:
-    """The fields of a member in JSON. Only a node of a store has ``status`` and ``node``."""
+    """The fields of a member in JSON. Only a node of a data store has ``status`` and ``node``."""
     fields = {name: _plain(getattr(member, name)) for name in Member.__struct_fields__}
     if member.node is not None:
         fields |= {"status": status_of(member), "node": _plain(member.node)}

@@ -46,8 +46,8 @@ FAR_BEHIND_SLOTS: Final = 64 * SNAPSHOT_SLOTS
 replaying so many would take minutes.
 """
 PAST_REST: Final = 2.0
-"""The pause after an answer to a history request, as a multiple of the time that answer took.
-History requests thus use at most a third of this process."""
+"""The pause after an answer to a request for old slots that fill a listener's history, as a
+multiple of the time that answer took. History requests thus use at most a third of this process."""
 PAST_WAITING_MAX: Final = 8
 """Maximum number of waiting history requests; further ones are referred to another archive."""
 SLICE_ENTRIES: Final = 64
@@ -87,13 +87,14 @@ class Archive:
 
     @property
     def identity(self) -> Identity:
-        """The identity of the journal's voter, at its latest boot."""
+        """The identity of the voter that writes the journal, with that voter's latest boot
+        number."""
         if self.files.heads:
             return self.files.heads[-1].identity
         return Identity(self.files.cluster_id)
 
     async def tip(self) -> tuple[int, bytes]:
-        """The newest committed slot in the journal now, and the chain at that slot."""
+        """The newest committed slot in the journal now, and the log's running hash at that slot."""
         return (await self._at_the_end()).tip
 
     async def _at_the_end(self) -> Cursor:
@@ -159,7 +160,8 @@ class Archive:
     async def _past(
         self, request: CatchupRequest, cursor: Cursor | None
     ) -> tuple[CatchupMessage, Cursor | None]:
-        """Answer a history request: one at a time, with pauses in between."""
+        """Answer a request for old slots that fill a listener's history. Such requests are answered
+        one at a time, with pauses in between."""
         if self._past_waiting >= PAST_WAITING_MAX:
             return AskOther(0, "many others fill their history from this archive now"), cursor
         self._past_waiting += 1
@@ -272,7 +274,8 @@ async def _read_until(cursor: Cursor, done: Callable[[], bool]) -> None:
 
 
 async def _take(cursor: Cursor, first: int, bytes_max: int) -> Chunk | None:
-    """The chunk that starts at slot ``first``; None if the cursor cannot provide it."""
+    """Read the chunk of the log that starts at slot ``first``; None if the cursor cannot provide
+    that chunk."""
 
     def enough() -> bool:
         cursor.skip_below(first)

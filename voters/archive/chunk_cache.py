@@ -21,8 +21,8 @@ more.
 """
 
 Chunk: TypeAlias = tuple[bytes, tuple[bytes, ...], bytes]
-"""A part of the log: the chain before the first slot, the values, and the chain at the last
-slot.
+"""A part of the log: the log's running hash before the first slot, the values, and the hash at the
+last slot.
 """
 
 

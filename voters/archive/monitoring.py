@@ -24,8 +24,8 @@ from trex_paxos.voters.storage.snapshots import snapshot_name
 
 
 class Monitoring:
-    """Serves the voter's reported vitals at ``site``. ``credentials`` is the voter's credentials
-    folder; ``revoked`` returns the serials of revoked certificates."""
+    """Serves the voter's metrics and health over HTTP at ``site``. ``credentials`` is the voter's
+    credentials folder; ``revoked`` returns the serials of revoked certificates."""
 
     def __init__(
         self,
@@ -44,7 +44,8 @@ class Monitoring:
         self._tls: Tls | None = None
 
     def take(self, line: bytes) -> None:
-        """Store a line of vitals from the voter. Any thread may call this."""
+        """Store the figures for metrics and health that the voter sent as ``line``. Any thread may
+        call this."""
         with suppress(ValueError):  # from a still running voter of an older version
             vitals = decode_vitals(line)
             assert isinstance(vitals, VoterVitals)

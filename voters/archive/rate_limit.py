@@ -42,7 +42,8 @@ class Bandwidth:
         self._repeat_s = 0.0
 
     def repeat_wait_s(self, now_s: float) -> float:
-        """Reserve a send time for a repeated answer. Returns the seconds until then."""
+        """Reserve a send time for an answer that repeats data already sent on the same connection.
+        Returns the seconds until then."""
         self._repeat_s = min(max(self._repeat_s, now_s) + REPEAT_S, now_s + WAIT_S_MAX)
         return self._repeat_s - now_s
 

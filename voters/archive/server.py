@@ -231,9 +231,9 @@ class ArchiveServer:
         return True
 
     async def _answer_reader(self, session: CatchupPeer, request: AcceptedRequest) -> None:
-        """Answer a read barrier, and count the session as a reader. A session's first request is
-        not delayed: the session has already waited for the handshake, and still counts against
-        CONNECTIONS_MAX.
+        """Answer a listener's read barrier, which asks for the highest accepted slot, and count the
+        session against READERS_MAX. A session's first request is not delayed: the session has
+        already waited for the handshake, and still counts against CONNECTIONS_MAX.
         """
         self._barriers.refill(asyncio.get_running_loop().time())
         self._barriers.spend(1)

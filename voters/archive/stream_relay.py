@@ -38,7 +38,7 @@ FOLLOWERS_MAX: Final = 64
 datagram. Relaying listeners serve the rest."""
 UP_PER_S_MAX: Final = 700
 """Maximum datagrams per second from all followers to the voter; each datagram wakes the voter's
-loop. The nodes of a store report up to 500 times a second.
+loop. The nodes of a data store report up to 500 times a second.
 """
 BURST_MAX: Final = 256
 """Maximum number of the voter's datagrams forwarded at once."""
@@ -201,7 +201,8 @@ class StreamRelay:
             self._renew()
 
     def _renew(self) -> None:
-        """Send RENEWAL to the voter now, and periodically for as long as there are followers."""
+        """Tell the voter that this archive has followers: now, and periodically for as long as
+        there are any."""
         self._renewal = None
         if self.fanout.followers or self.fanout.archives:
             self._send_to_voter(RENEWAL)
@@ -230,7 +231,7 @@ class StreamRelay:
             pass  # the voter has ended, and so will this process
 
     def _record_report(self, datagram: bytes) -> None:
-        """Add the datagram to the roster if it is a listener's report."""
+        """Add the datagram to the list of known listeners if it is a listener's report."""
         keys = self._credentials.keys.stream
         if keys is not None and keys is not self._keys:
             self._keys = keys

@@ -527,7 +527,7 @@ async def revoke_within(
 
 
 def keeper_of(client: BaseClient) -> LeaseKeeper:
-    """The keeper that renews the leases of ``client``, for a node of a store."""
+    """The object that renews the leases of ``client``."""
     return client._keeper  # noqa: SLF001 - not part of the public class
 
 
@@ -541,9 +541,9 @@ def unknown_ring(name: str) -> Rejected:
 
 @contextmanager
 def _without_rings(name: str) -> Iterator[None]:
-    """A block for a question about the ring ``name``. A voter that is too old for the question has
-    only the default ring. So the block then ends quietly for the default ring, and raises not_found
-    for any other."""
+    """A context manager around a query about the ring ``name``. A voter that is too old for the
+    query has only the default ring. So the block then ends quietly for the default ring, and raises
+    not_found for any other."""
     try:
         yield
     except Rejected as error:

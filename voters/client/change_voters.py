@@ -34,8 +34,8 @@ SAY_S: Final = 1.0
 
 class Copied(msgspec.Struct, frozen=True):
     """The progress of a new voter: the new voter has the slots up to ``slot``, and the leader has
-    the slots up to ``of``. ``is_known`` is true if the voter's id had a seat before, on another
-    disk."""
+    the slots up to ``of``. ``is_known`` is true if a voter with this id has voted before, on
+    another disk."""
 
     voter: int
     slot: int
@@ -67,7 +67,8 @@ async def change_voters(
     """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in ``remove``,
     in one change. A voter whose id is in both moves to another disk or machine. ``copied`` is
     called with the progress of each new voter. ``waits`` is called with the reason why a new voter
-    cannot be reached yet. Returns the new eras, once the new voters have committed a slot.
+    cannot be reached yet. Returns the new eras (which voters vote from which slot on), once the new
+    voters have committed a slot.
 
     ``deadline_s`` is the longest time without progress. Raises ConfigError, Rejected (with what to
     do first), Unavailable, NoQuorum, and OutcomeUnknown if the change may still happen.
@@ -129,8 +130,8 @@ def _refused(why: str) -> Rejected:
 
 
 def _runs(new: Status, machine: str) -> bool:
-    """True if the new voter may be running ``machine``. A voter that gives no name has no
-    service."""
+    """True if the new voter may be running the state machine ``machine``. A voter that does not
+    name its state machine runs no service."""
     name = machine_of(new)
     return name == machine if name else not machine.startswith(SERVICE_PREFIX)
 
@@ -213,7 +214,7 @@ async def _caught_up(
     deadline_s: float,
 ) -> list[tuple[Seat, int]]:
     """Wait until each voter in ``new`` has copied the log, except at most the newest ERA_SLOTS.
-    Returns their seats, and the newest slot of each."""
+    Returns each voter's seat (id, disk, key and address) and newest committed slot."""
     first, latest, answer_s = new, dict(new), ANSWER_S
     moved = dict.fromkeys(new, anyio.current_time())
     while True:

@@ -16,8 +16,8 @@ def error_text(error: BaseException) -> str:
 
 
 class FailureNote:
-    """The failure note of ``member``, a key on the member's ``lease``. The note is only an aid: the
-    member goes on even if writing the key is not allowed."""
+    """A key on ``lease`` that shows operators why ``member`` fails to get its ranges of the ring.
+    The note is only an aid: the member goes on even if writing the key is not allowed."""
 
     def __init__(self, client: BaseClient, member: str, lease: int) -> None:
         self._client = client

@@ -56,17 +56,17 @@ class HeldClaim:
 
     @property
     def lost(self) -> anyio.Event:
-        """The event that is set when the claim is lost."""
+        """The event that is set when the lock or election is lost."""
         return self._lease.lost
 
     @property
     def held(self) -> bool:
-        """True if this client surely holds the claim now."""
+        """True if this client surely holds the lock or election now."""
         return self._lease.held and not self._released
 
     def release(self) -> None:
-        """Mark the claim as no longer held. Called when the block ends, before another client can
-        get the claim."""
+        """Mark the lock or election as no longer held. Called when the block ends, before another
+        client can get it."""
         self._released = True
 
     def ensure(self) -> int:
@@ -105,8 +105,9 @@ class TokenGuard:
 
 
 def holder_text(client: BaseClient, pid: int) -> str:
-    """The value of a lock's claim, by which an operator finds the holder: "admin@web-1 pid 4711".
-    The client itself supplies this text, and nothing depends on the text."""
+    """The text stored with a request for a lock, by which an operator finds the holder:
+    "admin@web-1 pid 4711". The client itself supplies this text, and nothing depends on the text.
+    """
     text = f"{grant_held_by(client.driver).name}@{socket.gethostname()} pid {pid}"
     return "".join(filter(str.isprintable, text))  # the name of a host may be any bytes
 
@@ -124,8 +125,8 @@ async def hold(
     ttl_ms: int = TTL_MS,
     deadline_s: float | None = None,
 ) -> AsyncIterator[HeldClaim]:
-    """Wait for a claim, and hold it for the block. If the claim is lost, the block is cancelled and
-    ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
+    """Wait for the lock or election ``name``, and hold it for the block. If it is lost, the block
+    is cancelled and ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
     keeper.check_ttl(ttl_ms)
     if kind == "lock" and not value:
         value = holder_text(client, os.getpid())
@@ -189,7 +190,8 @@ async def hold(
 
 @contextmanager
 def _too_late_at(ends: float, name: str, since: float) -> Iterator[None]:
-    """From the time ``ends`` on, a command without an answer means that ``name`` is not granted."""
+    """A context manager that turns OutcomeUnknown into NotGranted for the lock ``name``, once the
+    time ``ends`` has come."""
     try:
         yield
     except OutcomeUnknown as error:
@@ -206,8 +208,8 @@ def _not_granted(name: str, since: float) -> NotGranted:
 
 
 async def _granted(client: BaseClient, claim: int, lease: HeldLease, deadline_s: float) -> int:
-    """Wait until ``claim`` is granted, and return the token. Returns ``claim`` at the deadline, and
-    0 if the claim ended with the lease."""
+    """Wait until the request for a lock with the id ``claim`` is granted, and return the fencing
+    token. Returns ``claim`` at the deadline, and 0 if the request ended with the lease."""
     if deadline_s <= 0:
         return claim
     token = 0
@@ -226,7 +228,8 @@ async def _granted(client: BaseClient, claim: int, lease: HeldLease, deadline_s:
 async def _watch(
     client: BaseClient, keeper: LeaseKeeper, name: str, claim: int, token: int, lease: HeldLease
 ) -> None:
-    """Raise :class:`Fenced` as soon as the lease is lost, or another client has ended the claim."""
+    """Raise :class:`Fenced` as soon as the lease is lost, or another client has ended ``claim``,
+    this client's hold on the lock."""
     async with anyio.create_task_group() as group:
 
         async def see_end() -> None:
@@ -242,9 +245,9 @@ async def _watch(
 async def _release(
     client: BaseClient, name: str, lease: int, claim: int, deadline_s: float
 ) -> bool:
-    """End the lease, and so the claim, whether or not the claim has reached the voters. Without an
-    answer, or without permission, the lease is left to expire. Returns True if the lease or the
-    claim had ended already."""
+    """End the lease, and so the claim (the request for the lock), whether or not the claim has
+    reached the voters. Without an answer, or without permission, the lease is left to expire.
+    Returns True if the lease or the claim had ended already."""
     try:
         try:
             await client.revoke(lease, deadline_s=deadline_s)

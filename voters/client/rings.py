@@ -54,8 +54,8 @@ class Rings:
         deadline_s: float | None = None,
     ) -> Done:
         """Create a ring of the members whose ids begin with ``prefix``. ``min_current``,
-        ``remove_after_s`` and ``report_after_ms`` are settings for the nodes of a store. Rejected:
-        level (below feature level 5; 7 for the first two and the spread "balanced"; 8 for
+        ``remove_after_s`` and ``report_after_ms`` are settings for the nodes of a data store.
+        Rejected: level (below feature level 5; 7 for the first two and the spread "balanced"; 8 for
         ``report_after_ms``), exists, invalid (also while there are such members), quota."""
         _check_name(name)
         if not isinstance(prefix, str):

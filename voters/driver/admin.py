@@ -286,7 +286,7 @@ class Admin:
     async def change_seats(
         self, add: Iterable[tuple[Seat, int]], remove: Iterable[int], after: int, deadline_s: float
     ) -> Eras:
-        """Add and remove voters, and return the new eras."""
+        """Add and remove voters, and return the new eras (which voters vote from which slot on)."""
         seats, learned = tuple(zip(*add, strict=True)) or ((), ())
         ids = tuple(remove)
         answer = await self._request_change(

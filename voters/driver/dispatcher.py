@@ -132,7 +132,8 @@ class Dispatcher:
         return link, status
 
     async def _greet_again(self, place: VoterEntry) -> tuple[_Link, Status]:
-        """As :meth:`greet`, but over the search's connection to ``place``, if there is one."""
+        """A connection to the voter at ``place``, and the voter's status. Reuses the connection
+        that the search for the leader has left open, if there is one."""
         if (link := self._followers.pop(place, None)) is not None:
             with suppress(_LinkLost):  # the voter may have been restarted
                 return link, await self._status_or_close(link, reports=True)

@@ -158,12 +158,14 @@ def contact_of(driver: Driver) -> Contact:
 
 
 def also_try(driver: Driver, seats: Callable[[], Iterable[Seat]]) -> None:
-    """Have ``driver`` also look for voters at ``seats()``, which a listener reads in the log."""
+    """Have ``driver`` also look for voters at the addresses that ``seats()`` returns, which a
+    listener reads in the log."""
     driver._topology.told = seats  # noqa: SLF001 - as above
 
 
 def vouch_with(driver: Driver, stream: Callable[[], KeyRing | None]) -> None:
-    """Give ``driver`` the stream keys of its listener, for :func:`submit_for`."""
+    """Give ``driver`` the keys of its listener's stream. With them, :func:`submit_for` proves to
+    the voters that a listener has checked the caller."""
     driver._stream = stream  # noqa: SLF001 - as above
 
 
@@ -287,7 +289,8 @@ class Driver:
 
     @property
     def eras(self) -> Eras | None:
-        """The newest eras that a voter has reported; None before the first report."""
+        """The newest eras (which voters vote from which slot on) that a voter has reported; None
+        before the first report."""
         return self._topology.eras
 
     @property

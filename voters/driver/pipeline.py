@@ -297,7 +297,8 @@ class Pipeline:
         return not self._bounced(call, refusal.id)
 
     def _fill(self, call: PendingCommand) -> None:
-        """Use up the sequence of ``call``, which will never be sent again (rule 4)."""
+        """Replace ``call``, which will never be sent again, by a SKIP with the same sequence
+        number, so that later commands are not blocked (rule 4)."""
         skip = PendingCommand(Kind.SKIP, b"", session=call.session, sequence=call.sequence)
         if self._pending.get(call.sequence) is call:
             self._pending[call.sequence] = skip

@@ -140,5 +140,5 @@ class Topology:
 
 
 def _version(eras: Eras) -> tuple[int, int, int]:
-    """A sort key that is larger for newer eras."""
+    """A sort key that is larger for a newer set of voters."""
     return (eras.now.number, eras.now.slot, eras.coming.slot if eras.coming else 0)

@@ -25,18 +25,20 @@ Place = tuple[str, int, int, int]
 
 
 def place_of(seat: Seat) -> Place:
-    """The address in ``seat``."""
+    """The host and the three ports of the voter that ``seat`` describes."""
     return seat.host, seat.peer_port, seat.client_port, seat.archive_port
 
 
 def seat_of(entry: VoterEntry, incarnation: int = 0, key: bytes = b"") -> Seat:
-    """Build a seat from a voter's entry in the cluster file."""
+    """Build a seat (a voter's id, disk, key and address) from a voter's entry in the cluster
+    file."""
     ports = (entry.peer_port, entry.client_port, entry.archive_port)
     return Seat(entry.id, incarnation, key, entry.host, *ports)
 
 
 def why_no_seat(seat: Seat) -> str:
-    """Why ``seat`` is invalid, as a phrase to follow the voter's name; "" for a valid seat."""
+    """Why ``seat`` (a voter's id, disk, key and address) is invalid, as a phrase to follow the
+    voter's name; "" for a valid seat."""
     if why := why_no_host(seat.host):
         return f'has the address "{seat.host}", which {why}'
     if not all(0 < port <= PORT_MAX for port in place_of(seat)[1:]):
@@ -47,8 +49,8 @@ def why_no_seat(seat: Seat) -> str:
 
 
 class AddressBook:
-    """The voters of the current and the coming era, and their addresses. ``me`` is this voter's own
-    seat. ``machine`` compares their state machines."""
+    """The current voters, those of a pending change, and their addresses. ``me`` has this voter's
+    own id, disk, key and address. ``machine`` compares their state machines."""
 
     def __init__(
         self,
@@ -82,7 +84,7 @@ class AddressBook:
         self.use(eras)
 
     def use(self, eras: Eras | None) -> None:
-        """Update the book after the eras in the log have changed."""
+        """Update the book after the log has changed the voters or their addresses."""
         self._eras = () if eras is None else tuple(filter(None, (eras.now, eras.coming)))
         self._disks = frozenset[tuple[int, int]]().union(*(era.disks for era in self._eras))
         self._announced = {
@@ -92,7 +94,8 @@ class AddressBook:
         self.machine.use(eras.now.voters if eras else self._file, is_formed=eras is not None)
 
     def has(self, voter: int, incarnation: int) -> bool:
-        """True if this disk of another voter has a seat in the current or the coming era."""
+        """True if another voter, with the disk ``incarnation``, is among the current voters or
+        those of a pending change."""
         if voter == self.me.id:
             return False
         if not self._eras:
@@ -101,20 +104,22 @@ class AddressBook:
 
     @property
     def mine(self) -> bool:
-        """True if this voter has a seat. Always true before the first slot is committed."""
+        """True if this voter is, with its present disk, among the current voters or those of a
+        pending change. Always true before the first slot is committed."""
         return not self._eras or (self.me.id, self.me.incarnation) in self._disks
 
     @property
     def peers(self) -> frozenset[int]:
-        """The voters to connect to: all others with a seat, or none if this voter has no seat."""
+        """The voters to connect to: all others that vote now or after a pending change. Empty if
+        this voter is not among those voters itself."""
         if not self.mine:
             return frozenset()
         ids = {seat.id for era in self._eras for seat in era.seats} if self._eras else self._file
         return frozenset(ids) - {self.me.id}
 
     def hear(self, seat: Seat) -> bool:
-        """Record the seat that a voter announced over TLS. Returns True if the voter's address is
-        new or has changed.
+        """Record the seat (id, disk, key and address) that a voter announced over TLS. Returns True
+        if the voter's address is new or has changed.
         """
         disk = (seat.id, seat.incarnation)
         if not self.has(*disk) or why_no_seat(seat):
@@ -125,11 +130,12 @@ class AddressBook:
 
     @property
     def others(self) -> tuple[Seat, ...]:
-        """The latest seats that other voters announced, for forwarding."""
+        """The latest seats (id, disk, key and address) that other voters announced, for
+        forwarding."""
         return tuple([last for _, last in self._announced.values()])
 
     def pass_on(self, seats: Iterable[Seat]) -> None:
-        """Record seats that another voter forwarded."""
+        """Record the voters' addresses that another voter forwarded."""
         for seat in seats:
             if self.has(seat.id, seat.incarnation) and not why_no_seat(seat):
                 self._forwarded[seat.id, seat.incarnation] = seat

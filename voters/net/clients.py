@@ -452,7 +452,8 @@ class ClientServer(FrameServer):
         super().admit(connection)
 
     def overflow(self, connection: FrameConnection, reason: str) -> None:
-        """Keep a connection beyond the limits as a guest."""
+        """Keep a connection beyond the limits as a guest, which may ask only for a status unless it
+        is an admin's."""
         if connection.holder.serial in self.revoked:
             connection.close(reason)
             return
@@ -467,19 +468,19 @@ class ClientServer(FrameServer):
             leaving.dismiss("too_many_guests")
 
     def forget(self, connection: FrameConnection) -> None:
-        """Forget a connection or a guest."""
+        """Forget a connection, also one that was kept beyond the limits."""
         super().forget(connection)
         self.guests.pop(connection, None)
 
     def all_connections(self) -> list[FrameConnection]:
-        """The connections and the guests."""
+        """The open connections, also those that were kept beyond the limits."""
         return [*self.connections, *self.guests]
 
     def _of_guest(
         self, guest: ClientConnection, requests: list[ClientRequest]
     ) -> list[ClientRequest]:
-        """Return the requests that ``guest`` may make, and refuse the others. If there is capacity
-        by now, the guest becomes a regular connection.
+        """Return the requests that ``guest``, a connection beyond the limits, may make, and refuse
+        the others. If there is capacity by now, the guest becomes a regular connection.
         """
         if not self.limit_reached(guest.holder.serial)[1]:
             del self.guests[guest]
@@ -582,7 +583,7 @@ class ClientServer(FrameServer):
         }
 
     def enqueue(self, client: ClientConnection, request: ClientRequest) -> None:
-        """Queue a request that ``divert`` has kept back."""
+        """Queue a request that the hook ``divert`` has kept back."""
         if not self._inbox_for(request).add(client, request, bytes_of(request)):
             self._refuse_as_busy(client, request)
 
@@ -600,8 +601,9 @@ class ClientServer(FrameServer):
     def _within_limit(
         self, client: ClientConnection, requests: list[ClientRequest]
     ) -> list[ClientRequest]:
-        """Refuse the requests that read outside the client's limit, and return the others, cut down
-        to that limit. If the role also forbids a request, the refusal gives the role as the reason.
+        """Refuse the requests that read outside the prefixes that the client's certificate allows,
+        and return the others, cut down to those prefixes. If the role also forbids a request, the
+        refusal gives the role as the reason.
         """
         grant, kept = client.holder.grant, []
         for request in requests:
@@ -612,8 +614,9 @@ class ClientServer(FrameServer):
         return kept
 
     def _proven(self, client: ClientConnection, submit: Submit) -> Submit:
-        """Return ``submit``, without ``caller`` unless a listener vouches for that caller. The
-        command is kept in any case: a listener with an old stream key must still be able to write.
+        """Return ``submit``, without ``caller`` (on whose behalf a listener writes) unless the
+        listener proves that name with the stream's key. The command is kept in any case: a listener
+        with an old stream key must still be able to write.
         """
         stream, caller = self._credentials.keys.stream, submit.caller
         if caller is not None and is_proven(stream, client.holder.grant, caller):
@@ -632,8 +635,9 @@ class ClientServer(FrameServer):
         return command_bytes_max(submit.command, self.machine.name)
 
     def _is_misdirected(self, client: ClientConnection, request: ClientRequest) -> bool:
-        """Refuse a request that must not reach this voter's machine, and return True if the request
-        was refused. An older client of the metadata does not know that the machine is a user's.
+        """Refuse a request that must not reach this voter's state machine, and return True if the
+        request was refused. An older client of the metadata does not know that the machine is a
+        user's.
         """
         match request:
             case StatusRequest(compares=True):

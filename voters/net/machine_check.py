@@ -29,13 +29,14 @@ from trex_paxos.voters.machines import how_to_start, in_words, is_named
 
 
 def _nothing() -> None:
-    """The callback of a check that has no owner."""
+    """Do nothing: the default for the callbacks of :class:`MachineCheck`."""
 
 
 @dataclass(slots=True, eq=False)
 class MachineCheck:
-    """The check of voter ``voter``, which runs the machine ``name``. ``keep`` writes ``name`` to
-    the disk. If the voter must stop, :attr:`error` is set and ``stop`` is called.
+    """Checks that ``name``, the state machine that ``voter`` runs, is the cluster's state machine.
+    ``keep`` writes ``name`` to the disk. If the voter must stop, :attr:`error` is set and ``stop``
+    is called.
     """
 
     voter: int = 0
@@ -64,7 +65,8 @@ class MachineCheck:
 
     @property
     def may_answer(self) -> bool:
-        """True if the voter may answer queries (M4)."""
+        """True if the voter may answer queries (M4): the voter knows that it runs the cluster's
+        state machine, or holds data that does not contradict that."""
         return self.error is None and (self.is_settled or self._is_formed)
 
     def use(self, voters: Collection[int], *, is_formed: bool) -> None:
@@ -103,7 +105,8 @@ class MachineCheck:
             self._judge(peer, name, told.is_settled)
 
     def ignores(self, peer: int, incarnation: int) -> bool:
-        """True if the messages of this peer must be dropped (M2)."""
+        """True if the messages of this peer must be dropped, because the peer runs another state
+        machine (M2)."""
         return self.error is not None or (peer, incarnation) in self._others
 
     def forget(self, peer: int) -> None:
@@ -123,7 +126,9 @@ class MachineCheck:
         return ""
 
     def _judge(self, peer: int, name: str, is_settled: bool) -> None:
-        """Apply rule M3, after ``peer`` has named another machine."""
+        """Handle a ``peer`` that runs another state machine, ``name`` (M3). Stop this voter if the
+        cluster evidently runs that machine, and otherwise log an error. ``is_settled`` is true if
+        the peer knows that its machine is the cluster's."""
         alike = {
             voter
             for (voter, _), (its, settled) in self._others.items()

@@ -89,7 +89,8 @@ def multicast_sender(stream: StreamConfig, address: str = "") -> socket.socket:
 def multicast_receiver(
     stream: StreamConfig, port: int, buffer_bytes: int, address: str = ""
 ) -> socket.socket:
-    """A socket that receives only the group's datagrams. Other processes may bind the same port."""
+    """A socket that receives only the multicast group's datagrams. Other processes may bind the
+    same port."""
     sock = udp_socket(stream.group)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -103,13 +104,13 @@ def multicast_receiver(
 
 
 Group = tuple[socket.socket, socket.socket, str]
-"""The socket that sends to the stream's group, the socket that receives from listeners, and the
-address of their interface."""
+"""The socket that sends to the stream's multicast group, the socket that receives from listeners,
+and the address of their interface."""
 
 
 async def _open_group(cluster: ClusterConfig) -> Group:
-    """Open the group's sockets. Raises :class:`StartError`, or :class:`NotYetStartError` if this
-    machine lacks the interface or, in mode "auto", lacks multicast.
+    """Open the multicast group's sockets. Raises :class:`StartError`, or :class:`NotYetStartError`
+    if this machine lacks the interface or, in mode "auto", lacks multicast.
     """
     stream = cluster.stream
     with ExitStack() as opened:
@@ -133,8 +134,8 @@ async def _open_group(cluster: ClusterConfig) -> Group:
 
 
 async def open_group_if_possible(cluster: ClusterConfig) -> tuple[Group | None, str]:
-    """Open the group's sockets, or return None and the reason if the voter may start without them.
-    Raises :class:`StartError` if the voter needs them.
+    """Open the multicast group's sockets, or return None and the reason if the voter may start
+    without them. Raises :class:`StartError` if the voter needs them.
     """
     if cluster.stream.mode == "unicast":
         return None, ""
@@ -183,15 +184,15 @@ class StreamSockets:
         self._rejoining: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
-        """Join the group, if the mode uses multicast. Raises :class:`StartError` if that fails and
-        the voter may not start without multicast.
+        """Join the multicast group, if the mode uses multicast. Raises :class:`StartError` if that
+        fails and the voter may not start without multicast.
         """
         group, self._why_not_joined = await open_group_if_possible(self._cluster)
         if group is not None:
             self._use_group(group)
 
     def start(self) -> None:
-        """Start the task that keeps the group joined, if the mode uses multicast."""
+        """Start the task that keeps the multicast group joined, if the mode uses multicast."""
         if self._cluster.stream.mode != "unicast":
             self._rejoining = self._loop.create_task(self._stay_joined(self._why_not_joined))
 
@@ -221,7 +222,7 @@ class StreamSockets:
     def publish(self, body: bytes) -> None:
         """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
         group, and to the archive if the archive has followers. A :class:`Detail` reaches only
-        monitors.
+        monitoring listeners, such as the dashboard.
         """
         assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
         (data,) = self._sealer.datagrams(body)
@@ -275,8 +276,8 @@ class StreamSockets:
         return wanted, reports
 
     def _from_listeners(self, datagrams_max: int) -> Iterator[bytes]:
-        """Datagrams from the group and from the archive's followers; each source may use half the
-        limit."""
+        """Datagrams from the multicast group and from the archive's followers; each source may use
+        half the limit."""
         pair = self._pair
         try:
             if self._repairs is not None:
@@ -293,9 +294,9 @@ class StreamSockets:
             self._count("repair.receive_failed")
 
     async def _stay_joined(self, why: str) -> None:
-        """Rejoin the group whenever the repair port has been silent for a while or sending fails:
-        the interface may have been recreated or have a new address. ``why`` is the reason why the
-        first join failed; "" if that join succeeded.
+        """Rejoin the multicast group whenever the repair port has been silent for a while or
+        sending fails: the interface may have been recreated or have a new address. ``why`` is the
+        reason why the first join failed; "" if that join succeeded.
         """
         logged = ""
         while True:
@@ -310,7 +311,7 @@ class StreamSockets:
             why = await self._join_again()
 
     async def _join_again(self) -> str:
-        """Rejoin the group. Returns why that failed, or ""."""
+        """Rejoin the multicast group. Returns why that failed, or ""."""
         stream, before = self._cluster.stream, self._interface
         try:
             if self._multicast is None or self._repairs is None:
@@ -329,7 +330,7 @@ class StreamSockets:
         return ""
 
     async def aclose(self) -> None:
-        """Close the group's sockets and the archive channel."""
+        """Close the multicast group's sockets and the archive channel."""
         if self._rejoining is not None:
             self._rejoining.cancel()
             await asyncio.gather(self._rejoining, return_exceptions=True)

@@ -247,7 +247,8 @@ class Transport:
     # --- keys -------------------------------------------------------------------------------
 
     def _greeting(self, holder: Holder) -> bytes:
-        """The first frame on each link: this voter's secret, seat, machine and feature level."""
+        """The first frame on each link: the secret that seals this voter's datagrams, and the
+        voter's identity, address, state machine and feature level."""
         self._secret_sent_to.add(holder.serial)
         me, level = self._seats.me, self._seats.levels.get(self._me.id, 0)
         told = SealTold(

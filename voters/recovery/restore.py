@@ -108,10 +108,11 @@ class UnopenedMachine:
 def first_life(
     merged: Merged, machine: Machine | None = None, warn: Callable[[str], None] = lambda _: None
 ) -> Replica:
-    """A replica with the snapshot and the values of ``merged`` applied. A service or a user's
-    ``Machine`` must be given only if there are commands to apply. ``warn`` gets each reason why
-    the state may differ from the old cluster's. Raises :class:`MachineNeeded`, ``TooOld``, and
-    whatever the state machine raises."""
+    """Rebuild the old cluster's state: a replica with the snapshot and the values of ``merged``
+    (the merged backups or salvaged files) applied. A service or a user's ``Machine`` must be given
+    only if there are commands to apply. ``warn`` gets each reason why the state may differ from the
+    old cluster's. Raises :class:`MachineNeeded`, ``TooOld``, and whatever the state machine raises.
+    """
     snapshot, values = merged.newest.snapshot, merged.values
     name = merged.machine or machine_of(snapshot, values)
     if machine is not None:
@@ -137,8 +138,9 @@ def replayed_life(
     warn: Callable[[str], None],
     after_command: AfterCommand = lambda *_: None,
 ) -> Replica:
-    """A replica of a new ``machine`` with all of ``merged`` applied. ``warn`` gets a message if the
-    replay may have made a different state than the first run.
+    """A replica of a new ``machine`` with all of ``merged`` (the merged backups or salvaged files)
+    applied. ``warn`` gets a message if the replay may have made a different state than the first
+    run.
     """
     snapshot, tail = merged.newest.snapshot, merged.newest.tail
     recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
@@ -213,14 +215,15 @@ def _how_to_apply(name: str, commands: int, *, is_sure: bool) -> str:
 
 
 def machine_name(replica: Replica) -> str:
-    """The name of the machine whose state the result of :func:`first_life` holds."""
+    """The name of the state machine whose state ``replica`` holds, even if the machine's class was
+    not loaded."""
     machine = replica.machine
     return machine.name if isinstance(machine, UnopenedMachine) else name_of(machine)
 
 
 def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator[bytes]:
-    """Encode the seed of ``cluster``, which continues after ``slot`` with the state of
-    ``replica``."""
+    """Encode the initial snapshot of the new ``cluster``, which continues after ``slot`` with the
+    state of ``replica``."""
     captured = replica.capture()
     state = b"".join(captured.machine)
     if machine_name(replica) != OWN_MACHINE:
@@ -239,8 +242,8 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
 
 def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
     """The state ``data``, with ``slot`` as the only revision that etcd's clients may ask for. So a
-    watcher of the old cluster is told to read again: writes that the watcher has seen may be
-    undone. For the same reason, no node of a store counts as a source.
+    watcher of the old cluster has to read again: writes that the watcher has seen may be undone.
+    For the same reason, no node of a data store counts as a source to copy from.
     """
     head, metadata, service = split_state(data)
     state = state_from(metadata)
@@ -252,7 +255,8 @@ def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
 
 
 def read_life(path: Path, cluster: ClusterConfig) -> Life:
-    """Read the seed that was made for ``cluster``. Raises :class:`ConfigError`."""
+    """Read the initial snapshot (the seed file) that was made for ``cluster``. Raises
+    :class:`ConfigError`."""
     try:
         data, tail = split_seed(read_seed_file(path))
         snapshot = decode_snapshot(data)

@@ -71,11 +71,12 @@ def salvage(
     *,
     accept_new_results: bool = False,
 ) -> Salvaged:
-    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``, and may be
-    left to the restore. A fenced voter has an outdated copy of the disk, so such a voter's seed
-    does not count towards a majority. Raises :class:`JournalError` if the voter is running or the
-    journal is missing or damaged, ``OSError``, ``MachineNeeded``, ``ResultsDifferError`` unless
-    ``accept_new_results``, and whatever the state machine raises.
+    """Write all data of a stopped voter to ``out``, as a seed file from which a new cluster can
+    start. ``machine`` is as in ``open_voter``, and may be left to the restore. A fenced voter has
+    an outdated copy of the disk, so such a voter's seed does not count towards a majority. Raises
+    :class:`JournalError` if the voter is running or the journal is missing or damaged, ``OSError``,
+    ``MachineNeeded``, ``ResultsDifferError`` unless ``accept_new_results``, and whatever the state
+    machine raises.
     """
     state = first_state(cluster.cluster_id_bytes)
     nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")

@@ -38,8 +38,8 @@ BUSY_S: Final = 0.020
 
 
 class AcceptBatcher:
-    """Passes a leader's messages on to ``send`` in order, and holds back Accepts for spare
-    followers. Call :meth:`flush` at each tick."""
+    """Passes a leader's messages on to ``send`` in order, and holds back Accepts for the followers
+    that a commit does not need. Call :meth:`flush` at each tick."""
 
     def __init__(self, send: Callable[[int, PeerMessage], None]) -> None:
         self._send = send
@@ -59,7 +59,8 @@ class AcceptBatcher:
         """A copy of the newest Accept that carries ``_tip``."""
 
     def decided(self, role: Leader, voter: int) -> None:
-        """Record that the vote of ``voter`` has committed the oldest flight of ``role``."""
+        """Record that the vote of ``voter`` has committed the oldest open proposal of the leader
+        ``role``. Accepts are not held back for the voters that voted for that proposal."""
         self._ballot, self._needed = role.ballot, (*role.flights[0].votes, voter)
 
     def send(self, to: int, message: PeerMessage, now_s: float) -> None:
@@ -124,6 +125,7 @@ def _continues(before: Accept, accept: Accept) -> bool:
 
 
 def merged(accepts: list[Accept]) -> Accept:
-    """Merge adjacent Accepts of one ballot into one Accept, with the newest tip."""
+    """Merge adjacent Accepts of one ballot into one Accept, with the newest tip (the leader's
+    committed slot and the log's hash there)."""
     values = tuple(chain.from_iterable(each.values for each in accepts))
     return Accept(accepts[0].ballot, accepts[0].first, values, accepts[-1].tip)

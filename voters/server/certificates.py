@@ -45,13 +45,13 @@ class CertificateWatch:
             self._connected[client] = until_s
 
     def listener_reported(self, report: ListenerReport, now_ms: int) -> None:
-        """Note whether a report that goes into the roster names a certificate that is due for
-        renewal.
-        """
+        """Note whether a listener's report names a certificate that is due for renewal."""
         self._listener_is_due = self._listener_is_due or any(of_listener(report, now_ms))
 
     def sum_up(self, roster: Roster, roster_ms: int, now_ms: int) -> None:
-        """Update ``ending``. ``roster_ms`` is the roster's clock. Call this once a second."""
+        """Update ``ending``, the certificates in use that expire first. ``roster`` has the
+        listeners' reports, and ``roster_ms`` is the time by the roster's clock. Call this once a
+        second."""
         self._connected = {client: end for client, end in self._connected.items() if client.open}
         in_use = {(client.holder.grant.name, end) for client, end in self._connected.items()}
         for name, until_s in in_use:

@@ -1,4 +1,5 @@
-"""The checks that a voter runs once a second: seat, credentials, revocations and disk space."""
+"""The checks that a voter runs once a second: the right to vote, credentials, revocations and disk
+space."""
 
 from __future__ import annotations
 
@@ -29,7 +30,8 @@ the local clock is wrong.
 
 
 class SeatCheck:
-    """Detects that this voter has no seat, and so copies the log but does not vote."""
+    """Detects that this voter has no seat (no right to vote with its present disk), and so copies
+    the log but does not vote."""
 
     def __init__(
         self, config: Config, state: State, seats: AddressBook, clients: ClientServer
@@ -44,8 +46,8 @@ class SeatCheck:
         )
 
     def run(self, state: State) -> None:
-        """Log once that the voter has no seat, and what to do. A voter that is far behind logs
-        nothing, because the missing slots may grant a seat.
+        """Log once that the voter has no seat (no right to vote), and what to do. A voter that is
+        far behind logs nothing, because the missing slots may grant a seat.
         """
         chase = state.chase
         if self._seats.mine:

@@ -282,7 +282,8 @@ class Leadership:
         return at_s
 
     def measure(self) -> None:
-        """Recompute ``commit_figures_us``."""
+        """Recompute ``commit_figures_us``: the median and 99th percentile of recent commit
+        times."""
         self.commit_figures_us = percentiles_us(self._commits_us)
 
     # --- reads ------------------------------------------------------------------------------
@@ -490,7 +491,8 @@ class Leadership:
         return waiting
 
     def _advance_leases(self, role: Leader) -> None:
-        """Count a newer round. The lease clock starts once this leader's session is open."""
+        """Advance the clock that times the leases, if a quorum has acknowledged a newer heartbeat
+        round. That clock starts once this leader's session is open."""
         if self.leases is None and not (
             role.counted <= self.lease_session <= self._replica.applied
         ):

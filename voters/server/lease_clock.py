@@ -32,7 +32,8 @@ from dataclasses import dataclass
 from typing import Final
 
 SHORT_ROUND_HEARTBEATS: Final = 2
-"""A round of up to this many heartbeat intervals is no pause, and always counts in full."""
+"""A heartbeat round of up to this many intervals is no pause, and always counts in full against the
+leases."""
 LATE_FACTOR: Final = 1.5
 LATE_MS: Final = 1000
 """A lease counts as late after lasting LATE_FACTOR times the time to live, plus this, without a
@@ -61,7 +62,8 @@ class LeaseClock:
     ``heartbeat_ms`` is the heartbeat interval."""
 
     def __init__(self, heartbeat_ms: int, leases: Mapping[int, int], now_ms: int) -> None:
-        """``leases`` maps each lease that exists to its time to live; all start full (rule 2)."""
+        """``leases`` maps each lease that exists to its time to live; a new leader gives each lease
+        the full time (rule 2)."""
         self._short_round_ms = SHORT_ROUND_HEARTBEATS * heartbeat_ms
         self._advanced_ms = now_ms
         self._round = 0
@@ -101,11 +103,12 @@ class LeaseClock:
         self._terms[lease] = _Term(time_ms, now_ms, end_ms, self._short_round_ms)
 
     def needs_round(self, now_ms: int) -> bool:
-        """True if there are leases, and the next round is overdue."""
+        """True if there are leases, and the next heartbeat round is overdue."""
         return bool(self._terms) and now_ms - self._advanced_ms > self._short_round_ms
 
     def advance(self, now_ms: int, acked_round: int) -> None:
-        """Count the time up to ``now_ms`` if ``acked_round`` is newer than at the last advance
+        """Count the time up to ``now_ms`` against the leases, but only if ``acked_round``, the
+        newest heartbeat round that a quorum has acknowledged, is newer than at the last advance
         (rule 1)."""
         if acked_round <= self._round:
             return
@@ -143,8 +146,8 @@ class LeaseClock:
 
     def expire(self, count_max: int, read_ms: int) -> tuple[int, ...]:
         """Return up to ``count_max`` leases that have run out and were not returned before,
-        earliest first. From now on they count as proposed for expiry (rule 4). What has arrived
-        after ``read_ms`` may still be unread (rule 5)."""
+        earliest first. From now on they cannot be renewed (rule 4). Only leases that had run out by
+        ``read_ms`` count, because a renewal that arrived later may still be unread (rule 5)."""
         due: list[int] = []
         queue = self._queue
         until_ms = min(self._advanced_ms, read_ms)
@@ -162,8 +165,8 @@ class LeaseClock:
         return tuple(due)
 
     def postpone(self, lease: int) -> None:
-        """Take back ``lease``, which :meth:`expire` has just returned, until the next round. A
-        renewal of the lease may be waiting (rule 5).
+        """Take back ``lease``, which :meth:`expire` has just returned, until the next heartbeat
+        round. A renewal of the lease may be waiting (rule 5).
         """
         term = self._terms[lease]
         self._note_uncounted(term.end_ms)

@@ -1,4 +1,6 @@
-"""Publishing the multicast stream: committed slots, tips and repairs.
+"""Publishing the multicast stream: committed slots, tips and repairs. A tip is the stream's
+heartbeat, with the newest committed slot and the log's hash there. A repair sends missed slots
+again.
 
 Committed runs are split into datagrams, each with the chain value before the datagram's first slot.
 A value that is too large for a datagram is sent in parts (``stream.parts``). If the value is too
@@ -75,8 +77,8 @@ EARLY_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
 EARLY_S_MAX: Final = 0.1
 """A repair request waits at most this many seconds. By then the listener has asked another node."""
 SIGNATURES_MAX: Final = 8
-"""Maximum number of cached signatures of one tip. The ballot can change while no slot is
-committed.
+"""Maximum number of cached signatures of one tip (a committed slot and the log's hash there). The
+ballot can change while no slot is committed.
 """
 REPAIRS_PER_TURN: Final = 16
 """Maximum number of datagrams from listeners that are read in one turn."""
@@ -89,18 +91,19 @@ NAMED_MAX: Final = 16
 ELECTION_TRANSITIONS: Final = 3
 """The number of role changes of a voter that wins an election: polling, standing and leading."""
 LISTENER_ROW_BYTES: Final = 160
-"""The space in a tip for a usual listener's report. Older role changes are dropped to keep this
-space.
+"""The space in a tip (the stream's heartbeat) for a usual listener's report. Older role changes are
+dropped to keep this space.
 """
 QUIET_TICKS: Final = 2
-"""After this many ticks without new slots the leader sends an extra tip, so that a listener soon
-notices if the last datagram was lost."""
+"""After this many ticks without new slots the leader sends an extra tip (the stream's heartbeat),
+so that a listener soon notices if the last datagram was lost."""
 PUMP_AGAIN_S: Final = 0.001
 """Delay before sending continues after a full burst, or after repairs reached their rate limit."""
 
 
 def _shortened(digest: VoterDigest, free_bytes: int) -> VoterDigest | None:
-    """``digest`` without the least important part, if the tip's ``free_bytes`` are too few."""
+    """The voter's short status ``digest`` without the least important part, if the stream's
+    heartbeat has too few ``free_bytes``. None if nothing needs to be dropped, or nothing can be."""
     if free_bytes < LISTENER_ROW_BYTES and len(digest.transitions) > ELECTION_TRANSITIONS:
         return replace(digest, transitions=digest.transitions[1:])
     if free_bytes >= 0:
@@ -164,7 +167,8 @@ class Publisher:
         self._early.clear()
 
     def fixed(self, run: FixedRun, ballot: Ballot, leading: bool) -> None:
-        """Cache a newly ``fixed`` (committed) run. A leader also queues the run for the stream."""
+        """Cache a newly ``fixed`` (committed) run of slots. A leader also queues the run for the
+        stream."""
         self._cache.add(run)
         self._ballot = ballot
         if self._early:
@@ -179,15 +183,16 @@ class Publisher:
             self._queue.append((first, run.last))
 
     def _datagram(self, piece: Piece | PartPiece, tip_slot: int, *, repair: bool) -> bytes:
-        """The datagram of a piece, with the signed tip at ``tip_slot``."""
+        """Encode the datagram for ``piece`` (some slots, or a part of a large value), with the
+        log's signed hash at ``tip_slot``."""
         ballot = self._marked or self._ballot
         signature = self._tip_signature(ballot, tip_slot)
         tip = SignedTip(tip_slot, self._signed[1], ballot, self._voter, signature)
         return encode_body(piece.message(tip, repair=repair))
 
     def _tip_signature(self, ballot: Ballot, slot: int) -> bytes:
-        """The signature of the tip at ``slot``. The signature is computed once for all datagrams of
-        a burst.
+        """This voter's signature of the committed ``slot`` and the log's hash there. The signature
+        is computed once for all datagrams of a burst.
         """
         tip = (slot, self._cache.chain_at(slot))
         if tip != self._signed or len(self._signatures) > SIGNATURES_MAX:
@@ -202,7 +207,7 @@ class Publisher:
 
     @property
     def tip_slot(self) -> int:
-        """The slot that a tip would name now."""
+        """The slot that the stream's heartbeat would now announce as the newest committed slot."""
         if self._part is not None and self._part.slot >= self._cache.first:
             return self._part.slot - 1  # else listeners would request parts that are yet to come
         return self._cache.last
@@ -322,8 +327,8 @@ class Publisher:
             self._leave_out(slot, "stream.too_large")
 
     def _send_part(self, part: PartPiece) -> None:
-        """Send a part with the tip at the part's own slot, so that listeners can prove the value
-        without the slots that still wait behind that value.
+        """Send one datagram of a large value, with the log's signed hash at the value's own slot.
+        So listeners can verify the value without the slots that still wait behind that value.
         """
         self._part = None
         if part.slot < self._cache.first:
@@ -387,8 +392,8 @@ class StreamScheduler:
     def publish(
         self, state: State, leadership: Leadership | None, now_s: float, level: int
     ) -> None:
-        """Do the stream's part of one turn: read from listeners, send slots and repairs, and send
-        a tip if one is due. ``level`` is the cluster's feature level."""
+        """Do the stream's part of one turn: read from listeners, send slots and repairs, and send a
+        tip (the stream's heartbeat) if one is due. ``level`` is the cluster's feature level."""
         publisher = self._publisher
         if self._transport.repairs_ready:
             self._read_listeners(state, now_s)
@@ -438,7 +443,7 @@ class StreamScheduler:
         self._may_have_down_port = bool(down)
 
     def role_changed(self) -> None:
-        """Send the next tip early, so that listeners learn of the change soon."""
+        """Send the stream's next heartbeat early, so that listeners learn of the change soon."""
         self._tips.role_changed()
 
     def close(self) -> None:

@@ -85,12 +85,12 @@ class ReadQueue:
         return self._ready_counts[serial] < FEW_READS or caller not in self._ready[serial]
 
     def needs_round(self, beat: int) -> bool:
-        """True if a request has arrived since the round ``beat`` began."""
+        """True if a request has arrived since the heartbeat round ``beat`` began."""
         return bool(self.unconfirmed) and self.unconfirmed[-1].after_beat == beat
 
     def confirm(self, beat_acked: int, applied: int, now_s: float) -> None:
-        """Mark as ready the requests that need no more than round ``beat_acked`` and slot
-        ``applied``.
+        """Mark as ready the requests that need no more than the heartbeat round ``beat_acked`` and
+        slot ``applied``.
         """
         waiting = self.unconfirmed
         while waiting and waiting[0].after_beat < beat_acked and waiting[0].applied <= applied:

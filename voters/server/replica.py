@@ -153,7 +153,8 @@ class Replica(MachineReplica[Machine]):
         )
 
     def prepare_restore(self, snapshot: Snapshot | None) -> None:
-        """As ``MetadataMachine.prepare_restore``. Errors are left to ``restore``."""
+        """Decode ``snapshot`` ahead, so that ``restore`` is quick; None drops what was decoded.
+        Does nothing for a user's own machine. Errors are left to ``restore``."""
         if isinstance(self.machine, MetadataMachine):
             with suppress(StateError, TooOld):
                 self.machine.prepare_restore(None if snapshot is None else snapshot.machine)
@@ -169,7 +170,8 @@ class Replica(MachineReplica[Machine]):
         return isinstance(self.machine, MetadataMachine)
 
     def why_not_answer(self, grant: Grant, query: bytes) -> str:
-        """Why the current state forbids this query to ``grant``; "" if the query is allowed."""
+        """Why the current state forbids this query to a certificate with the rights ``grant``; ""
+        if the query is allowed."""
         if not grant.read_prefixes or not isinstance(self.machine, MetadataMachine):
             return ""
         return why_not_answer(grant, self.machine.state, query)
@@ -182,8 +184,8 @@ class Replica(MachineReplica[Machine]):
         return answer_within(grant, self.machine.state, query, self.machine.kept_rings)
 
     def version_for(self, grant: Grant, request: Await) -> int:
-        """The slot that last wrote the row of ``request``; 0 if the row does not exist, or is a
-        claim that ``grant`` may not read."""
+        """The slot that last wrote the row (key, member, lease or lock request) that ``request``
+        watches; 0 if the row does not exist, or is a lock request that ``grant`` may not read."""
         if not isinstance(self.machine, MetadataMachine):
             return 0
         if grant.read_prefixes:

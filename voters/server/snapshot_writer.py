@@ -50,11 +50,12 @@ meanwhile, only the newest is written. Otherwise a large state under full load w
 continuously.
 """
 LONG_REST_S: Final = 2.0
-"""If more seconds of a rest than this are left, a service's state is not even captured: the
-capture's fork would hold memory for a snapshot that is likely to be skipped.
+"""If more seconds of the writer's rest between snapshots than this are left, a service's state is
+not even captured: the capture's fork would hold memory for a snapshot that is likely to be skipped.
 """
 SKIPPED_MAX: Final = 3
-"""Maximum number of consecutive snapshots that are skipped during a rest."""
+"""Maximum number of consecutive snapshots that are skipped while the writer rests after a
+snapshot."""
 STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
 WHY_BYTES_MAX: Final = 2000
@@ -172,9 +173,9 @@ class SnapshotWriter:
         self._until_s = math.inf
 
     def add(self, replica: Replica, due: Due) -> None:
-        """Queue the current state, because the schedule asks for a snapshot. During a rest, a newer
-        state may replace the queued state, unless ``due`` is FIRM. So all voters have the firm
-        snapshots.
+        """Queue the current state, because the schedule asks for a snapshot. While the writer rests
+        after a snapshot, a newer state may replace the queued state, unless ``due`` is FIRM. So all
+        voters have the firm snapshots.
         """
         rest_s = self._rest_until_s - time.monotonic()
         if replica.is_service and rest_s > LONG_REST_S and due is not Due.FIRM:

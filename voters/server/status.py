@@ -1,5 +1,5 @@
-"""A voter's status: the reply to status requests, the digest in the stream's tips, and the reasons
-for role changes.
+"""A voter's status: the reply to status requests, the short status in the stream's heartbeats
+(tips), and the reasons for role changes.
 
 :class:`StatusReporter` only counts and measures, and makes no decisions and sends no messages.
 """
@@ -49,11 +49,11 @@ from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.storage.journal import Journal
 
 TRANSITIONS_PER_TIP: Final = 8
-"""Number of recent role changes in each tip."""
+"""Number of recent role changes in each tip (the stream's heartbeat)."""
 WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each role change, in ASCII characters."""
 ERROR_BYTES_MAX: Final = 128
-"""Maximum length in a tip of the reason why a snapshot failed, in bytes."""
+"""Maximum length in the stream's heartbeat of the reason why a snapshot failed, in bytes."""
 LATE_LEASES_S: Final = 300.0
 """For how many seconds a status reports a late lease. The log warns at most once in that time."""
 
@@ -247,7 +247,8 @@ class StatusReporter:
         return self._read_error or self._write_error
 
     def measure(self) -> None:
-        """Refresh the journal's figures that are too expensive to compute for each tip."""
+        """Refresh the journal's figures that are too expensive to compute for each heartbeat of the
+        stream."""
         self.free_bytes = self._journal.free_bytes()
         self._sync_figures_us = self._journal.sync_percentiles_us()
 
@@ -264,7 +265,8 @@ class StatusReporter:
         return (state.tick - heard_tick) * self._tick_ms
 
     def _role(self, state: State) -> str:
-        """Like :func:`role_name`, but "learner" if this incarnation has no seat."""
+        """Like :func:`role_name`, but "learner" if the voter has no right to vote with its present
+        disk."""
         config, eras = self._config, state.eras
         seated = eras is None or eras.now.has(config.voter, config.incarnation)
         return role_name(state) if seated else "learner"
@@ -385,8 +387,8 @@ class StatusReporter:
         )
 
     def digest(self, state: State, now_s: float, commit_us: tuple[int, int]) -> VoterDigest:
-        """The short status that goes into each tip. ``commit_us`` is the median and 99th percentile
-        of a leader's recent commit times."""
+        """The short status that goes into each tip (the stream's heartbeat). ``commit_us`` is the
+        median and 99th percentile of a leader's recent commit times."""
         config, journal, role = self._config, self._journal, state.role
         sync_us = self._sync_figures_us
         since_s = time.monotonic()

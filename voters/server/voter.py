@@ -628,7 +628,8 @@ class Voter(OwnClients):
             self._fold(self._events.popleft())
 
     def _fold_now(self, event: Event) -> State:
-        """Fold ``event`` and then all queued events. Returns the new state."""
+        """Run ``event``, and then all queued events, through the Paxos algorithm. Returns the new
+        state."""
         self._fold(event)
         self._fold_all()
         return self.state
@@ -700,9 +701,9 @@ class Voter(OwnClients):
     # --- committed slots --------------------------------------------------------------------
 
     def _apply(self, *, answer: bool = False) -> None:
-        """Apply the committed runs, as far as one slice allows, and pass all of them to the
-        publisher. Replies are queued. With ``answer`` the replies are also sent, before the
-        publisher gets the runs.
+        """Apply the committed runs (of consecutive slots), as far as one time slice allows, and
+        pass all of them to the publisher. Replies are queued. With ``answer`` the replies are also
+        sent, before the publisher gets the runs.
         """
         applying = self._applying
         if not (applying.fixed or applying.applier.runs):
@@ -889,8 +890,8 @@ class Voter(OwnClients):
     # --- periodic work ----------------------------------------------------------------------
 
     def _report_vitals(self, now_s: float) -> None:
-        """Send the voter's vitals to the archive process, if that process serves metrics and
-        health.
+        """Send the voter's current figures to the archive process, if that process serves metrics
+        and health.
         """
         if self._archive.monitors:
             vitals = self._report.vitals(
@@ -904,7 +905,8 @@ class Voter(OwnClients):
             self._archive.report(encode_vitals(vitals))
 
     def _send_to_all(self, report: ChainReport) -> None:
-        """Send the periodic report to the other voters, with some uses of certificates."""
+        """Send the periodic report to the other voters, with some of the records of which clients'
+        certificates are in use."""
         uses = self._report.certificates.uses.next_page()
         message = msgspec.structs.replace(report, certificates=uses)
         for voter in self._seats.peers:

@@ -198,7 +198,8 @@ def format_journal(
 
 
 class _Kept(msgspec.Struct, frozen=True):
-    """A segment on the disk; ``last_slot_before`` is the header's ``last_slot``."""
+    """A file of the journal on the disk. ``last_slot_before`` is the highest slot in any earlier
+    file."""
 
     number: int
     size_bytes: int
@@ -298,10 +299,10 @@ class Journal:
         return journal
 
     def replay(self, state: State) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
-        """Replay the journal on ``state``, which is ``first_state`` or has the slot, chain and
-        genesis of a snapshot. Each step yields the state so far and the newly committed runs, which
-        the caller applies. Raises :class:`JournalError` if the records contradict each other or the
-        snapshot.
+        """Replay the journal on ``state``, which is ``first_state`` or has the slot, the log's hash
+        and the first voters of a snapshot. Each step yields the state so far and the newly
+        committed runs, which the caller applies. Raises :class:`JournalError` if the records
+        contradict each other or the snapshot.
         """
         read = _reader(self._disk, self.directory)
         genesis = self.survey.last.header.genesis

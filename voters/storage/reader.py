@@ -52,8 +52,8 @@ from trex_paxos.voters.storage.snapshots import snapshot_name, snapshot_slots
 
 BASE_SLOTS: Final = 256
 BASE_BYTES: Final = 1 << 20
-"""While reading, a base is recorded after this many slots or bytes. This bounds how much a seek
-reads before reaching the wanted slot.
+"""While reading, a position at which replay can start is recorded after this many slots or bytes.
+This bounds how much a seek reads before reaching the wanted slot.
 """
 READ_BYTES: Final = 1 << 17
 """Minimum number of bytes read from a segment at a time."""
@@ -159,7 +159,8 @@ class Files:
         return self.heads[index]
 
     def note(self, base: Base) -> None:
-        """Record a base, unless a nearby base is already recorded."""
+        """Record ``base``, a position in the journal at which replay can start, unless a nearby one
+        is already recorded."""
         index = bisect_right(self._noted, base.fixed, key=lambda held: held.fixed)
         if index:
             before = self._noted[index - 1]
@@ -172,7 +173,8 @@ class Files:
         self._noted.insert(index, base)
 
     def base_below(self, first: int) -> Base | None:
-        """The nearest base from which slot ``first`` can be reached; None if there is none."""
+        """The nearest position in the journal from which a replay reaches slot ``first``; None if
+        there is none."""
         best = -1
         found: Base | None = None
         index = bisect_right(self._noted, first - 1, key=lambda held: held.fixed)
@@ -209,7 +211,8 @@ def _read(path: Path | str, offset: int, size_bytes: int) -> bytes:
 
 
 class Cursor:
-    """Replays the journal from a base, entry by entry. ``take`` returns the committed slots."""
+    """Replays the journal from a starting position (:class:`Base`), entry by entry. ``take``
+    returns the committed slots."""
 
     def __init__(self, files: Files, base: Base) -> None:
         self._files = files
@@ -232,7 +235,7 @@ class Cursor:
 
     @property
     def tip(self) -> tuple[int, bytes]:
-        """The newest committed slot read so far, and the chain there."""
+        """The newest committed slot read so far, and the log's running hash there."""
         return self._state.fixed, self._state.chain
 
     @property
@@ -398,7 +401,7 @@ class Cursor:
 
 
 def _from(run: FixedRun, first: int) -> FixedRun:
-    """The part of a run from slot ``first`` on."""
+    """The part of ``run``, a range of committed slots, from slot ``first`` on."""
     skip = first - run.first
     if skip == 0:
         return run

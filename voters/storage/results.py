@@ -117,8 +117,9 @@ class ResultFiles:
             self._failed(error)
 
     def keep_notes(self, notes: Mapping[str, bytes]) -> None:
-        """Write the notes of this run durably. If that fails, as on a full disk, the old notes stay
-        right until this run applies a new slot. So each :meth:`flush` of a new slot tries again.
+        """Write ``notes``, the files that describe the code of this run, durably. If that fails, as
+        on a full disk, the old notes stay right until this run applies a new slot. So each
+        :meth:`flush` of a new slot tries again.
         """
         self._unwritten = {name: data for name, data in notes.items() if data != self.notes[name]}
         self._write_notes()

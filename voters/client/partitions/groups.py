@@ -131,7 +131,7 @@ class Partitions:
     async def remove(
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
     ) -> int:
-        """Remove one partition or several from a group of names. Their functions are told to stop
+        """Remove one partition or several from a group of names. Their functions are asked to stop
         soon after. Returns how many of the partitions existed. Rejected: not_found (the group),
         invalid."""
         return await self._rename(_keys_of(group), _checked_names(names), False, deadline_s)
@@ -153,7 +153,7 @@ class Partitions:
         return await _read_group(self._client, group, deadline_s, is_overview=False)
 
     async def list(self, *, deadline_s: float | None = None) -> tuple[GroupInfo, ...]:
-        """All groups that this client may read, sorted by name."""
+        """All groups of workers that this client may read, sorted by name."""
         return await read_groups(self._client, deadline_s, is_overview=False)
 
     async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
@@ -181,9 +181,9 @@ class Partitions:
     async def end_hold(self, group: str, name: str) -> int:
         """Take all partitions from the worker ``name``, which hangs. The worker is drained first,
         and the functions get their ``stop_s``. Then the worker's lease is ended. Functions that
-        still run are then kept from writing only by their tokens. Returns the number of partitions
-        that the worker still owned. Rejected: not_found; denied, if the worker's record names a
-        lease that holds anything outside the group."""
+        still run are then kept from writing only by their fencing tokens. Returns the number of
+        partitions that the worker still owned. Rejected: not_found; denied, if the worker's record
+        names a lease that holds anything outside the group."""
         await self._mark(group, name)
         entry = await self._client.get(Keys(group).workers + name)
         presence = record_of(entry, Presence)
@@ -199,7 +199,9 @@ class Partitions:
         return owns
 
     async def _end_lease(self, keys: Keys, name: str, lease: int) -> None:
-        """Revoke the worker's lease. Any writer of the group can name any lease in a record."""
+        """Revoke the lease that the record of the worker ``name`` names. Raises Rejected if that
+        lease holds anything outside the group of workers, because any writer of the group can name
+        any lease in a record."""
         try:
             await revoke_within(self._client, lease, (keys.prefix,))
         except Rejected as error:
@@ -231,7 +233,8 @@ class Partitions:
     async def _rename(
         self, keys: Keys, names: Sequence[str], is_adding: bool, deadline_s: float | None
     ) -> int:
-        """Add or remove ``names``. The deadline limits the time without progress."""
+        """Add the partitions ``names`` to a group, or remove them. Returns how many were added or
+        removed. The deadline limits the time without progress."""
         client, changed = self._client, 0
         _check_readable(client, keys)
         patience_s = client.driver.deadline_s if deadline_s is None else deadline_s
@@ -268,8 +271,8 @@ class Partitions:
     async def _present(
         self, keys: Keys, names: Sequence[str], deadline_s: float | None
     ) -> set[str]:
-        """A set that has every name in ``names`` that the group has, and perhaps other names
-        too."""
+        """The partition names among ``names`` that exist in the group. The result may have other
+        names of the group too."""
         client = self._client
         if len(names) == 1:
             entry = await client.get(keys.names + names[0], deadline_s=deadline_s)
@@ -387,7 +390,8 @@ async def _read_group(
 async def read_groups(
     client: BaseClient, deadline_s: float | None = None, *, is_overview: bool
 ) -> tuple[GroupInfo, ...]:
-    """All groups that ``client`` may read, sorted by name. ``is_overview`` is as in ``info_of``."""
+    """All groups of workers that ``client`` may read, sorted by name. With ``is_overview``, each
+    group lists only a few of the partitions that no key names."""
     groups, after = [], ""
     while True:
         page, _ = await client._ask(ConfigList(layout.PREFIX, after), deadline_s)  # noqa: SLF001

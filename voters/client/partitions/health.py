@@ -32,18 +32,21 @@ from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 LOOK_S: Final = 1.0
-"""Seconds between two checks of the runs, while the worker has a limit or any failures."""
+"""Seconds between two checks of the partitions' functions, while the worker has failures or limits
+how many partitions it takes."""
 
 
 async def read_health(client: BaseClient, keys: Keys) -> Health:
-    """The keys below ``health/`` of a group."""
+    """Read the health records of a group of workers: how many partitions each worker can take,
+    which partitions fail, and which workers have died."""
     return health_in(keys, (await client.list(keys.health)).rows)
 
 
 async def record_deaths(
     client: BaseClient, keys: Keys, health: Health, workers: Collection[str]
 ) -> bool:
-    """Record the deaths that ``health`` shows. Returns True if there are any."""
+    """Record in the group's keys which workers have died: those that ``health`` shows as not
+    stopped cleanly, and that are missing from ``workers``. Returns True if there are any."""
     notice = deaths.noticing(keys, health, workers, now_ms())
     if notice is None:
         return False
@@ -59,7 +62,9 @@ async def record_deaths(
 
 
 class HealthReporter:
-    """Judges the ``runs`` of the worker ``name`` as a whole, and writes the result."""
+    """Judges from ``runs`` (the calls of the program's function) how many partitions the worker
+    ``name`` can take. Writes that limit, and the partitions that keep failing, to the group's keys.
+    """
 
     def __init__(self, client: BaseClient, keys: Keys, name: str, runs: Runs) -> None:
         self._client = client
@@ -76,15 +81,18 @@ class HealthReporter:
         self._must_read = False
 
     def is_proven(self) -> bool:
-        """True if the worker has lived through its probation, or has had none (rule 11)."""
+        """True if the worker's probation is over, or there was none. After a death in the group, a
+        new worker takes no partitions from others during a probation (rule 11)."""
         return anyio.current_time() >= self._proven_at_s
 
     def begin_probation(self, probation_s: float) -> None:
-        """Record that the worker has just joined, and is proven after ``probation_s``."""
+        """Record that the worker has just joined, and must live for ``probation_s`` seconds before
+        taking partitions from others."""
         self._proven_at_s = anyio.current_time() + probation_s
 
     async def run(self, presence: Presence, news: Signal) -> None:
-        """Report for one lease, until cancelled. ``news`` is set whenever a run changes."""
+        """Keep writing the worker's health for the lease of ``presence``, until cancelled. ``news``
+        is set whenever the state of a partition's function changes."""
         reported: Intake | None = intake_of(presence, None)
         while True:
             intake = self._judge(presence.lease)
@@ -129,8 +137,8 @@ class HealthReporter:
         return len(self._runs.assigned) == 1 and any(other != lease for other, _ in attempts)
 
     async def _report_failures(self, intake: Intake) -> None:
-        """Write the records of the partitions that are given up, and delete the records of the
-        partitions that work."""
+        """Write a failure record for each partition that this worker has given up after repeated
+        failures, and delete the records of the partitions that work again."""
         runs = self._runs
         if self._must_read or any(name not in self._failures for name in runs.suspects):
             entries = await self._client.list(self._keys.failures)

@@ -61,8 +61,9 @@ class Owning:
         self._wake = Signal()
 
     async def run(self) -> None:
-        """Follow the assignment until cancelled. Raises :class:`TrexError` if the worker no longer
-        knows which partitions it owns: the lease must then be given up."""
+        """Take and release partitions as they are assigned, until cancelled. Raises
+        :class:`TrexError` if the worker no longer knows which partitions it owns: the lease must
+        then be given up."""
         self._runs.observers.add(self._look_at)
         try:
             async with anyio.create_task_group() as tasks:
@@ -156,9 +157,9 @@ class Owning:
                 self._look_at(name)
 
     async def _carry_out(self, step: Txn) -> TxnDone | None:
-        """Execute ``step``, and return the result; None if the step surely had no effect. The call
-        has no deadline, because an unknown outcome costs the whole lease. The loss of that lease
-        ends the wait."""
+        """Execute the transaction ``step``, and return the result; None if the step surely had no
+        effect. The call has no deadline, because an unknown outcome costs the whole lease. The loss
+        of that lease ends the wait."""
         try:
             done = await self._client.execute(step, deadline_s=math.inf)
         except TrexError as error:

@@ -25,7 +25,9 @@ T = TypeVar("T")
 
 
 class Grant:
-    """What the worker and one partition object share, and the program must not change."""
+    """The state of one ownership of a partition: the lease, the signs of progress and the running
+    threads. The worker shares this state with the partition object, and the program must not change
+    it."""
 
     def __init__(self, lease: HeldLease) -> None:
         self.lease: Final = lease
@@ -112,5 +114,5 @@ AnyPartition: TypeAlias = Partition | BlockingPartition
 
 
 def grant_of(partition: AnyPartition) -> Grant:
-    """The private part of ``partition``."""
+    """The state that ``partition`` shares with its worker, and hides from the program."""
     return partition._grant  # noqa: SLF001 - not for the program

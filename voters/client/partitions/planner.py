@@ -35,8 +35,8 @@ from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 YIELD_S: Final = 1.0
-"""Seconds for which a worker on probation leaves the vacant role of planner to others. A planner
-that dies delays all changes until its lease ends."""
+"""Seconds for which a worker on probation (one that joined after a death in the group) leaves the
+vacant role of planner to others. A planner that dies delays all changes until its lease ends."""
 TAKE_OVER_S: Final = 10.0
 """Seconds after which a worker replaces a planner of an older version."""
 
@@ -44,7 +44,8 @@ R = TypeVar("R")
 
 
 class Planner:
-    """Makes ``worker`` the planner, on ``lease``, whenever the group has no planner."""
+    """Makes ``worker`` the planner, on ``lease``, whenever the group has none. The planner is the
+    one worker that assigns the partitions to all workers."""
 
     def __init__(
         self,
@@ -66,7 +67,8 @@ class Planner:
         """The slot of the group's key before the names were last read."""
 
     async def run(self) -> None:
-        """Stand by, and plan, until cancelled."""
+        """Wait until this worker can become the planner, and then assign the group's partitions.
+        Runs until cancelled."""
         while True:
             try:
                 await self._stand_by()
@@ -93,7 +95,8 @@ class Planner:
                 await self._client.execute(step)
 
     async def _plan_while(self, own: ConfigEntry) -> None:
-        """Plan after each change, until the planner's key is no longer ``own``."""
+        """Assign the partitions again after each change in the group, for as long as the key that
+        names the planner is still the entry ``own``."""
         wake, failure = Signal(), None
         async with anyio.create_task_group() as tasks:
             watches = KeyWatches(self._client, tasks, lambda _: wake.set())
@@ -109,8 +112,9 @@ class Planner:
             raise failure
 
     async def _plan(self, planner_slot: int) -> dict[str, int] | None:
-        """Bring the assignment up to date. If nothing had to be written, returns the keys whose
-        change would outdate the assignment, with their slots. Otherwise returns None."""
+        """Bring the assignment of partitions to workers up to date. If nothing had to be written,
+        returns the keys whose change would outdate the assignment, with their slots. Otherwise
+        returns None."""
         keys = self._keys
         # This key is read first. So if a later read misses a change, the key has changed again.
         watched = {keys.changed: await self._slot_of(keys.changed)}
@@ -150,8 +154,9 @@ class Planner:
         return True
 
     async def _end_timers(self, seen: Seen) -> None:
-        """Revoke the timers of drained workers that have returned. Each restart of such a worker
-        would otherwise leave a lease for a day."""
+        """Revoke the timer of each drained worker that has returned: the lease that ends the drain
+        if the worker stays away. Each restart of such a worker would otherwise leave a lease for a
+        day."""
         for worker, (drain, slot) in seen.drained.items():
             if drain.is_timed and worker in seen.workers:
                 with suppress(Rejected):  # the timer has ended, or the mark is a forgery

@@ -28,7 +28,7 @@ from trex_paxos.voters.client.partitions.partition import (
 from trex_paxos.voters.client.partitions.waiting import LOG
 
 LOOK_S: Final = 1.0
-"""Seconds between two checks for evidence of work, during a call after a failure."""
+"""Seconds between two checks whether a function that has failed before now works."""
 CANCEL_S: Final = 0.25
 """Seconds between two cancellations of a function whose lease can have ended."""
 NAMED_MAX: Final = 20
@@ -50,9 +50,10 @@ class Job(NamedTuple):
 
 
 class Run:
-    """The calls of the function for one grant, in a task. The task is asyncio's own, because the
-    task must be able to outlive the worker, and because asyncio cancels only once: a ``finally``
-    may await. ``streak`` has the failures that still stand."""
+    """The calls of the program's function for one partition, from taking the partition to releasing
+    it, in a task. The task is asyncio's own, because the task must be able to outlive the worker,
+    and because asyncio cancels only once: a ``finally`` may await. ``streak`` has the failures
+    since the function last worked."""
 
     def __init__(
         self,
@@ -79,12 +80,13 @@ class Run:
 
     @property
     def is_stopping(self) -> bool:
-        """True if the function has been told to stop."""
+        """True if the function has been asked to stop."""
         return self.partition.stopping.is_set()
 
     def works(self, lasted_s: float = 0.0) -> bool:
-        """True if there is evidence of work (rule 10). ``lasted_s`` is the duration of failed calls
-        of which this run does not know."""
+        """True if there is evidence that the partition's function works (rule 10): a call has ended
+        well, gives signs of progress, or has lasted well beyond the failed calls. ``lasted_s`` is
+        the duration of failed calls of which this object does not know."""
         if self.is_stopping or not self.is_calling:
             return self._ended_well
         # The first sign alone is no evidence: many loops give a sign before their first round.
@@ -96,8 +98,8 @@ class Run:
         return self._grant.clock() - self._began_s >= failures.proof_s(lasted_s)
 
     def stop(self) -> None:
-        """Tell the function to stop, and report the function if it has not stopped in time (rule
-        6)."""
+        """Ask the partition's function to stop. If the function does not stop in time, report that
+        to operators (rule 6)."""
         if "overdue" in self._timers or self.task.done():
             return
         self._set_timer("overdue", self._job.stop_s, self._became_overdue)
@@ -133,7 +135,7 @@ class Run:
             await pool_threads.wait_for_threads(self.partition.fence)
 
     async def _call_until_stopped(self) -> None:
-        # A blocked event loop may have cost the lease, and nobody has told this task yet.
+        # A blocked event loop may have cost the lease, and this task does not know yet.
         while self.partition.held and not self.partition.stopping.is_set():
             await self._call()
             if self.is_stopping:
@@ -141,11 +143,11 @@ class Run:
             if self.has_returned:
                 # Keep the partition, which the worker would only get again.
                 await anyio.sleep_forever()
-            await self._wait_for_threads()  # no token could tell two calls of one grant apart
+            await self._wait_for_threads()  # two calls of one grant have the same fencing token
             await anyio.sleep(self.streak.pause_s if self.streak else failures.PAUSE_S_MIN)
 
     async def _call(self) -> None:
-        """Call the function once, and judge how the call has ended."""
+        """Call the program's function once, and record whether the call failed or returned."""
         self._began_s = self._grant.sign_s = self._grant.clock()
         self._grant.signs, self.is_calling = 0, True
         self._look()
@@ -174,7 +176,8 @@ class Run:
             self._set_streak(None)
 
     def _has_lasted(self) -> bool:
-        """True if this call alone is evidence of work."""
+        """True if the current call shows that the function works, by signs of progress or by its
+        duration. Forgets that an earlier call ended well."""
         self._ended_well = False
         return self.works()
 
@@ -187,7 +190,8 @@ class Run:
         self._set_streak(failures.after_failure(before, error, lasted_s, now_s))
 
     def _look(self) -> None:
-        """During a call: end a streak at evidence of work, and stop a function that has stalled."""
+        """During a call: forget the earlier failures once the function evidently works, and stop a
+        function that has given no sign of progress in time."""
         if not self.is_calling or self.is_stopping:
             return
         now_s, progress_s = self._grant.clock(), self._job.progress_s
@@ -235,7 +239,8 @@ class Run:
 
 
 class Runs:
-    """The runs of one worker, at most one for each partition, whatever lease they began on."""
+    """The running functions of one worker: at most one :class:`Run` for each partition, whatever
+    lease it began on."""
 
     def __init__(self, keys: Keys, job: Job) -> None:
         self.job: Final = job
@@ -254,7 +259,9 @@ class Runs:
         self._keys = keys
 
     def assign(self, names: Collection[str], suspects: Sequence[str]) -> None:
-        """Take the planner's new assignment, and tell the runs of all other partitions to stop."""
+        """Record that the partitions ``names`` are now assigned to this worker, and ask the
+        functions of all other partitions to stop. ``suspects`` are the partitions with a record of
+        failures."""
         self.assigned, self.suspects = names, suspects
         self.stop(name for name in self.by_name if name not in names)
         for name in self.streaks.keys() - self.by_name.keys():
@@ -275,18 +282,18 @@ class Runs:
         run.task.add_done_callback(lambda _: self._ended(name))
 
     def stop(self, names: Iterable[str] | None = None) -> None:
-        """Tell the runs of ``names`` (None: all) to stop."""
+        """Ask the functions of the partitions ``names`` (None: all) to stop."""
         for name in self.by_name if names is None else names:
             self.by_name[name].stop()
 
     def close(self) -> None:
-        """Tell all runs to stop. The worker takes no further partition."""
+        """Ask the functions of all partitions to stop. The worker takes no further partition."""
         self.is_closed = True
         self.stop()
 
     def pools_are_full(self, are_full: bool) -> None:
         """Record whether a call in a pool of threads has to wait. Python does not tell whose calls
-        wait, so each function without a thread counts."""
+        wait, so each running function without a thread is reported as waiting."""
         count = 0
         if are_full:
             marks = pool_threads.marks_of_threads()
@@ -297,7 +304,8 @@ class Runs:
             self._tell(NO_PARTITION)
 
     def troubles(self) -> Troubles:
-        """What an operator should know of the runs (rule 6)."""
+        """The partitions whose function fails, stalls, has returned or does not stop, for the
+        report to operators (rule 6)."""
         runs = self._troubled.items()
         failing = ((name, streak.error) for name, streak in self.streaks.items())
         stalled = [name for name, streak in self.streaks.items() if streak.is_stall]

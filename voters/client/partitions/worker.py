@@ -82,7 +82,7 @@ class Worker:
     @property
     def partitions(self) -> dict[str, int]:
         """The fencing token of each partition that the worker surely owns, and whose function has
-        not been told to stop."""
+        not been asked to stop."""
         return {
             name: run.partition.token
             for name, run in self._runs.by_name.copy().items()
@@ -97,7 +97,8 @@ class Worker:
 
 @contextmanager
 def refusals() -> Iterator[None]:
-    """Raises :class:`Rejected` for a step that the core refuses to make."""
+    """A context manager that turns a ``Rejection``, which the core raises when it refuses to build
+    a transaction, into the client's :class:`Rejected`."""
     try:
         yield
     except Rejection as rejection:
@@ -273,7 +274,8 @@ class _Membership:
                 await self._revoke(lost, None)
 
     def _is_in_use(self, lease: int) -> bool:
-        """True if a function that began before the end of ``lease`` still runs (rule 1)."""
+        """True if a function that began before the end of ``lease`` still runs. Its partition must
+        not get another owner yet (rule 1)."""
         runs = self._runs.by_name
         return any(name in runs and runs[name].is_stopping for name in self._leases[lease])
 
@@ -288,7 +290,7 @@ class _Membership:
         """Before any wait or write, refuse a feature level that is too low, or a group that does
         not match the settings."""
         driver = self._client.driver
-        # This read connects to the leader, which tells the level. So no other voter is asked.
+        # This read connects to the leader, which reports the level. So no other voter is asked.
         group = await self._client.get(self._keys.group)
         await driver._reach_level(PARTITIONS_LEVEL, "be a worker", driver.deadline_s)  # noqa: SLF001
         with refusals():
@@ -309,7 +311,8 @@ class _Membership:
                 raise self._name_taken()
 
     async def _probation_s(self) -> float:
-        """How long this worker must live before taking partitions from others (rule 11)."""
+        """How many seconds this worker must live before taking partitions from others. Such a
+        probation follows a death in the group (rule 11); otherwise the result is 0."""
         client, keys, name = self._client, self._keys, self._settings.name
         health = await read_health(client, keys)
         if not (health.lives or health.deaths):
@@ -371,7 +374,7 @@ class _Membership:
 
     async def _wind_down(self) -> None:
         """Stop all functions. A function that does not stop keeps its partition while the lease
-        lasts (rule 1), and is reported (rule 6)."""
+        lasts (rule 1: one owner at a time), and is reported to operators (rule 6)."""
         self._runs.close()
         if (presence := self._presence) is not None:
             is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program
@@ -412,7 +415,7 @@ class _Membership:
 
     @contextmanager
     def _observing(self, signal: Signal | None = None) -> Iterator[Signal]:
-        """A signal that is set whenever a run changes."""
+        """A signal that is set whenever the state of a partition's function changes."""
         signal = signal or Signal()
 
         def observer(_partition: str) -> None:

@@ -58,8 +58,8 @@ class Plans:
     Each step returns the plan, whose ``slot`` is the slot of the step. A step that is already done
     is not repeated. A step that is not possible yet raises Rejected, with what has to come first.
 
-    The nodes of a store (:func:`trex_paxos.open_node`) join, copy and take all steps by themselves.
-    In their ring a client only asks for :meth:`leave`, :meth:`move`, :meth:`replace` or
+    The nodes of a data store (:func:`trex_paxos.open_node`) join, copy and take all steps by
+    themselves. In their ring a client only asks for :meth:`leave`, :meth:`move`, :meth:`replace` or
     :meth:`set`. Such a plan waits for its turn without a deadline, and :meth:`run` waits until the
     plan ends.
     """
@@ -111,7 +111,7 @@ class Plans:
         deadline_s: float | None = None,
     ) -> Plan:
         """Prepare a plan that removes ``member``. The member keeps its ranges until the plan is
-        finished. With ``accept_loss`` the plan does not wait for ranges that have no source.
+        finished. With ``accept_loss`` the plan does not wait for ranges that no owner can supply.
 
         In a ring of nodes, ``others`` leave by the same plan, so their data moves only once. That
         needs feature level 8."""
@@ -265,9 +265,10 @@ class Plans:
     async def accept_loss(
         self, *members: str, ring: str = "", deadline_s: float | None = None
     ) -> tuple[str, ...]:
-        """Let the plans and returns of ``members`` go on, although ranges have no source. Data that
-        only the missing members had is lost. Without ``members``, this applies to all members of
-        ``ring`` that wait for a source now. Returns the members that were waiting."""
+        """Let the plans and recoveries of ``members`` go on, although some ranges have no source to
+        copy from. Data that only the missing members had is lost. Without ``members``, this applies
+        to all members of ``ring`` that wait for a source now. Returns the members that were
+        waiting."""
         accepted: dict[str, None] = {}
         view: RingView | None = None
         while True:
@@ -310,9 +311,9 @@ class Plans:
         await holds.hold_out(self._client, node, why, _without_repeats(waits), ends)
 
     async def let_in(self, node: str, *, deadline_s: float | None = None) -> bool:
-        """End the hold on ``node``, or the node's pause after a report. A running node begins its
-        return at once; this method does not wait for the return. Returns False if the node was
-        neither held out nor reported. Rejected: not_found, level (below 8)."""
+        """Undo :meth:`hold_out`, or end the pause of a ``node`` that was reported as faulty. A
+        running node begins to recover at once; this method does not wait for that. Returns False if
+        the node was neither held out nor reported. Rejected: not_found, level (below 8)."""
         return await holds.let_in(self._client, node, deadline_s)
 
     async def run(
@@ -404,7 +405,7 @@ class Plans:
             )
 
     async def _tokens_outside(self, ring: str, deadline_s: float | None) -> int:
-        """How many tokens the other rings have, as far as this client may read them."""
+        """How many ring tokens the other rings have, as far as this client may read them."""
         count = 0
         for info in await Rings(self._client).list(deadline_s=deadline_s):
             if info.name != ring:
@@ -434,8 +435,9 @@ class Plans:
         decide: Callable[[RingView], Plan | Edit],
         deadline_s: float | None = None,
     ) -> Plan:
-        """Write the edit that ``decide`` computes from the ring and its plans, unless the step is
-        already done."""
+        """Take one step of the plan for ``member``, and return the plan. ``decide`` computes the
+        step's transaction from the ring and its plans, or returns the plan if the step is already
+        done."""
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         last_error: Rejected | None = None
@@ -471,14 +473,16 @@ class Plans:
 
 def _by_hand(view: RingView, member: str) -> RingView:
     """Return ``view`` if clients take the steps of the ring's plans. Raises Rejected for a ring of
-    nodes."""
+    a data store's nodes, which take the steps themselves."""
     if view.has_nodes:
         raise node_plans.by_themselves(member)
     return view
 
 
 def _prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
-    """The first step of a plan, in either kind of ring."""
+    """The transaction that records the new plan ``asked``, or the plan itself if it is recorded
+    already. Works both for a ring of a data store's nodes and for a ring whose plans clients run.
+    """
     if asked.others and not view.has_nodes and asked.member in view.members:
         raise refused("Only the nodes of a store can leave by one plan. Name one member at a time")
     if not view.has_nodes or asked.change == "join":
@@ -487,7 +491,9 @@ def _prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) ->
 
 
 def _shown(view: RingView, asked: Plan, decided: Plan | Txn) -> Plan | Edit:
-    """What was ``decided`` about a plan of nodes, with the moves of that plan."""
+    """Add the ranges that would move to a plan for a data store's nodes. ``decided`` is the
+    existing plan, or the transaction that queues ``asked``. Returns the plan, in the second case
+    with the transaction's comparisons and writes."""
     if isinstance(decided, Plan):
         return view.with_moves(decided)
     plan = msgspec.structs.replace(asked, of_nodes=True, ring=view.name)
@@ -508,7 +514,9 @@ def _cancelled(view: RingView, member: str) -> Edit:
 
 
 def _consent(view: RingView, members: Collection[str]) -> tuple[tuple[str, ...], Txn] | None:
-    """As :func:`node_plans.consent`, in either kind of ring."""
+    """The members whose change is stuck because some ranges cannot be copied from anywhere, and the
+    transaction that lets them go on without that data. Only ``members`` are considered (empty:
+    all). None if none is stuck."""
     if view.has_nodes:
         return node_plans.consent(view.nodes, members)
     for plan in view.plans.values():

@@ -1,4 +1,5 @@
-"""The steps of a hand-run plan: what each step writes, computed from the current ring and plans.
+"""The steps of a plan (a change of the ring) that a client runs: what each step writes, computed
+from the current ring and plans.
 
 A function that returns an :data:`Edit` refuses a step that is too early or wrong, and explains what
 has to come first. ``api`` carries the edits out.
@@ -83,8 +84,9 @@ class InTheWayError(Rejected):
 
 
 def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
-    """The step that records which ranges ``asked`` moves. An existing plan is rewritten only if a
-    change of the ring has outdated that plan. ``given`` has the fields of a joining member."""
+    """The transaction that records the plan ``asked``, and which ranges of the ring it moves. An
+    existing plan is rewritten only if a change of the ring has outdated that plan. ``given`` has
+    the fields of a joining member."""
     member = asked.member
     known = view.plan(member) if asked.slot else view.plans.get(member)
     if known is not None and _requested(known) != _requested(asked):
@@ -183,8 +185,8 @@ def no_source_text(member: str, down: Iterable[str]) -> str:
 
 
 def accepting_loss(plan: Plan) -> Txn:
-    """The step that lets ``plan`` finish without a source. The members that gain ranges are asked
-    again."""
+    """The transaction that lets ``plan`` finish although some ranges have no owner to copy from.
+    The members that gain ranges must report again that they have fetched them."""
     text = plan_text(msgspec.structs.replace(plan, accepts_loss=True))
     then = do.put(plan.key, text, lease=plan.lease), do.delete_all(fetched_prefix(plan))
     return Txn((when.config(plan.key, slot=plan.slot),), then)
@@ -200,7 +202,8 @@ def cancelled(view: RingView, member: str) -> Edit:
 
 
 def _same(member: str, row: Member | None) -> Compare:
-    """The comparison that a member has the place, the state and the lease of ``row``."""
+    """The comparison, for a transaction, that ``member`` still has the zone, weight, ring tokens,
+    state and lease of ``row``. With None, the member must not exist."""
     if row is None:
         return when.member(member, exists=False)
     zone, tokens = row.zone or "", row.tokens or ()
@@ -210,7 +213,8 @@ def _same(member: str, row: Member | None) -> Compare:
 
 
 def _near(view: RingView, plan: Plan) -> list[str]:
-    """The members without which ``plan`` would move other ranges."""
+    """The members whose leaving could change which ranges ``plan`` moves. In a small ring, all
+    members."""
     if len(view.members) <= ALL_MAX:
         return sorted(view.members)
     factor = min(view.ring.settings.replication_factor + NEAR, REPLICATION_FACTOR_MAX)
@@ -305,7 +309,7 @@ def _checked(
 
 
 def _check_others(view: RingView, member: str, effect: Effect) -> None:
-    """Refuse a plan that depends on the same tokens as another plan. An outdated plan is no
+    """Refuse a plan that depends on the same ring tokens as another plan. An outdated plan is no
     conflict, since that plan has to be prepared again."""
     for other in view.plans.values():
         its = view.effect(other)

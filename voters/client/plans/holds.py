@@ -1,7 +1,8 @@
-"""An operator holds a node of a store out of the writes, and lets the node in again (rule 14).
+"""An operator holds a node of a data store out of the writes, and lets the node in again (rule 14:
+a node that is reported as faulty is taken out of the writes).
 
-A hold is a report that only an operator deletes. The node reads the report, steps down, and takes
-no lease while the report exists.
+A hold is a fault report that only an operator deletes. The node reads the report, steps down, and
+takes no lease while the report exists.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected
 
 NO_REASON: Final = "no reason was given"
 TRIES_MAX: Final = 20
-"""How many times a step is decided again because the node or its report has changed meanwhile."""
+"""How many times a transaction is computed again because the node or its fault report has changed
+meanwhile."""
 
 
 async def hold_out(
@@ -58,8 +60,8 @@ async def _take_step(
     decide: Callable[[NodeRing], Txn | None],
     deadline_s: float | None = None,
 ) -> bool:
-    """Take the step that ``decide`` finds for the node ``name``. Returns True if there was such a
-    step."""
+    """Commit the transaction that ``decide`` computes for the node ``name``, and try again if the
+    node has changed meanwhile. Returns False if ``decide`` finds nothing to do."""
     level = (await client.driver.find_leader(deadline_s)).level
     if level < STAMPS_LEVEL:
         raise Rejected(
@@ -80,8 +82,9 @@ async def _take_step(
 
 
 def holding_out(view: NodeRing, name: str, by: str, why: str, time_ms: int) -> Txn | None:
-    """The step with which ``by`` holds out the node ``name``; None if the node is held out already,
-    and there is no new reason. Raises Rejected."""
+    """The transaction with which the operator ``by`` keeps the node ``name`` out of a data store's
+    writes and reads; None if the node is held out already, and there is no new reason. Raises
+    Rejected."""
     known, why = faults.fault_of(view, name), faults.shortened(why)
     if known is not None and known.is_held and why in ("", known.why):
         return None
@@ -102,8 +105,8 @@ def holding_out(view: NodeRing, name: str, by: str, why: str, time_ms: int) -> T
 
 
 def why_not_out(view: NodeRing, name: str) -> str:
-    """What the hold on the node ``name`` waits for; "" if the node is down. Raises Rejected if that
-    hold is gone."""
+    """Why the node ``name``, which an operator is taking out of the writes, is not down yet; "" if
+    the node is down. Raises Rejected if the operator's hold is gone."""
     hold, member = faults.fault_of(view, name), view.members.get(name)
     if hold is None or not hold.is_held:
         raise refused(f"{name} is not held out any more: somebody has let it in, or removed it")
@@ -115,13 +118,13 @@ def why_not_out(view: NodeRing, name: str) -> str:
 
 
 def letting_in(view: NodeRing, name: str) -> Txn | None:
-    """The step that deletes the report on the node ``name``; None if there is no report. Raises
-    Rejected.
+    """The transaction that lets the node ``name`` into the writes again, by deleting the fault
+    report or operator's hold on that node; None if there is no report. Raises Rejected.
 
-    Deleting the report also ends a probation, so the node reads by its lease again. This is safe
-    because ``faults.taking_out`` holds only while the report is unchanged: whoever still sees the
-    probation can no longer take the node down, and an earlier take-out is in each view that lacks
-    the report.
+    Deleting the report also ends the node's probation, in which the node may not rely on its lease
+    for reads. This is safe because ``faults.taking_out`` holds only while the report is unchanged:
+    whoever still sees the probation can no longer take the node down, and an earlier take-out is in
+    each view that lacks the report.
     """
     if faults.fault_of(view, name) is None:
         node_in(view, name)  # a mistyped name must not look like a success

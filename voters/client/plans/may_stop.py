@@ -78,8 +78,9 @@ async def _silent(
 
 
 async def _ask(client: BaseClient, names: Sequence[str], deadline_s: float | None) -> int:
-    """Write the questions, and return the slot of the first question. The questions end with their
-    lease, and are never deleted before: another caller may have written the same keys since."""
+    """Ask the nodes ``names`` to show that they run, by writing one key (a question) for each.
+    Returns the slot of the first write. The keys end with their lease, and are never deleted
+    before: another caller may have written the same keys since."""
     lease = (await client.grant(round(2000 * RUNNING_S), deadline_s=deadline_s)).slot
     slots = []
     for at in range(0, len(names), QUESTIONS_MAX):
@@ -92,8 +93,8 @@ async def _ask(client: BaseClient, names: Sequence[str], deadline_s: float | Non
 async def _without_answer(
     client: BaseClient, names: Sequence[str], slot: int, ends_s: float, deadline_s: float | None
 ) -> set[str]:
-    """The nodes among ``names`` that answer no question written at ``slot`` or later, by the time
-    ``ends_s``."""
+    """The nodes among ``names`` that have not shown by the time ``ends_s`` that they run. A node
+    shows that by writing an answer to a question (a key) written at ``slot`` or later."""
     unread, silent = list(names), set(names)
     errors: list[TrexError] = []
 

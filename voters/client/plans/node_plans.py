@@ -1,4 +1,4 @@
-"""What an operator asks of the plans of a ring whose members are nodes of a store.
+"""What an operator asks of the plans of a ring whose members are nodes of a data store.
 
 The nodes carry out such plans themselves, by ``core.metadata.nodes.steps``. A client only asks for
 the plans, and may take their steps too, so that a plan can finish while no node runs.
@@ -41,7 +41,8 @@ async def has_held(client: BaseClient, txn: Txn, deadline_s: float | None = None
 
 
 async def carry_out(client: BaseClient, action: Send | AskApplied) -> Outcome:
-    """Carry out an action of a node's machine that needs only a client."""
+    """Carry out an action that the logic of a data store's node asks for: send a transaction, or
+    ask which members have not applied a slot. Returns the result."""
     if isinstance(action, AskApplied):
         return await ask_applied(client, action.slot, action.members)
     done = await client.txn(compare=action.txn.compare, then=action.txn.then)
@@ -49,7 +50,8 @@ async def carry_out(client: BaseClient, action: Send | AskApplied) -> Outcome:
 
 
 def by_themselves(member: str) -> Rejected:
-    """The error for a step that only the nodes of a store can vouch for."""
+    """The error for a client that tries a step of a plan that only the nodes of a data store may
+    take."""
     return refused(
         f"{member} belongs to a ring of nodes, which join, copy and report by themselves. Start "
         "the node's program. `trex ring` shows what a plan waits for"
@@ -57,8 +59,8 @@ def by_themselves(member: str) -> Rejected:
 
 
 def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
-    """The step that queues ``asked``, or the plan itself if that plan is queued already. Raises
-    Rejected."""
+    """The transaction that queues the plan ``asked`` for a data store's nodes, or the plan itself
+    if that plan is queued already. Raises Rejected."""
     member = node_in(view, asked.member)
     for name in (member.id, *asked.others):
         if ring_name_of(view.specs, name) != view.name:
@@ -86,7 +88,8 @@ def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
 
 
 def requested_settings(view: NodeRing, settings: RingSettings) -> Plan | Txn:
-    """As :func:`requested`, for the ring's ``settings``."""
+    """The transaction that queues a plan to change the ring's ``settings``, or the plan itself if
+    that plan is queued already. Raises Rejected."""
     member = settings_id(view.specs, view.name)
     if fault := settings_fault(view.name, settings):
         raise Rejected("invalid", fault)
@@ -166,9 +169,9 @@ def _check_successor(member: Member, successor: Member) -> None:
 
 
 def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Txn] | None:
-    """One step that lets plans or returns go on without a source, and the members that the step is
-    for. These members are among ``names``, or among all members if ``names`` is empty. None if no
-    such member is stuck."""
+    """The members whose plan or recovery is stuck because some ranges cannot be copied from
+    anywhere, and one transaction that lets them go on without that data. These members are among
+    ``names``, or among all members if ``names`` is empty. None if no such member is stuck."""
     returning = (each for each in view.nodes if status_of(each) == "returning")
     nodes = [each.id for each in returning if health.return_obstacle(view, each)]
     for wait in health.plan_waits(view):
@@ -191,8 +194,8 @@ def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Tx
 async def run(
     client: BaseClient, first: RingView, member: str, report: Callable[[str], None], ends: float
 ) -> Plan:
-    """Wait until the plan of ``member`` has finished, or else until the member is current, and take
-    the steps that are due meanwhile. Raises Behind at the time ``ends``."""
+    """Wait until the plan of ``member`` has finished, or else until the member is current (has all
+    its data), and take the steps that are due meanwhile. Raises Behind at the time ``ends``."""
     view, plan = first, _plan_for(first.nodes, member)
     runner, me = Runner(is_operator=True), NodeProcess("", b"", secrets.token_hex(8))
     while True:

@@ -75,16 +75,18 @@ class RingView(msgspec.Struct, frozen=True):
 
     @property
     def has_nodes(self) -> bool:
-        """True if the ring has nodes of a store, which carry out their plans themselves."""
+        """True if the ring has nodes of a data store, which carry out their plans themselves."""
         return bool(self.nodes.nodes)
 
     def unchanged(self, *parts: str) -> list[Compare]:
-        """The comparisons that these keys of the ring are as they were read."""
+        """The comparisons, for a transaction, that the ring's settings ``parts`` have not been
+        written since they were read."""
         keys = (key_of(self.name, part) for part in parts)
         return [when.config(key, slot=self.settings.get(key, 0)) for key in keys]
 
     def same_ids(self) -> list[Compare]:
-        """The comparisons that no id has come to belong to this ring since the ring was read."""
+        """The comparisons, for a transaction, that the id prefixes of rings are unchanged, so that
+        no further member id has come to belong to this ring since the ring was read."""
         keys = [key_of(name, PREFIX) for name in ([self.name] if self.name else self.specs)]
         return [when.config(key, slot=self.settings[key]) for key in keys]
 
@@ -125,8 +127,8 @@ class RingView(msgspec.Struct, frozen=True):
         return unreported(plan, self.fetched)
 
     def with_moves(self, plan: Plan) -> Plan:
-        """``plan`` with the moves filled in. The moves of a plan of nodes are not recorded, so they
-        are computed here."""
+        """``plan`` with the moves (the ranges that change owners) filled in. A plan for a data
+        store's nodes does not record them, so they are computed here."""
         if not plan.of_nodes:
             return plan
         placed = next((each for each in waiting(self.nodes) if each.key == plan.key), plan)
@@ -212,8 +214,9 @@ async def read_plans(
 
 
 def _need_plans(client: BaseClient, prefix: str) -> None:
-    """Raise Unauthorized unless all plans and reports of the ring with ``prefix`` are readable. A
-    list that is cut by a limit on reading would hide some keys."""
+    """Raise Unauthorized unless the client may read all plans of the ring with ``prefix``, and the
+    members' reports of fetched ranges. A list that is cut by a limit on reading would hide some
+    keys."""
     grant = grant_held_by(client.driver)
     for start in (PLAN_PREFIX + prefix, FETCHED_PREFIX + prefix):
         if not may_read(grant, start):
@@ -234,7 +237,8 @@ def _plans(entries: Iterable[ConfigEntry]) -> list[Plan]:
 
 
 def _places(members: Iterable[Member]) -> list[RingPlace]:
-    """The places of ``members``, which are all that the ring depends on."""
+    """The id, zone, weight and ring tokens of each of ``members`` that owns ranges. The ring
+    depends on nothing else of a member."""
     return list(filter(None, map(place_of, members)))
 
 

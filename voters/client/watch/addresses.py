@@ -155,15 +155,16 @@ class PortDialer:
 
 
 def _is_good_for_its_hosts(grant: Grant | None) -> bool:
-    """True if a certificate is an operator's own, or may be an etcd endpoint's."""
+    """True if a server's certificate may be trusted for the hosts that it names: it belongs to no
+    cluster (``grant`` is None), or is a writer's, as that of an etcd endpoint may be."""
     return grant is None or grant.role == "writer"
 
 
 async def _handshake(
     address: PortAddress, context: ssl.SSLContext, cluster_id: bytes
 ) -> tuple[Streams, Grant | None]:
-    """A TLS connection, and the server's grant; None if the server's certificate belongs to no
-    cluster."""
+    """A TLS connection, and what the server's certificate allows; None if the server's certificate
+    belongs to no cluster."""
     reader, writer = await open_tls(address.host, address.port, context)
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""

@@ -104,10 +104,10 @@ def shows_all(prefix: str, kind: str | None) -> bool:
 async def etcd_news(
     port: PortExchange, position: WatchPosition, prefix: str, first_slot: int
 ) -> AsyncGenerator[News | int | None]:
-    """Yield the news after ``position``. None is yielded once, when the port has begun to follow.
-    If the port no longer has the next changes, the last item is the first slot that the port has.
-    Pass that slot as ``first_slot`` on the next connection, which then begins with the whole
-    state."""
+    """Yield what a listener's etcd port sends after ``position``: changes, progress, or the whole
+    state. None is yielded once, when the port has begun to follow. If the port no longer has the
+    next changes, the last item is the first slot that the port has. Pass that slot as
+    ``first_slot`` on the next connection, which then begins with the whole state."""
     start = prefix.encode()  # UTF-8 never has the byte 255
     keys: dict[str, object] = {
         "key": start or b"\0",

@@ -205,8 +205,8 @@ class PortFollower:
     def _news(
         self, port: PortExchange, is_etcd: bool, first_slot: int
     ) -> AsyncGenerator[News | int | None]:
-        """The news of ``port``. Raises :class:`ConfigError` if the port would show other rows than
-        the earlier ports, which would be a gap."""
+        """The changes, progress or whole states that ``port`` sends. Raises :class:`ConfigError` if
+        the port would show other rows than the earlier ports, which would be a gap."""
         prefix, kind = self._question.prefix, self._kind
         if is_etcd and (why := etcd_port.why_not_shown(prefix, kind)):
             raise ConfigError(why)
@@ -220,7 +220,8 @@ class PortFollower:
         return http_news(port, self.position, prefix, kind)
 
     def _settle(self, address: PortAddress, is_etcd: bool) -> None:
-        """Note the port that serves. The first port decides what the watch shows."""
+        """Record the listener's port that now serves the watch. If the first such port is an etcd
+        port, the watch shows only keys from then on."""
         self.via = address.text
         if self.keys_only is None:
             self.keys_only = is_etcd

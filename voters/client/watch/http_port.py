@@ -124,8 +124,8 @@ def _whole(data: bytes) -> WholeState:
 async def http_news(
     port: PortExchange, position: WatchPosition, prefix: str, kind: str | None
 ) -> AsyncGenerator[News | None]:
-    """Yield the news after ``position``. None is yielded once, when the port has begun to
-    follow."""
+    """Yield what a listener's HTTP port sends after ``position``: changes, progress, or the whole
+    state. None is yielded once, when the port has begun to follow."""
     # An event stream begins before the listener is ready. This request for an empty list waits
     # until the listener is ready.
     await port.begin("/v1/config?" + urlencode({"prefix": f"{prefix}\U0010ffff\U0010ffff"}))

@@ -51,12 +51,14 @@ class WatchPosition:
         self._is_new = True
 
     def resumed(self) -> None:
-        """Note that a port has followed from :attr:`slot`. A later gap is no error of ``since``."""
+        """Record that a listener's port has continued the watch from :attr:`slot`. From now on,
+        changes that a port no longer has do not raise :class:`CompactedError`."""
         self._is_new = False
 
     def take(self, news: News) -> SlotChanges | Reset | Lagged | None:
-        """The delivery for ``news``, if any. A port that is behind repeats what another port has
-        sent. Raises :class:`CompactedError`."""
+        """Advance the position by what a listener's port has sent, and return what the watch's
+        reader should get. None if there is nothing, as when a port that is behind repeats what
+        another port has sent. Raises :class:`CompactedError`."""
         self.heard = max(self.heard, news.slot)
         if isinstance(news, WholeState):
             return self._jump(news)

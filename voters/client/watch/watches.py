@@ -96,7 +96,7 @@ class PrefixWatch:
 
     An address is ``https://HOST:PORT``, ``http://127.0.0.1:PORT`` or ``unix:PATH``. ``HOST:PORT``
     alone means TLS, except on loopback. A port that is silent for 35 s (etcd: 20 s) is abandoned. A
-    watch sends no token, and so cannot use a port with ``--http-token``.
+    watch sends no bearer token, and so cannot use a port with ``--http-token``.
 
     With ``since`` None or 0, the watch keeps a copy of the rows, and a gap becomes one exact
     :class:`Reset`. From another slot the watch has no copy at first, and yields :class:`Lagged`:

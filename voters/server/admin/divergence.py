@@ -47,9 +47,10 @@ class DivergenceWatch:
         self.outvoted_by: Final = self._comparison.outvoted_by
 
     def tell(self, state: State) -> None:
-        """Send the other voters the newest chain mark, hashes and findings. Call this whenever
-        there is a new hash, and once a second: messages may be lost, and between elections this is
-        the only message by which followers know that they reach each other.
+        """Send the other voters the log's running hash at the newest checkpoint slot, this voter's
+        hashes of results and state, and the findings of the comparison. Call this whenever there is
+        a new hash, and once a second: messages may be lost, and between elections this is the only
+        message by which followers know that they reach each other.
         """
         self._use_voters(state)
         self._update()

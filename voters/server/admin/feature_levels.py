@@ -241,9 +241,10 @@ class LevelRaiser:
         return self._why_not_listeners("Read replica", stop, lambda _, known: 0 < known < level)
 
     def _why_not_listeners(self, kind: str, harm: str, is_old: Callable[[int, int], bool]) -> str:
-        """The refusal because of listeners; "" if there is none. ``is_old`` judges the feature
-        level and the level of the service that a listener knows. A waiting request asks this in
-        every turn of the loop, so only a refusal goes through the roster.
+        """Why listeners that are too old prevent raising a level; "" if none does. ``is_old``
+        judges the feature level and the level of the service that a listener knows. A waiting
+        request asks this in every turn of the loop, so only a refusal goes through the list of all
+        listeners.
         """
         now_ms = self._now_ms()
         if any(is_old(*levels) for levels in self._roster.levels(now_ms)):

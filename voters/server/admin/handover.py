@@ -20,8 +20,8 @@ RESIGN_ROUND_S: Final = 3600.0
 """A resigning leader offers leadership to each other voter at most once in this many seconds,
 because the others may have the same problem."""
 OUTVOTED_AGAIN_S: Final = 10.0
-"""An outvoted leader whose hand-over failed tries again after this many seconds. A leader proposes
-nothing during an attempt, and so must not try all the time.
+"""A leader that differs from a majority, and whose hand-over failed, tries again after this many
+seconds. A leader proposes nothing during an attempt, and so must not try all the time.
 """
 
 
@@ -98,8 +98,9 @@ class HandOvers:
     def yield_to(
         self, state: State, now_s: float, majority: tuple[int, ...]
     ) -> StartHandOver | None:
-        """Offer leadership to the next reachable voter of a ``majority`` that agrees against this
-        voter. Those voters agree, so none of them hands leadership on for the same reason.
+        """Offer leadership to the next reachable voter of a ``majority`` whose results or state
+        differ from this voter's. Those voters agree, so none of them hands leadership on for the
+        same reason.
         """
         role = state.role
         ballot, tried_s, tried = self._outvoted

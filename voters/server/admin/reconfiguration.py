@@ -162,7 +162,7 @@ class Reconfiguration:
         return Propose((era_value(change, Value(Kind.ERA, role.ballot, wall_ms())),))
 
     def _wanted(self, era: Era, request: VoterRequest) -> tuple[Seat, ...]:
-        """The seats after the change, with current addresses and keys."""
+        """The voters after the requested change, with current addresses and keys."""
         gone = {*request.remove, *(seat.id for seat in request.add)}
         stay = [seat for seat in era.seats if seat.id not in gone]
         seats = (*self._current(stay), *request.add)
@@ -197,7 +197,7 @@ class Reconfiguration:
         return self._why_too_few(state, role, fresh, change, request)
 
     def _why_not_together(self, seats: tuple[Seat, ...]) -> str:
-        """Why these seats would not make a valid cluster file; "" if they would."""
+        """Why these voters would not make a valid cluster file; "" if they would."""
         try:
             self._cluster.with_seats(seats)
         except ValueError as error:
@@ -256,7 +256,8 @@ class Reconfiguration:
         return state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
 
     def _successor(self, state: State, role: Leader, seats: tuple[Seat, ...]) -> int:
-        """The most up to date voter that is reachable and keeps a seat; 0 if there is none."""
+        """The most up to date voter that is reachable and stays a voter (is in ``seats``); 0 if
+        there is none."""
         assert state.eras is not None
         stay = {seat.id for seat in seats if state.eras.now.has(seat.id, seat.incarnation)}
         able = [
@@ -318,7 +319,7 @@ def _same(one: Seat, other: Seat) -> bool:
 
 
 def _is_done(request: VoterRequest, era: Era) -> bool:
-    """True if ``era`` already has the requested voters."""
+    """True if ``era`` (a set of voters in the log) already has the requested voters."""
     added = {seat.id for seat in request.add}
     return all(era.has(seat.id, seat.incarnation) for seat in request.add) and not any(
         voter in era.voters for voter in request.remove if voter not in added

@@ -133,10 +133,12 @@ class ReplayCheck:
             self._ran_again(slot, value.command)
 
     def check_meaning(self, *, is_from_start: bool) -> None:
-        """End the replay. Only the calls of a service have a meaning that can be compared."""
+        """End the replay. Does nothing here: a service's subclass checks that the replayed calls
+        mean the same to the class as in the last run."""
 
     def record_meaning(self, snapshot_slot: int) -> None:
-        """Keep the meaning and the code of this run for the next, once the voter starts."""
+        """Store which code this run uses and, for a service, what calls mean to the class, so that
+        the next run can compare. Call this once the voter starts."""
         code = self._code.continued(snapshot_slot, self._replica.applied)
         notes = {MEANING_FILE: b"", CODE_FILE: code, VERSIONS_FILE: b""}
         self.files.keep_notes(notes | self._notes())
@@ -164,7 +166,8 @@ class ReplayCheck:
             self._warn(f"{self.doubt}. {CHANGED_CODE_ADVICE}")
 
     def require_same(self) -> None:
-        """Raise :class:`ResultsDifferError` if any result or meaning has differed."""
+        """Raise :class:`ResultsDifferError` if a replayed command gave another result than in an
+        earlier run, or a replayed call now means something else to the service's class."""
         if self._counts or self._changes:
             raise ResultsDifferError(self._differences())
 

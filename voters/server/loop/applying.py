@@ -68,8 +68,9 @@ class Applying:
         self.hasher = StateHasher(replica, report, hashed, self.writer.reader)
 
     def apply(self, state: State, leadership: Leadership | None) -> list[FixedRun]:
-        """Apply the committed runs, as far as one slice allows. ``leadership`` queues the replies.
-        Returns all runs that were committed since the last call, applied or not.
+        """Apply the committed runs (of consecutive slots), as far as one time slice allows.
+        ``leadership`` queues the replies. Returns all runs that were committed since the last call,
+        applied or not.
         """
         applier, results, schedule = self.applier, self.results, self._schedule
         runs, self.fixed = self.fixed, []

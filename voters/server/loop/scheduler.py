@@ -1,4 +1,5 @@
-"""Scheduling the voter's turns, and recording the reasons for each turn."""
+"""Scheduling the voter's turns (the passes of its main loop), and recording the reasons for each
+turn."""
 
 from __future__ import annotations
 
@@ -58,7 +59,7 @@ class TurnScheduler:
         self.checks = Interval(checks_s)
 
     def schedule(self) -> None:
-        """Ask for a whole turn, in which no work is deferred."""
+        """Ask for a whole turn (a pass of the voter's main loop), in which no work is deferred."""
         self.is_for_votes = False
         if not self.is_scheduled:
             self.is_scheduled = True

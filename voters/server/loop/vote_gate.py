@@ -45,11 +45,13 @@ class VoteGate:
 
     @property
     def oldest_batch(self) -> int:
-        """The oldest batch for which votes wait; 0 if none do."""
+        """The number of the oldest batch of journal records for whose sync votes wait; 0 if none
+        do."""
         return self._held[0][0] if self._held else 0
 
     def hold(self, send: Send) -> None:
-        """Hold a vote until the vote's records are synced. Votes for adjacent runs are merged."""
+        """Hold a vote until the vote's records are synced. Votes for adjacent ranges of slots are
+        merged."""
         message = send.message
         if self.votes and isinstance(message, Accepted):
             last = self.votes[-1]

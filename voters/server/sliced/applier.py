@@ -36,7 +36,7 @@ _Applied = tuple[int, bytes, Delivered | None]
 
 
 class Applier:
-    """The committed runs that ``replica`` has yet to apply. ``wake`` is called when :meth:`apply`
+    """The committed slots that ``replica`` has yet to apply. ``wake`` is called when :meth:`apply`
     can continue after a pause.
     """
 
@@ -74,7 +74,8 @@ class Applier:
         self._steps = None
 
     def apply(self) -> Iterator[_Applied]:
-        """Apply the slots that fit into one slice, and yield each as ``Replica.apply`` does."""
+        """Apply the slots that fit into one time slice, and yield each as ``Replica.apply``
+        does."""
         if self.is_paused:
             return
         until_s, busy_until_s = time.monotonic() + SLICE_S, time.thread_time() + SLICE_S
