@@ -1,6 +1,6 @@
 """The archive process of a voter. It serves catch-up, so that followers never slow the voting loop.
 
-It only *reads* the voter's journal and snapshot files, and serves the slots that are fixed in them
+It only *reads* the voter's journal and snapshot files, and serves the committed slots in them
 over TCP (channel CATCHUP). On each request it checks what the voter has written since the last one.
 Every request gets an answer: entries, a snapshot offer, a snapshot chunk, or "ask another". A node
 that sends Follow receives the stream from then on (``stream_relay``).

@@ -233,7 +233,7 @@ async def _caught_up(
             if status.fixed == leader.fixed and status.chain != leader.chain:
                 raise _refused(
                     f"Voter {voter} has the data of another cluster. Stop it, delete its "
-                    f"directory, format it anew (`trex-voter format --id {voter}`) and start it"
+                    f"directory, format it again (`trex-voter format --id {voter}`) and start it"
                 )
             now = anyio.current_time()
             if status.fixed > before.fixed:
