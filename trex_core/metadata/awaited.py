@@ -11,7 +11,8 @@ from trex_paxos.core.wire.messages import LeaseHolder
 
 
 class Awaited(NamedTuple):
-    """The fields of an ``AppliedWait``: ``holders[i]`` belongs to ``names[i]``."""
+    """The members that a voter is asked to wait for, until they have applied a slot (the fields of
+    an ``AppliedWait``). ``holders[i]`` names the lease of the member ``names[i]``."""
 
     names: tuple[str, ...]
     holders: tuple[LeaseHolder, ...]

@@ -24,11 +24,13 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.wire.messages import Number
 
 BUCKETS: Final = 256
-"""The number of instances of a sharded class."""
+"""The number of buckets into which a sharded service hashes its keys. Each bucket has its own
+instance of the service's class."""
 
 Bucket: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=BUCKETS)]
 Epoch: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
-"""The epoch that a request names. A step adds at most 2, and that still fits a ``Number``."""
+"""A bucket's epoch in a request: a counter that rises when the bucket moves between the clusters of
+a sharded service. One step of a move adds at most 2, and that still fits a ``Number``."""
 Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
 GroupId: TypeAlias = Annotated[str, msgspec.Meta(max_length=100)]
 _T = TypeVar("_T")
@@ -79,12 +81,13 @@ class ServiceSchema(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class ShardsAsk(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A query for a group's class and buckets. Returns a ``service.shards.buckets.GroupReport``."""
+    """A query to one group (cluster) of a sharded service, for the service's class and the state of
+    each bucket there. Returns a ``service.shards.buckets.GroupReport``."""
 
 
 class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The command that makes a group a member of a set, under the id ``group``. The ``founders``
-    of the set share the buckets at first."""
+    """The command that makes this cluster one of the groups that run a sharded service together,
+    under the id ``group``. The groups ``founders`` share the buckets at first."""
 
     group: GroupId
     founders: Annotated[tuple[GroupId, ...], msgspec.Meta(min_length=1, max_length=BUCKETS)]
@@ -93,7 +96,8 @@ class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
 class BucketPart(msgspec.Struct, frozen=True, array_like=True):
     """One part of a bucket's data, beginning at ``offset``. ``size`` (in bytes) and ``digest``
     describe the whole data. ``source`` describes the service that wrote the data, and ``shape`` is
-    the shape of the receiving class. Data of several parts ends with an empty part."""
+    a hash of how the receiving class encodes its state. Data of several parts ends with an empty
+    part."""
 
     offset: Offset
     size: Offset
@@ -104,8 +108,9 @@ class BucketPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BucketStep(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """A command that is one step of moving a bucket away from ``epoch``
-    (``service.shards.buckets``)."""
+    """A command that is one step of moving a bucket (shard) to another group of a sharded service.
+    ``epoch`` is the bucket's version counter from before the move. ``service.shards.buckets``
+    defines the steps."""
 
     step: Literal["freeze", "install", "drop", "refuse", "thaw"]
     set_id: str
@@ -116,8 +121,9 @@ class BucketStep(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class BucketRead(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """A query for a :class:`BucketPart` of a bucket that is frozen at ``epoch``. Returns nil while
-    the voter is encoding the bucket, and :class:`Moved` if the bucket is not frozen."""
+    """A query for a :class:`BucketPart` of a bucket (shard) that was frozen for a move, at the
+    bucket's version ``epoch``. Returns nil while the voter is encoding the bucket, and
+    :class:`Moved` if the bucket is not frozen."""
 
     bucket: Bucket
     epoch: Epoch
@@ -131,8 +137,8 @@ class BucketSize(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class BucketPlace(msgspec.Struct, frozen=True, array_like=True):
-    """What one group knows of one bucket. ``to`` is the group that a frozen or dropped bucket goes
-    to."""
+    """What one group (cluster) of a sharded service knows of one bucket. ``to`` is the group that a
+    frozen or dropped bucket goes to."""
 
     status: Literal["none", "serving", "frozen", "dropped", "refused"] = "none"
     epoch: Number = 0
@@ -189,9 +195,9 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
 
 
 class Masked(Returned, frozen=True, array_like=True, tag=70, gc=False):
-    """The result of a call that has ``is_masked`` set. Callers decode this as :class:`Returned`.
-    Replicas compare only ``digest``, four bytes for the whole value, because a serializer may write
-    a set in any order."""
+    """The result of a call, with parts hidden from a caller that does not have the service's class
+    (``is_masked``). Callers decode this as :class:`Returned`. Replicas compare only ``digest``,
+    four bytes for the whole value, because a serializer may write a set in any order."""
 
     digest: bytes
 
@@ -218,7 +224,8 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
 
 
 class Moved(msgspec.Struct, frozen=True, array_like=True, tag=74):
-    """The method was not run, because this group does not serve the call's bucket."""
+    """The method was not run, because this group (cluster) of a sharded service does not serve the
+    call's bucket."""
 
     place: BucketPlace
 
@@ -303,7 +310,8 @@ def decode_call_result(data: bytes) -> CallResult:
 
 
 def moved_to(result: bytes) -> BucketPlace | None:
-    """The place in a result that is :class:`Moved`; None for any other result."""
+    """If the encoded ``result`` is :class:`Moved` (this cluster does not serve the call's bucket),
+    what the cluster knows of that bucket. None for any other result."""
     decoded = decode_call_result(result) if result[:2] == _MOVED else None
     return decoded.place if isinstance(decoded, Moved) else None
 
@@ -320,7 +328,8 @@ def without_texts(result: bytes) -> bytes:
 
 
 def describe_request(data: bytes) -> tuple[str, str | None]:
-    """Like ``describe_command``, for a command of a service."""
+    """The (kind, key) of an encoded command of a service, such as ("call", the method's name), for
+    the table ``commits``. Any other bytes give ("malformed", None)."""
     try:
         request = decode_request(data)
     except CommandError:

@@ -90,7 +90,8 @@ def state_from(data: bytes) -> MetadataState:
 
 
 def pieces_in(data: bytes | memoryview) -> Iterator[memoryview]:
-    """The data of each piece. Raises :class:`StateError`."""
+    """Split ``data`` into the pieces that :func:`piece_of` has prefixed with their lengths, and
+    yield each without the prefix. Raises :class:`StateError` if ``data`` is cut off."""
     view = memoryview(data)
     at = 0
     while at < len(view):

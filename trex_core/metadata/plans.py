@@ -106,12 +106,14 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     """The time of the plan's last step, in milliseconds since 1970 by the client's clock; 0:
     unknown."""
     accepts_loss: bool = False
-    """True if an operator has allowed the plan to go on although some ranges have no source."""
+    """True if an operator has allowed the plan to go on although no running member has the newest
+    data of some ranges."""
     of_nodes: bool = False
-    """True if the plan's members are nodes of a store. Only such a plan has the fields below."""
+    """True if the plan's members are nodes of a data store. Only such a plan has the fields
+    below."""
     places: tuple[RingPlace, ...] = ()
-    """The places that members get. Stored once the plan is started, and kept by a join that is
-    queued again."""
+    """The zone, weight and tokens that the plan gives to each affected member. Stored once the plan
+    is started, and kept by a join that is queued again."""
     successor: str = ""
     """The node that replaces ``member``."""
     is_automatic: bool = False
@@ -221,8 +223,9 @@ def _decoded(text: bytes) -> Plan:
 
 
 def _check_places(plan: Plan) -> None:
-    """Raise unless members could have the places that ``plan`` gives. Any writer can put any text
-    into a plan's key, and every node and listener builds the ring that follows from the plan."""
+    """Raise unless members could have the zones, weights and tokens that ``plan`` gives. Any writer
+    can put any text into a plan's key, and every node and listener builds the ring that follows
+    from the plan."""
     for zone, weight, tokens in {(each.zone, each.weight, each.tokens) for each in plan.places}:
         member_after(None, MemberJoin("any", zone=zone, weight=weight))
         if tokens is not None and not _are_tokens(tokens, plan):
@@ -285,7 +288,9 @@ def fetched_key(plan: Plan, member: str) -> str:
 
 
 def unreported(plan: Plan, keys: Container[str]) -> tuple[str, ...]:
-    """The gainers of a plan of ordinary members whose :func:`fetched_key` is not among ``keys``."""
+    """The members that must fetch ranges for ``plan`` and have not reported doing so: their
+    :func:`fetched_key` is not among ``keys``. For plans of ordinary members, not of a data store's
+    nodes."""
     return tuple(each for each in plan.gainers if fetched_key(plan, each) not in keys)
 
 
@@ -303,7 +308,8 @@ def failure_key(member: str) -> str:
 
 
 def progress_key(member: str) -> str:
-    """The key with the time at which a long copy by ``member`` last received an answer."""
+    """The configuration key that shows that ``member`` makes progress in a long copy of ranges. The
+    value is the time at which the copy last received an answer."""
     return f"{FETCHED_PREFIX}{member}@progress"
 
 

@@ -124,8 +124,9 @@ class KeptRing:
         return self.ring
 
     def step(self, state: MetadataState) -> None:
-        """Do one short step of the work in progress, or else begin to work towards ``state``, which
-        is as in :meth:`of`. The work ends with a new ``ring`` and ``slot``."""
+        """Do a few milliseconds of the work of updating the cached ring. If no update is in
+        progress, begin one towards ``state``, whose changes must all have been passed to
+        :meth:`note`. An update ends with a new ``ring`` and ``slot``."""
         if not next(self._work, False):
             changed, self._changed = self._changed, {}
             self._work = (True for _ in self._working(state, changed))
@@ -204,7 +205,8 @@ def _free_some(parts: list[Sized]) -> None:
 def _batches(
     ring: Ring, settings: RingSettings, changes: Iterable[Change]
 ) -> list[list[Change]] | None:
-    """``changes`` in batches that each take one step; None if the ring should be rebuilt."""
+    """``changes`` in batches that are each quick to apply to ``ring``; None if the ring should be
+    rebuilt."""
     if settings.tokens_per_weight != ring.settings.tokens_per_weight:
         return None
     batches: list[list[Change]] = []
@@ -238,7 +240,7 @@ def ring_key(question: bytes) -> tuple[str, str] | None:
 
 
 def placement(ring: Ring, key: str) -> Placement:
-    """The reply to a :class:`RingOwner`."""
+    """The token and the owners of ``key`` on ``ring``: the reply to a :class:`RingOwner`."""
     token = key_token(key)
     return Placement(key, token, ring.replicas_at(token))
 

@@ -140,7 +140,8 @@ def without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> Applied
 
 
 def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataState:
-    """``state`` without these members; ``held`` is left to the caller."""
+    """``state`` without these members; the caller must update ``state.held``, the members on each
+    lease."""
     members, bytes_, weights, given = (
         state.members,
         state.row_bytes,
@@ -167,8 +168,8 @@ def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataS
 
 
 def without_lease(state: MetadataState, lease: int) -> Applied:
-    """End a lease, and remove the members, keys and claims on that lease. A node of a store goes
-    down instead."""
+    """End a lease, and remove the members, keys and claims on that lease. A node of a data store
+    goes down instead."""
     old = state.leases.get(lease)
     if old is None:
         raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")

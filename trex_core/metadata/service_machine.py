@@ -50,5 +50,5 @@ class BaseServiceMachine(MetadataMachine, ABC):
 
     @abstractmethod
     def figures_page(self, size: tuple[int, int], now_s: float) -> ServiceFigures | None:
-        """Like :meth:`figures`, but with only the next few methods, which fit into a tip. None if
-        the previous page was taken too recently."""
+        """Like :meth:`figures`, but with only the next few methods, which fit into a tip (a voter's
+        heartbeat to the listeners). None if the previous page was taken too recently."""

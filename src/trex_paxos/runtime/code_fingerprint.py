@@ -114,7 +114,9 @@ class CodeHistory:
         self._runs, self._replayed = [(0, self._mine)], set()
 
     def continued(self, snapshot_slot: int, applied: int) -> bytes:
-        """The bytes to keep, if this code runs the slots after ``applied``."""
+        """The encoded history of code versions, to be stored for the voter's next start. The
+        present code is recorded as running the slots after ``applied``. Versions that ran only
+        slots up to ``snapshot_slot`` are dropped."""
         needed = self._runs[self._index_of(snapshot_slot + 1) :]
         runs = [run for run in needed if run[0] <= applied]
         if not runs or runs[-1][1] != self._mine:
@@ -217,7 +219,8 @@ class _WithoutTexts(ast.NodeTransformer):
 
 
 def _parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
-    """The source of each statement, with the name of the statement's part."""
+    """The source text of each statement in ``body``, with the name under which the fingerprint
+    records it: ``owner.NAME`` for a function or class, else ``owner``."""
     imports = []
     for node in body:
         match node:

@@ -18,7 +18,8 @@ from trex_paxos.runtime.portable import sync_file
 
 DRAFT_SUFFIX: Final = ".writing"
 _NAME_CHARACTERS: Final = 50
-"""How much of a file's name is used in the draft's name, which must fit into 255 bytes too."""
+"""How much of a file's name is used in the temporary file's name, which must fit into 255 bytes
+too."""
 
 
 def write_whole(
@@ -32,9 +33,9 @@ def write_whole(
 ) -> int:
     """Create or replace a file in one step. Returns the size in bytes once the file is on the disk.
 
-    The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. The
-    ``only_writer`` of a file always uses the same draft, so crashes do not pile drafts up.
-    ``synced=False`` is for a file that is written every few seconds and that no start reads.
+    The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. With
+    ``only_writer``, the temporary file always has the same name, so crashes do not pile such files
+    up. ``synced=False`` is for a file that is written every few seconds and that no start reads.
     """
     if path.exists() and not path.is_file():
         raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))

@@ -280,7 +280,8 @@ def reason_of(error: OSError, folder: Path) -> str:
 
 @contextmanager
 def advising(*folders: Path) -> Iterator[None]:
-    """Add :func:`how_to_own` to a ``PermissionError`` about one of these private folders."""
+    """A block that adds advice to a ``PermissionError`` about one of these private folders: the
+    command that gives the folder to this process's user."""
     try:
         yield
     except PermissionError as error:

@@ -133,7 +133,7 @@ class Supervisor:
             await asyncio.shield(_end(child, relay))
 
     def _level(self) -> str:
-        """The lowest level that the program wants to see."""
+        """The lowest log level that is enabled for the supervisor's logger."""
         numbers = logging.getLevelNamesMapping()
         return next((each for each in LEVELS if self._logger.isEnabledFor(numbers[each])), "ERROR")
 

@@ -407,8 +407,8 @@ class InProcessCluster:
         await self._finish_check()
 
     async def _hurry_election(self) -> None:
-        """Put the clock of the first voter forward to that voter's next poll, until an election
-        begins. The protocol allows any clock."""
+        """Put the clock of the first voter forward to that voter's next election timeout, until an
+        election begins. The protocol allows any clock."""
         voters = self._group.connected
         for _ in range(HURRIED_POLLS):
             if not all(isinstance(each.state.role, Follower | Polling) for each in voters):

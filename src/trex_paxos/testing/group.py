@@ -12,8 +12,8 @@ from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.server.voter import Voter
 
 TURN_S: Final = 0.05
-"""Longest wait for the next turn of one voter, in seconds. The voter may have been stopped
-meanwhile."""
+"""Longest wait for the next turn of one voter's main loop, in seconds. The voter may have been
+stopped meanwhile."""
 
 
 class _Holding(NamedTuple):
@@ -112,7 +112,7 @@ class VoterGroup:
         return found
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        """Wait until ``holds()``, which is called after the turns of the voters. Raises
+        """Wait until ``holds()``, which is called after the turns of the voters' main loops. Raises
         ``TimeoutError``, or the error of a voter that has failed."""
         async with asyncio.timeout(self._deadline_s):
             while not holds():
@@ -130,8 +130,8 @@ async def _until_tick(voter: Voter, holds: Callable[[], bool]) -> None:
 
 @contextmanager
 def _isolated(voter: Voter) -> Iterator[None]:
-    """Hide three methods of this one voter's network for the block. So the code that real voters
-    run needs no test for a cut."""
+    """Cut ``voter`` off from the other voters during the block, by replacing three methods of that
+    voter's network objects. So the code that real voters run needs no test for a cut."""
     transport, catchup = voter._transport, voter._catchup  # noqa: SLF001
     drain = transport.drain
     vars(transport).update(send=lambda *_: None, drain=lambda most: drain(most)[:0])

@@ -98,13 +98,14 @@ def _entries(
 
 
 def _binary_span(key: bytes, end: bytes) -> tuple[str, str]:
-    """The run of configuration keys that holds the keys of a range that are not UTF-8."""
+    """The (start, exclusive end) of the configuration keys that store those etcd keys of a range
+    that are not UTF-8."""
     return BYTES_PREFIX + key.hex(), BYTES_PREFIX + ("g" if end == TO_LAST else end.hex())
 
 
 def _text_spans(key: bytes, end: bytes) -> list[tuple[str, str | None]]:
-    """The runs of configuration keys that hold the UTF-8 keys of a range, ascending. Each run is
-    (start, exclusive end); an end of None means no upper bound."""
+    """The intervals of configuration keys that hold the UTF-8 keys of a range, ascending. Each
+    interval is (start, exclusive end); an end of None means no upper bound."""
     spans: list[tuple[str, str | None]] = []
     low, high = _text_from(key), None if end == TO_LAST else _text_from(end)
     if low is None:

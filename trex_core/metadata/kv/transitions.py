@@ -53,7 +53,7 @@ _RELATIONS: Final = {"=": operator.eq, ">": operator.gt, "<": operator.lt, "!=":
 
 
 def lease_named(state: MetadataState, etcd_id: int) -> int:
-    """The slot of the lease with this etcd id; 0 if there is none."""
+    """TRex's id (the slot of the grant) of the lease with this etcd id; 0 if there is none."""
     lease = state.leases.get(state.aliases.get(etcd_id, etcd_id))
     return lease.id if lease is not None and lease.etcd_id == etcd_id else 0
 

@@ -1,7 +1,12 @@
-"""Feature level 7: the nodes of a store. They are members that go down instead of leaving.
+"""Feature level 7: the nodes of a data store. They are members that go down instead of leaving.
 
 A node is *current* if it has every acknowledged write of its ranges. *m* is the fewest current
-owners that a write needs. The modules here cite these rules (docs/internals/protocol.md):
+owners that a write needs. A node is *live* while it has a lease. A *plan* changes the ring in
+steps, so that data is copied first. A node begins a new *epoch* whenever it begins to copy, and a
+*source* is an owner to copy from. A *stamp* goes with each message between nodes, and says how new
+the sender's view of the ring is.
+
+The modules here cite these rules (docs/internals/protocol.md):
 
 1. Silence moves nothing. The ring changes only by plans.
 2. A write goes to every live owner, and to the owners that a plan adds. The write is acknowledged

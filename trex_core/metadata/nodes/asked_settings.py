@@ -32,22 +32,26 @@ _KEY_PREFIX: Final = "ring-fetched/"
 
 
 def settings_id(specs: RingSpecs, ring: str) -> str:
-    """The ``member`` of the plan of a ring's settings."""
+    """The id that stands in place of a member's id in a plan that changes the settings of
+    ``ring``."""
     return (specs[ring].prefix if ring else "") + SETTINGS_ID
 
 
 def asked_key(member: str) -> str:
-    """The key with the settings for the plan that has this :func:`settings_id`."""
+    """The configuration key that holds the ring settings that an operator has requested, until they
+    are applied. ``member`` is the ring's :func:`settings_id`."""
     return _KEY_PREFIX + member
 
 
 def proof_key(ring: str) -> str:
-    """The setting that is written together with an :func:`asked_key`."""
+    """The key of the ring's ``replication_factor``. A request for new settings writes this key
+    again in the same slot, which proves that the sender has the right to change the settings."""
     return key_of(ring, "replication_factor")
 
 
 def text_of(settings: RingSettings) -> str:
-    """``settings`` as the text that is stored under an :func:`asked_key`."""
+    """``settings`` as values separated by spaces: the text in which a request for new ring settings
+    is stored."""
     return " ".join(str(getattr(settings, part)) for part in SETTINGS)
 
 
@@ -60,7 +64,8 @@ def changes_to(settings: RingSettings) -> list[Change]:
 def asking(
     specs: RingSpecs, ring: str, now: RingSettings, wanted: RingSettings
 ) -> tuple[ConfigPut, ConfigPut]:
-    """The writes that ask for the settings ``wanted``."""
+    """The two writes that request the settings ``wanted`` for ``ring``. One stores the request. The
+    other writes the present replication factor again, to prove the right to change the settings."""
     return (
         ConfigPut(asked_key(settings_id(specs, ring)), text_of(wanted)),
         ConfigPut(proof_key(ring), str(now.replication_factor)),
@@ -68,7 +73,8 @@ def asking(
 
 
 def proven(config: Mapping[str, ConfigEntry], specs: RingSpecs, ring: str) -> str:
-    """The :func:`text_of` the settings that were asked for with the right to do so, or ""."""
+    """The settings that were requested for ``ring``, as stored text. Returns "" if there is no
+    request, or no proof that the sender had the right to change the settings."""
     asked, proof = config.get(asked_key(settings_id(specs, ring))), config.get(proof_key(ring))
     if asked is None or proof is None or asked.slot != proof.slot:
         return ""
@@ -88,8 +94,9 @@ def writes_of(state: MetadataState, key: str) -> list[tuple[str, str]]:
 
 def check_not_asked_again(after: MetadataState, txn: Txn) -> None:
     """Reject ``txn``, which has led to ``after``, if it both applies settings and asks for new
-    settings. Applying writes the :func:`proof_key` without the right to do so, so that write must
-    prove nothing."""
+    settings. A write of ``replication_factor`` in the slot of a request proves the right to change
+    the settings. Applying writes that key without this right, and so must not serve as the
+    proof."""
     for each in (*txn.then, *txn.otherwise):
         if isinstance(each, SettingsApply) and _is_written_now(after, each.key):
             raise Rejection(Reason.INVALID, "one command cannot apply settings and ask for others")

@@ -1,4 +1,5 @@
-"""The nodes of all rings in a few groups, so that no decision has to look at every node."""
+"""An index of the data stores' nodes by category, such as joining or down, so that no decision has
+to look at every node."""
 
 from __future__ import annotations
 
@@ -18,31 +19,36 @@ from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 HOLDER_SUFFIX: Final = "@holder"
 
 Group: TypeAlias = Literal["listening", "deaf", "without stamps", "joining", "returning", "down"]
-"""The first three groups have only live nodes. A deaf node has no listener."""
+"""The categories by which nodes are indexed. The first three have only nodes with a lease. A deaf
+node has no listener. A node "without stamps" does not send the version of its view of the ring with
+its messages."""
 _Line: TypeAlias = tuple[str, str, int, str]
-"""A ring, a group, a rank in that group, and a node."""
+"""One entry of the index of nodes: (ring, category, rank in that category, node id)."""
 
 
 def holder_key(name: str) -> str:
-    """The key that a process with stamps and a label writes on becoming the node ``name``. The key
-    outlasts a join that is cut short, but not the node's removal."""
+    """The configuration key in which a process records its lease and disk on becoming the node
+    ``name``. Only a process that sends stamps (the version of its view of the ring) and keeps an
+    identifying label with its data writes this key. The key outlasts a join that is cut short, but
+    not the node's removal."""
     return f"{FETCHED_PREFIX}{name}{HOLDER_SUFFIX}"
 
 
 def carries_stamps(config: Mapping[str, ConfigEntry], member: Member) -> bool:
-    """True if the process of the live node ``member`` carries stamps."""
+    """True if the process of the live node ``member`` sends a stamp (the version of its view of the
+    ring) with each request and answer."""
     entry = config.get(holder_key(member.id))
     return entry is not None and entry.raw.startswith(b"%d " % member.lease)
 
 
 class Census(msgspec.Struct, frozen=True):
-    """An immutable record of which nodes are in which group."""
+    """An immutable index of the nodes of each ring by category, such as joining or down."""
 
     lines: Ordered[_Line] = NOTHING
     by_node: Map[str, tuple[_Line, ...]] = Map()
 
     def names(self, ring: str, group: Group) -> Iterator[str]:
-        """The nodes of ``ring`` that are in ``group``, by rank and then by id."""
+        """The nodes of ``ring`` that are in the category ``group``, by rank and then by id."""
         later = self.lines.since((ring, group, 0, ""))
         return (line[3] for line in takewhile(lambda line: line[:2] == (ring, group), later))
 
@@ -53,7 +59,8 @@ class Census(msgspec.Struct, frozen=True):
         config: Mapping[str, ConfigEntry],
         specs: RingSpecs,
     ) -> Census:
-        """This census, with the groups that the members ``names`` are in now."""
+        """A copy of this index in which the members ``names`` are filed under their present
+        categories, such as joining or down."""
         by_node = self.by_node
         gone: list[_Line] = []
         came: list[_Line] = []
@@ -71,7 +78,8 @@ class Census(msgspec.Struct, frozen=True):
 def _groups_of(
     member: Member | None, config: Mapping[str, ConfigEntry]
 ) -> Iterator[tuple[Group, int]]:
-    """The groups of ``member``, each with the member's rank in that group."""
+    """The categories of the node ``member``, such as joining or down, each with the number by which
+    the node is sorted in that category. Nothing for a member that is not a node."""
     if member is None or member.node is None:
         return
     if member.lease:
@@ -84,7 +92,8 @@ def _groups_of(
 
 
 def names_in(changes: Iterable[Change]) -> Iterator[str]:
-    """The members whose groups ``changes`` may alter."""
+    """The ids of the members that ``changes`` may move to another category of the index of nodes,
+    such as joining or down."""
     for change in changes:
         if change.kind == "member":
             yield change.key

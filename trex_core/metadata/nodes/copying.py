@@ -34,8 +34,9 @@ NO_FAILURES: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 class Obstacle(msgspec.Struct, frozen=True):
-    """Why a plan or a return cannot go on: ``why`` in words, and the awaited ``members``. If
-    ``needs_operator`` is true, no running node will remove the obstacle."""
+    """Why a ring change (plan), or the catch-up of a returning node, cannot go on: ``why`` in
+    words, and the awaited ``members``. If ``needs_operator`` is true, no running node will remove
+    the obstacle."""
 
     members: tuple[str, ...]
     why: str
@@ -44,7 +45,7 @@ class Obstacle(msgspec.Struct, frozen=True):
 
 class CopyTask(msgspec.Struct, frozen=True):
     """The ``ranges`` that the node ``member`` must copy, each with the present owners. The copy is
-    for ``plan``, or for the node's return if ``plan`` is None."""
+    for ``plan``, or, if ``plan`` is None, for catching up after the node was down."""
 
     member: Member
     ranges: Sequence[Range]
@@ -52,8 +53,8 @@ class CopyTask(msgspec.Struct, frozen=True):
 
     @property
     def ticket(self) -> tuple[int, int]:
-        """The node's epoch, and the plan's slot or 0. A copy counts only while both are
-        unchanged."""
+        """What identifies this copy: the slot in which the node began to copy (its epoch), and the
+        plan's slot or 0. A copy counts only while both are unchanged."""
         return state_of_node(self.member).epoch, 0 if self.plan is None else self.plan.slot
 
 
@@ -69,16 +70,16 @@ def task_of(view: NodeRing, name: str) -> CopyTask | None:
 
 
 def has_fetched(view: NodeRing, plan: Plan, name: str) -> bool:
-    """True if the node ``name`` has reported for ``plan`` in its present epoch. An earlier report
-    does not count: a node that has stopped, and so missed writes, may be back before the lease of
-    that report ends."""
+    """True if the node ``name`` has reported having copied its ranges for ``plan``, after the slot
+    in which the node last began to copy (its epoch). An earlier report does not count: a node that
+    has stopped, and so missed writes, may be back before the lease of that report ends."""
     report = view.config.get(fetched_key(plan, name))
     return report is not None and report.slot > state_of_node(view.members[name]).epoch
 
 
 def accepts_loss(view: NodeRing, plan: Plan) -> bool:
-    """True if an operator has allowed ``plan`` to go on without a source. The consent may be on the
-    plan, or on one of the plan's joining nodes."""
+    """True if an operator has allowed ``plan`` to go on although no running node has the newest
+    writes of some ranges. The consent may be on the plan, or on one of the plan's joining nodes."""
     rows = (view.members.get(place.id) for place in plan.places)
     return plan.accepts_loss or any(
         row and row.node and row.node.accepts_loss and status_of(row) == "joining" for row in rows
@@ -117,8 +118,9 @@ def copies_of(
 
 
 def no_source(view: NodeRing, owners: Iterable[Collection[str]]) -> Obstacle | None:
-    """What keeps a node from copying ranges with these ``owners``; None if each has a live source
-    (rule 6)."""
+    """What keeps a node from copying ranges with these ``owners``; None if each range has a source,
+    a running owner with all acknowledged writes. Without a source, copying waits unless an operator
+    accepts the loss (rule 6)."""
     awaited: set[str] = set()
     is_lost = False
     for each in owners:
@@ -139,15 +141,17 @@ def no_source(view: NodeRing, owners: Iterable[Collection[str]]) -> Obstacle | N
 
 
 def new_epoch(member: Member) -> Txn:
-    """The step with which the live node ``member`` begins an epoch."""
+    """The transaction with which the live node ``member`` records that it begins to copy (a new
+    epoch). Writers then send their unfinished writes to the node again."""
     return Txn(
         (MemberCompare(member.id, lease=member.lease),), (NodeUpdate(member.id, "new_epoch"),)
     )
 
 
 def report_of(task: CopyTask) -> Txn:
-    """The step with which a node reports having the ranges of ``task``. The transaction holds only
-    in the epoch in which the ranges were copied. A report for a plan ends with the node's lease."""
+    """The transaction with which a node reports having copied the ranges of ``task``. The
+    transaction holds only if the node has not changed its status or begun a new copy since. A
+    report for a plan is deleted when the node's lease ends."""
     member, plan = task.member, task.plan
     node = state_of_node(member)
     same: Compare = NodesCompare((member.id,), max(node.epoch, node.since_slot))
@@ -161,8 +165,8 @@ def report_of(task: CopyTask) -> Txn:
 
 def deletable(view: NodeRing, name: str, since_slot: int) -> TokenRanges | None:
     """The ranges that the node ``name`` may delete; None if the node must wait. The node has owned
-    the same ranges since ``since_slot``. A return that began before that slot may be copying other
-    ranges from this node."""
+    the same ranges since ``since_slot``. Another node that began to catch up before that slot may
+    be copying other ranges from this node."""
     if view.started is not None or not view.is_current(name):
         return None
     if why_not_deleting(view):

@@ -37,7 +37,8 @@ FAULT_SUFFIX: Final = "@fault"
 TEXT_CHARS_MAX: Final = 300
 """The longest reason in a report."""
 PROBATION_MS: Final = 60_000
-"""A node deletes the report on itself after being current for this long without another report."""
+"""A node deletes the fault report on itself after being current for this long without another
+report."""
 PAUSES_MS: Final = (1000, 4000, 16_000, 60_000)
 """How long a node stays down after the first fault in a row, after the second, and so on."""
 NEEDED_PAUSE_MS: Final = 2000
@@ -49,9 +50,9 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     clock. ``times`` counts the leases in a row on which the node was reported. If ``is_held`` is
     true, an operator keeps the node out. ``slot`` last wrote the report.
 
-    If ``is_word`` is true, this is only one writer's complaint (see ``words``). ``credit`` then
-    counts how many more complaints of gateways the node outlasts, because the node has stored a
-    write."""
+    If ``is_word`` is true, this is only one writer's complaint (see ``words``), which takes no node
+    out. ``credit`` is then above 0 if the node has stored a write since. Each further complaint of
+    a gateway (a writer that is not a node) lowers ``credit`` by one."""
 
     by: str
     why: str
@@ -65,12 +66,12 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def fault_key(name: str) -> str:
-    """The key of the report on the node ``name``."""
+    """The configuration key of the report that the node ``name`` does not work."""
     return f"{FETCHED_PREFIX}{name}{FAULT_SUFFIX}"
 
 
 def fault_of(view: NodeRing, name: str) -> Fault | None:
-    """The report on the node ``name``, if there is one."""
+    """The fault report on the node ``name``, if there is one."""
     entry = view.config.get(fault_key(name))
     return None if entry is None else fault_in(entry)
 
@@ -85,7 +86,8 @@ def fault_in(entry: ConfigEntry) -> Fault:
 
 
 def in_words(name: str, fault: Fault) -> str:
-    """Why the node ``name`` is out of the writes, or should be."""
+    """A sentence for operators that says who has reported ``fault`` of the node ``name``, and
+    why."""
     if fault.is_held:
         let_in = f"trex ring let-in {quoted(name)}"
         return f"An operator holds {name} out: {fault.why}. `{let_in}` ends that"
@@ -102,9 +104,10 @@ def shortened(text: str) -> str:
 
 
 def is_on_probation(view: NodeRing, member: Member) -> bool:
-    """True if the report on the live node ``member`` is older than the node's lease. Each view in
-    which the node is on that lease then has the report, until the report is written again or
-    deleted."""
+    """True if the live node ``member`` was reported as faulty before it got its present lease, and
+    so answers no read on the strength of that lease alone. Each view in which the node is on that
+    lease has the report, until the report is written again or deleted. Always false for a node that
+    sends no stamps (versions of its view of the ring)."""
     entry = view.config.get(fault_key(member.id))
     return entry is not None and entry.slot < member.lease and view.carries_stamps(member)
 
@@ -133,7 +136,8 @@ def can_be_spared(view: NodeRing, member: Member) -> bool:
 
 
 def has_copies(view: NodeRing) -> bool:
-    """True if some node of the ring may be copying, so that the sources of that copy may stall."""
+    """True if some node of the ring may be copying data, which may stall the nodes that it copies
+    from."""
     return bool(view.returning) or view.started is not None
 
 
@@ -144,7 +148,8 @@ def pause_ms(view: NodeRing, name: str, fault: Fault) -> int:
 
 
 def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) -> Fault:
-    """The next report on the node ``member``. An operator's hold is returned unchanged."""
+    """A new report by ``by`` that the node ``member`` does not work. If an operator holds the node
+    out of service, that record is returned unchanged instead."""
     known = fault_of(view, member.id)
     if known is not None and known.is_held:
         return known
@@ -156,7 +161,7 @@ def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) ->
 
 
 def unchanged(view: NodeRing, name: str) -> ConfigCompare:
-    """The comparison that the report on the node ``name`` is as in ``view``."""
+    """The comparison that the fault report on the node ``name`` is as in ``view``."""
     return entry_unchanged(view, fault_key(name))
 
 
@@ -167,21 +172,24 @@ def entry_unchanged(view: NodeRing, key: str) -> ConfigCompare:
 
 
 def reporting(view: NodeRing, member: Member, report: Fault) -> Txn:
-    """The step that stores ``report`` on ``member``."""
+    """The transaction that stores the fault ``report`` on ``member``, if the node's lease and the
+    previous report are unchanged."""
     text = msgspec.json.encode(msgspec.structs.replace(report, slot=0)).decode()
     compare = MemberCompare(member.id, lease=member.lease), unchanged(view, member.id)
     return Txn(compare, (ConfigPut(fault_key(member.id), text),))
 
 
 def giving_up(view: NodeRing, member: Member, report: Fault) -> Txn:
-    """The step with which the live node ``member`` goes down, even if writes need that node."""
+    """The transaction with which the live node ``member`` stores the fault ``report`` and goes
+    down, even if writes need that node."""
     step = reporting(view, member, report)
     return Txn(step.compare, (*step.then, NodeUpdate(member.id, "down")))
 
 
 def taking_out(view: NodeRing, member: Member, report: Fault | None = None) -> Txn:
-    """The step that takes down ``member``, which :func:`can_be_spared`. The transaction holds only
-    if the nodes that stand in for ``member`` are unchanged, so two owners of a range never go out
+    """The transaction that marks the faulty node ``member`` as down, and stores ``report`` if
+    given. Writes must not need that node (:func:`can_be_spared`). The transaction holds only if the
+    nodes that stand in for ``member`` are unchanged, so two owners of a range never go out
     together."""
     is_current = status_of(member) == "current"
     others = view.relied_on((member.id,)) if is_current else ()

@@ -28,8 +28,8 @@ from trex_paxos.core.metadata.state import MetadataState
 
 ALL_TOKENS: Final = 1 << 64
 RECENT_MS: Final = 5 * faults.PAUSES_MS[-1]
-"""How long the report on a node that is not a member is shown. If the node's program still runs,
-the program has tried again by then. If not, nobody deletes the report."""
+"""How long the fault report on a node that is not a member is shown. If the node's program still
+runs, the program has tried again by then. If not, nobody deletes the report."""
 
 
 class ShortShares(msgspec.Struct, frozen=True):
@@ -53,9 +53,10 @@ class PlanWait(msgspec.Struct, frozen=True):
 
 
 class NodeWait(msgspec.Struct, frozen=True):
-    """A node that is not current, or has a ``report`` that counts. The node's status began in
-    ``since_slot``, at ``since_ms`` (milliseconds since 1970). The other fields are as in
-    :class:`PlanWait`."""
+    """A node that is not current, or has a fault ``report`` that matters to an operator. The node's
+    status began in ``since_slot``, at ``since_ms`` (milliseconds since 1970). The node waits for
+    ``members``, for the reason ``why``. ``is_stuck`` is true if no running node will end that
+    wait."""
 
     id: str
     status: NodeStatus
@@ -160,8 +161,8 @@ def _zones(view: NodeRing) -> dict[str, list[str]]:
 
 def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str] = ()) -> str:
     """Why the members ``names`` must not be stopped together now; "" if every key that they own can
-    still be written then. The ``silent`` members and the reported members do not count as owners,
-    although they are not down yet."""
+    still be written then. The ``silent`` members and the members reported as faulty do not count as
+    owners, although they are not down yet."""
     answering = view.relied_on(names).difference(silent)
     others = {name for name in answering if report_of(view, name) is None}
     awaited: set[str] = set()
@@ -215,8 +216,9 @@ def _fetching_words(view: NodeRing, names: Collection[str]) -> str:
 
 
 def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str]) -> PlanWait:
-    """The wait of a plan whose member is not a node, so that a client takes the plan's steps.
-    ``keys`` has at least the keys below ``ring-fetched/``."""
+    """What the ring change ``plan`` waits for, and why. This is for a plan whose member is not a
+    node of a data store, so that a client takes the plan's steps. ``keys`` has at least the keys
+    below ``ring-fetched/``."""
     if plan.member not in members:
         return PlanWait(plan, (), "Its member is gone", is_stuck=True)
     if not plan.accepts_loss and (down := lost_sources(plan, members)):
@@ -230,8 +232,8 @@ def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str
 
 
 def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:
-    """The nodes that are not current or are reported, by id. ``plans`` is the result of
-    :func:`plan_waits`."""
+    """The nodes that are not current or are reported as faulty, by id, each with what the node
+    waits for. ``plans`` is the result of :func:`plan_waits`."""
     joins = {place.id: each for each in plans for place in each.plan.places}
     found = []
     for member in view.nodes:
@@ -260,7 +262,8 @@ def kept_nodes(view: NodeRing, now_ms: int) -> dict[str, list[str]]:
 
 
 def return_obstacle(view: NodeRing, member: Member) -> Obstacle | None:
-    """The lack of a source that keeps the returning node ``member`` from becoming current."""
+    """Why the returning node ``member`` cannot catch up: no running node has the newest writes of
+    some of its ranges. None if there is no such range, or an operator has accepted the loss."""
     if state_of_node(member).accepts_loss:
         return None
     return no_source(view, {frozenset(row.replicas) for row in view.layout.ranges_of(member.id)})
@@ -284,9 +287,9 @@ def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
 
 
 def report_of(view: NodeRing, name: str) -> faults.Fault | None:
-    """The report on the node ``name``, if the report matters to an operator. A node that has become
-    current again since is only on probation, which is healthy. Without a report, this returns one
-    writer's complaint against the node."""
+    """The fault report on the node ``name``, if the report matters to an operator. A node that has
+    become current again since counts as healthy, although the old report is still stored. Without a
+    report, this returns one writer's complaint against the node."""
     fault, member = faults.fault_of(view, name), view.members.get(name)
     is_current = member is not None and member.state == "up"
     if fault is None or (
@@ -301,7 +304,7 @@ def report_of(view: NodeRing, name: str) -> faults.Fault | None:
 
 
 def reported_in(keys: Iterable[str]) -> list[str]:
-    """The ids of the nodes whose reports are among ``keys``."""
+    """The ids of the nodes whose fault reports are among ``keys``."""
     return [
         key.removeprefix(FETCHED_PREFIX).removesuffix(faults.FAULT_SUFFIX)
         for key in keys
@@ -310,14 +313,16 @@ def reported_in(keys: Iterable[str]) -> list[str]:
 
 
 def reported_in_state(state: MetadataState) -> list[str]:
-    """Like :func:`reported_in`, without visiting the other keys of ``state``."""
+    """The ids of the nodes that have a fault report in ``state``. Only the keys below
+    ``ring-fetched/`` are visited."""
     keys = state.keys.since(FETCHED_PREFIX)
     return reported_in(takewhile(lambda key: key.startswith(FETCHED_PREFIX), keys))
 
 
 def failed_joins(view: NodeRing, reported: Iterable[str], now_ms: int) -> list[NodeWait]:
-    """The ``reported`` nodes that were taken out while they joined this ring, so that they are not
-    members now. Such a node is listed while held out, or while the report is recent."""
+    """The ``reported`` nodes that were taken out as faulty while they joined this ring, so that
+    they are not members now. Such a node is listed while an operator holds it out, or while the
+    report is recent."""
     found = []
     for name in reported:
         if name in view.members or ring_name_of(view.specs, name) != view.name:
@@ -349,7 +354,8 @@ def report_words(view: NodeRing, wait: NodeWait) -> str:
 
 
 def failing(view: NodeRing) -> list[str]:
-    """The nodes that :func:`holds_up_writes` is true of. This needs no layout."""
+    """The ids of the current nodes that are reported as not working, so that writes still wait for
+    them (:func:`holds_up_writes`). This computes no ranges."""
     current = (each for each in view.nodes if status_of(each) == "current")
     reports = ((each.id, report_of(view, each.id)) for each in current)
     return [name for name, report in reports if _is_failure(report)]

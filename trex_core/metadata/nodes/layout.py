@@ -65,7 +65,8 @@ class PlanOutcome:
 
 
 class RingLayout:
-    """A ``ring``, and what follows from the places of the members alone."""
+    """A ``ring``, with a cache of what depends only on where the members are placed: the ranges of
+    each member, and the outcomes of plans."""
 
     def __init__(self, ring: Ring) -> None:
         self.ring: Final = ring

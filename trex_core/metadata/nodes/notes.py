@@ -1,7 +1,7 @@
-"""The keys by which a node informs operators. Each key ends with the node's lease.
+"""The keys by which a node informs operators. They are deleted when the node's lease ends.
 
-No rule of a store depends on these keys. The only key here that the node does not write is the
-question of ``may-stop``.
+No rule of a data store depends on these keys. The only key here that the node does not write is the
+request with which the command ``may-stop`` asks a node to show that it works.
 """
 
 from __future__ import annotations
@@ -41,22 +41,23 @@ def asked_key(name: str) -> str:
 
 
 def shown_key(name: str) -> str:
-    """The key of the answer to :func:`asked_key`. The value is the slot of a question after which
-    the node has worked. So the answer also covers all earlier questions, and never has to be
-    deleted."""
+    """The configuration key in which the node ``name`` answers a request to show that it works
+    (:func:`asked_key`). The value is the slot of a request after which the node has worked. So the
+    answer also covers all earlier requests, and never has to be deleted."""
     return f"{FETCHED_PREFIX}{name}@shown"
 
 
 def slot_shown(entry: ConfigEntry | None) -> int:
-    """The slot in the ``entry`` of a :func:`shown_key`; 0 if there is none."""
+    """The slot of the newest request that a node has answered by showing that it works. ``entry``
+    is the node's :func:`shown_key`. Returns 0 if there is no valid answer."""
     if entry is None or not entry.raw.isdigit() or len(entry.raw) > SLOT_DIGITS_MAX:
         return 0
     return int(entry.raw) if int(entry.raw) < entry.slot else 0
 
 
 def answers_questions(view: NodeRing, member: Member) -> bool:
-    """True if ``member`` answers an :func:`asked_key`. Any other member may run TRex 0.3.0, and
-    only its listener shows that such a member runs."""
+    """True if ``member`` is a node that answers requests to show that it works (:func:`asked_key`).
+    Any other member may run TRex 0.3.0, and only its listener shows that such a member runs."""
     return member.node is not None and (not member.node.listens or view.carries_stamps(member))
 
 
@@ -64,17 +65,20 @@ def answers_questions(view: NodeRing, member: Member) -> bool:
 
 
 def wait_key(name: str) -> str:
-    """The key of the :class:`WaitNote` of the node ``name``."""
+    """The configuration key in which the node ``name`` tells operators why it has not received its
+    ranges yet (a :class:`WaitNote`)."""
     return f"{FETCHED_PREFIX}{name}@wait"
 
 
 def wait_step(member: Member, note: WaitNote) -> KeyPut:
-    """The operation that shows ``note``."""
+    """The write that publishes ``note``, which says why the node ``member`` has not received its
+    ranges yet. The key is on the node's lease."""
     return KeyPut(wait_key(member.id), msgspec.json.encode(note).decode(), member.lease)
 
 
 def wait_of(view: NodeRing, member: Member) -> WaitNote | None:
-    """The :class:`WaitNote` of the node ``member``, if there is one."""
+    """The note in which the node ``member`` says why it has not received its ranges yet, if there
+    is one."""
     entry = _note_of(view, member, wait_key(member.id))
     try:
         return None if entry is None else msgspec.json.decode(entry.raw, type=WaitNote)

@@ -1,4 +1,4 @@
-"""What becomes of the nodes of a store when their cluster is restored from a backup."""
+"""What becomes of the nodes of a data store when their cluster is restored from a backup."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ from trex_paxos.core.metadata.state import MetadataState
 
 
 def restored_key(specs: RingSpecs, ring: str) -> str:
-    """The key that keeps the nodes of ``ring`` from deleting. The ring of a backup may be older
-    than their disks, and then a key that a node does not own may be at no owner."""
+    """The configuration key that keeps the nodes of ``ring`` from deleting data after a restore.
+    The ring of a backup may be older than their disks. A node may then have the only copy of data
+    that it does not own."""
     return f"{FETCHED_PREFIX}{specs[ring].prefix if ring else ''}@restored"
 
 
@@ -32,9 +33,11 @@ def why_not_deleting(view: NodeRing) -> str:
 
 
 def without_sources(state: MetadataState, time_ms: int) -> MetadataState:
-    """``state`` with all nodes down, none of them a source, and no plans of nodes. A node that the
-    backup shows as current may have missed writes since, so an operator has to decide (rule 6).
-    Each ring of nodes gets a :func:`restored_key`. ``time_ms`` is the time of the restore."""
+    """``state`` as a restore from a backup leaves it: all nodes are down, none counts as having the
+    newest writes, and the plans of nodes are deleted. A node that the backup shows as current may
+    have missed writes since, so nothing goes on until an operator accepts the loss (rule 6). Each
+    ring of nodes gets a :func:`restored_key`, which stops deletions. ``time_ms`` is the time of the
+    restore."""
     for lease in sorted({state.members[name].lease for name in state.nodes} - {0}):
         state, _ = without_lease(state, lease)
     members = state.members

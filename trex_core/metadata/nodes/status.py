@@ -36,8 +36,8 @@ def changes_node(change: Change) -> bool:
 
 
 def in_status(member: Member, slot: int, state: str, lease: int, node: NodeState) -> Member:
-    """The node ``member`` in a status that begins in ``slot``. An operator's consent to a loss
-    applies to one status only, and is cleared."""
+    """The node ``member`` in a status that begins in ``slot``. An operator's consent to a loss of
+    data applies to one status only, and is cleared."""
     node = replace(node, since_slot=slot, since_ms=0, accepts_loss=False)
     return with_node(replace(member, state=state, lease=lease, updated_slot=slot), node)
 

@@ -7,9 +7,6 @@ or stand still. That plan's next turn is twice as long, so a slow copy ends even
 
 Every step is a transaction that holds only if the state on which the decision was based is
 unchanged. So any client may take any step.
-
-Every step is a transaction that holds only if what it was decided from is unchanged. So any client
-may take it.
 """
 
 from __future__ import annotations
@@ -86,8 +83,9 @@ class PlanStep(msgspec.Struct, frozen=True):
 
 
 def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
-    """What a runner does next; None if the runner must wait. ``now_ms`` is the runner's time since
-    1970."""
+    """The next transaction that advances the ring's plans (its changes in progress), or begins to
+    remove a dead node. None if there is nothing to do but wait. ``now_ms`` is the caller's time
+    since 1970."""
     for each in view.plans:
         if _is_void(view, each):
             return PlanStep(cancellation(each))
@@ -149,8 +147,9 @@ def _next_start(view: NodeRing, now_ms: int, first: tuple[Operation, ...]) -> Pl
 
 
 def _awaited(view: NodeRing, plan: Plan) -> tuple[Member, ...]:
-    """The nodes that rely on their lease for what ``plan`` changes: the nodes that lose ranges, and
-    the nodes without stamps."""
+    """The nodes that must have seen ``plan`` before it finishes, because they rely on their lease
+    for what the plan changes: the nodes that lose ranges, and the nodes that send no stamps
+    (versions of their view of the ring)."""
     handovers = view.layout.outcome(plan).handovers
     names = {name for before, after in handovers for name in before - after}
     names.update(each.id for each in view.without_stamps)
@@ -158,8 +157,8 @@ def _awaited(view: NodeRing, plan: Plan) -> tuple[Member, ...]:
 
 
 def waiting(view: NodeRing) -> list[Plan]:
-    """The plans that wait for their turn, in order, each with the places that the plan would give
-    now."""
+    """The ring changes (plans) that wait for their turn, in order, each with the ring positions
+    that the plan would give to members now."""
     taken = {plan.successor for plan in view.plans}
     if view.started is not None:
         taken.update(place.id for place in view.started.places)
@@ -184,8 +183,9 @@ def waiting(view: NodeRing) -> list[Plan]:
 
 
 def _with_own_disks(view: NodeRing, joining: list[Member]) -> list[Member]:
-    """``joining`` without the nodes that have the labelled disk of an owner. Such a node may only
-    take the place of that owner, or it would delete the owner's keys (rule 15)."""
+    """``joining`` without the nodes whose disk, according to the label stored on it, belongs to a
+    node that already owns ranges. Such a node may only take the place of that owner, or it would
+    delete the owner's keys (rule 15: data that the ring does not know is never deleted)."""
     if not joining:
         return joining
     disks = {state_of_node(each).disk for each in view.nodes if each.state != "joining"}
@@ -197,8 +197,9 @@ def _with_own_disks(view: NodeRing, joining: list[Member]) -> list[Member]:
 
 
 def fetching(view: NodeRing, plan: Plan) -> tuple[str, ...]:
-    """The nodes whose reports ``plan`` still needs. No report is needed from a gainer that is down
-    or returning: such a node copies all its ranges before becoming current again."""
+    """The nodes that have yet to report having copied the ranges that they gain by ``plan``. No
+    report is needed from a node that is down or returning: such a node copies all its ranges before
+    becoming current again."""
     return tuple(
         name
         for name in view.layout.outcome(plan).gainers
@@ -242,9 +243,10 @@ def why_unfit(view: NodeRing, settings: RingSettings) -> str:
 
 
 def _against_settings(view: NodeRing, settings: RingSettings) -> Obstacle | None:
-    """The obstacle to ``settings`` that no consent to a loss can overrule. With a greater m more
-    owners count as sources, also of the ranges that do not move, so no owner may have missed a
-    write (rule 5)."""
+    """What keeps the ring from getting ``settings``, even if an operator accepts a loss of data;
+    None if nothing does. If a write needs more owners than before, more owners are trusted to have
+    every write (rule 5), also in the ranges that do not move. So no owner may have missed a
+    write."""
     if why := why_unfit(view, settings):
         return Obstacle((), why)
     wanted = min_current_of(view.config, view.name, settings)
@@ -263,7 +265,8 @@ def _will_be_current(view: NodeRing, name: str) -> bool:
 
 def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
     """The owners, before and after ``plan``, of the ranges that would have too few current owners.
-    An owner that has missed writes would count as a source of those ranges (rule 8)."""
+    Rule 8 forbids that, because others could then copy those ranges from an owner that has missed
+    writes."""
     needed = min_current_of(view.config, view.name, plan.settings or view.layout.ring.settings)
     for before, after in view.layout.outcome(plan).handovers:
         current = sum(_will_be_current(view, name) for name in after)
@@ -289,7 +292,8 @@ def _place(member: Member) -> RingPlace:
 
 
 def _with_places(view: NodeRing, plan: Plan) -> Plan:
-    """The prepared ``plan``, with ``places`` filled in."""
+    """The waiting ``plan``, with ``places`` filled in: the zone, weight and tokens that each
+    affected member would get now."""
     if plan.settings is not None:
         if plan.settings.tokens_per_weight == view.layout.ring.settings.tokens_per_weight:
             return plan
@@ -316,8 +320,9 @@ def _with_places(view: NodeRing, plan: Plan) -> Plan:
 
 
 def _renamed_place(view: NodeRing, plan: Plan) -> RingPlace | None:
-    """The place of the successor of ``plan``, if the successor has the disk of the replaced node
-    and gets exactly that node's ranges. Such a plan needs no copy, and so takes a single step."""
+    """The ring position of the node that replaces another by ``plan``, if the new node has the disk
+    of the replaced node and gets exactly that node's ranges; else None. Such a plan needs no copy,
+    and so takes a single step."""
     old, new = view.members.get(plan.member), view.members.get(plan.successor)
     if old is None or new is None or old.node is None or new.node is None:
         return None
@@ -401,7 +406,9 @@ def _may_remove(view: NodeRing, member: Member) -> bool:
 
 
 def _removal_step(view: NodeRing, member: Member, after_s: int, now_ms: int) -> Txn | None:
-    """What the runner does about ``member``, which is down."""
+    """The next transaction towards the automatic removal of ``member``, which is down; None if
+    there is nothing to do now. The transaction queues the removal once that is due, after
+    ``after_s`` seconds, or notes that an operator has begun or ceased to hold the node out."""
     key, is_held = _hold_key(member.id), _is_held(view, member.id)
     note = view.config.get(key)
     if is_held != (note is not None and note.value == _HELD):
@@ -436,8 +443,9 @@ def _ring_return_ms(view: NodeRing, member: Member) -> int:
 
 
 def _hold_key(name: str) -> str:
-    """The key of the runner's note that the node ``name`` is held out, or else of when the last
-    hold ended. The hold itself leaves no trace."""
+    """The configuration key that notes that an operator holds the node ``name`` out of service, or
+    else when the last hold ended. The node that runs the plans writes this note, because the hold
+    itself leaves no trace."""
     return f"{FETCHED_PREFIX}{name}@held"
 
 
@@ -457,8 +465,8 @@ def _time_in(view: NodeRing, key: str) -> int:
 
 
 def request(view: NodeRing, asked: Plan, now_ms: int) -> Txn:
-    """The step that queues the plan ``asked``, or writes that plan again. Earlier reports for the
-    plan then no longer count."""
+    """The transaction that queues the ring change ``asked``, or writes that plan again. Earlier
+    reports of having copied ranges for the plan then no longer count."""
     entry = view.config.get(asked.key)
     plan = replace(asked, of_nodes=True, ring=view.name, time_ms=asked.time_ms or now_ms)
     same = ConfigCompare(plan.key, slot=0 if entry is None else entry.slot)
@@ -468,8 +476,8 @@ def request(view: NodeRing, asked: Plan, now_ms: int) -> Txn:
 
 
 def request_settings(view: NodeRing, settings: RingSettings, now_ms: int) -> Txn:
-    """The step that queues a plan of ``settings``. The sender needs the right to write the
-    settings."""
+    """The transaction that queues a plan to give the ring ``settings``. The sender needs the right
+    to write the settings."""
     member = asked_settings.settings_id(view.specs, view.name)
     txn = request(view, Plan("settings", "prepared", (), member=member, settings=settings), now_ms)
     asking = asked_settings.asking(view.specs, view.name, view.layout.ring.settings, settings)
@@ -531,8 +539,9 @@ def _its_turn(view: NodeRing, plan: Plan) -> tuple[Compare, ...]:
 
 
 def _rename(view: NodeRing, plan: Plan, first: tuple[Operation, ...]) -> Txn:
-    """The step that renames a node. No node needs to see the plan beforehand: the old node is down,
-    and the new node returns as the old one would."""
+    """The transaction that gives a replaced node's ranges to the successor that has the same disk.
+    No node needs to see the plan beforehand: the old node is down, and the new node catches up as
+    the old one would."""
     same = NodesCompare((plan.member, plan.successor), view.slot)
     then = NodeRename(plan.successor, plan.member), *_leaving(plan.member)
     return Txn((*_its_turn(view, plan), same), (*first, *then, *cancellation(plan).then))
@@ -544,7 +553,7 @@ def _leaving(name: str) -> tuple[Operation, ...]:
 
 
 def _finish(view: NodeRing, plan: Plan) -> Txn:
-    """The step that changes the ring."""
+    """The transaction that finishes ``plan``: it changes the ring and deletes the plan."""
     outcome = view.layout.outcome(plan)
     involved = {name for _, after in outcome.handovers for name in after}
     involved.update(place.id for place in plan.places)
@@ -576,7 +585,9 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
 
 
 def _stale(view: NodeRing, plan: Plan) -> set[str]:
-    """The nodes that must not become sources when an operator has overruled rule 8."""
+    """The nodes that have missed writes, and must be marked so that nobody copies from them after
+    ``plan``. There are such nodes only if an operator lets the plan finish although some ranges get
+    too few current owners (against rule 8)."""
     stale: set[str] = set()
     for before, after in _short(view, plan):
         sources = {row.id for row in view.sources(before)}

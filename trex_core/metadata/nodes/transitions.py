@@ -52,7 +52,7 @@ def nodes_of(state: MetadataState, ring: str) -> Iterator[Member]:
 
 
 def has_nodes(state: MetadataState, ring: str) -> bool:
-    """True if the ring has nodes of a store."""
+    """True if the ring has nodes of a data store."""
     return next(nodes_of(state, ring), None) is not None
 
 
@@ -94,7 +94,9 @@ def _check_capacity(state: MetadataState, member: Member, ring: str) -> None:
 
 
 def returned(old: Member, hold: NodeHold, slot: int) -> Member:
-    """The node ``old`` as it begins a return, in a new epoch (rule 4)."""
+    """The node ``old``, which was down, as it comes back on the lease of ``hold``. The node is now
+    returning: it has to copy the writes that it has missed, in an epoch that begins at ``slot``
+    (rule 4)."""
     node = old.node
     if node is None or old.lease:
         why = "the node is on another lease" if node else "a member with this id is not a node"
@@ -117,8 +119,9 @@ def _new_disk(hold: NodeHold) -> str:
 
 
 def renamed(state: MetadataState, old: Member, new: Member) -> Member:
-    """The joining node ``new`` in the place of ``old``. The effect is as if ``old`` had begun a
-    return, so the disk is a source for exactly the same ranges (rule 5)."""
+    """The joining node ``new`` with the zone, weight and tokens of ``old``, whose disk it has. The
+    effect is as if ``old`` had come back, so others may copy exactly the same ranges from that disk
+    as before (rule 5)."""
     was, node, ring = old.node, new.node, ring_name_of(state.rings, new.id)
     if was is None or node is None or (status_of(old), status_of(new)) != ("down", "joining"):
         raise Rejection(Reason.INVALID, "only a joining node can get the place of one that is down")
@@ -200,8 +203,9 @@ def check_revocable(state: MetadataState, lease: int) -> None:
 def check_changes(
     before: MetadataState, after: MetadataState, command: Command, changes: tuple[Change, ...]
 ) -> None:
-    """Reject a command that gives the keys of a store to other members without a plan (rule 1).
-    The last step of a plan is recognised by having a :class:`PlacesCompare`."""
+    """Reject a command that gives the keys of a data store to other members without a plan (rule 1:
+    the ring changes only by plans, which copy the data first). The last step of a plan is
+    recognised by having a :class:`PlacesCompare`."""
     compares = command.compare if isinstance(command, Txn) else ()
     is_planned = any(isinstance(each, PlacesCompare) for each in compares)
     operations = command.then if isinstance(command, Txn) else ()
@@ -263,8 +267,8 @@ def _check_settings(
 
 
 def has_changed(member: Member | None, slot_max: int) -> bool:
-    """True if ``member`` is not a node, or the node's status or epoch has changed after
-    ``slot_max``."""
+    """True if ``member`` is not a node, or the node has changed its status or begun a new copy of
+    data (a new epoch) after ``slot_max``."""
     if member is None or member.node is None:
         return True
     return max(member.node.epoch, member.node.since_slot) > slot_max

@@ -1,4 +1,5 @@
-"""One ring of nodes as of a slot: where a key is written and read, and who is a source."""
+"""One ring of nodes as of a slot: where a key is written and read, and from whom a range may be
+copied."""
 
 from __future__ import annotations
 
@@ -26,8 +27,8 @@ from trex_paxos.core.metadata.state import MetadataState
 NAMES_SHOWN: Final = 5
 """Maximum number of members that a message names. Further members are only counted."""
 NOTE_SUFFIXES: Final = ("@shown", "@wait", "@zone", "@progress")
-"""The suffixes of the keys that wake no node. These keys are for operators, or are read by a
-timer."""
+"""The suffixes of the configuration keys whose changes no node has to react to. These keys are for
+operators, or are read by a timer."""
 _OF_A_PLAN: Final = re.compile(r"(^|@)[0-9]+/")
 
 
@@ -52,11 +53,13 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     """In a listener's view: a slot, at most ``slot``, after which no node and no plan has changed
     (rule 10)."""
     kept_census: Census | None = None
-    """In a listener's view: the census of ``members``."""
+    """In a listener's view: the index of the nodes by category, which the listener keeps up to
+    date."""
 
     @cached_property
     def census(self) -> Census:
-        """The groups of the ring's nodes. They are counted here only if ``kept_census`` is None."""
+        """The index of the ring's nodes by category, such as joining or down. The index is built
+        here only if ``kept_census`` is None."""
         if self.kept_census is not None:
             return self.kept_census
         names = ids_in(self.ids, self.specs, self.name)
@@ -83,7 +86,8 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def returning(self) -> list[Member]:
-        """The nodes that are returning, in the order in which they have begun."""
+        """The nodes that are back after being down and still catch up, in the order in which they
+        have begun."""
         return self._rows_in("returning")
 
     @cached_property
@@ -103,7 +107,8 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def future(self) -> Ring | None:
-        """The ring after :attr:`started`."""
+        """The ring as it will be after the plan that is being carried out; None without such a
+        plan."""
         return None if self.started is None else self.layout.outcome(self.started).ring
 
     @cached_property
@@ -119,18 +124,21 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
         return self.members[member].state == "up"
 
     def carries_stamps(self, member: Member) -> bool:
-        """True if the process of the live node ``member`` carries stamps."""
+        """True if the process of the live node ``member`` sends a stamp (the version of its view of
+        the ring) with each request and answer."""
         return carries_stamps(self.config, member)
 
     def disk_of(self, name: str) -> str:
-        """The disk of the last process with a label that was the node ``name``; "" if none was, or
-        a plan has removed that node."""
+        """The id of the disk with which the node ``name`` last ran. Only a process that keeps an
+        identifying label with its data records that id. Returns "" if no such process has run, or a
+        plan has removed the node."""
         entry = self.config.get(holder_key(name))
         return "" if entry is None else entry.raw.decode(errors="replace").partition(" ")[2]
 
     @cached_property
     def without_stamps(self) -> list[Member]:
-        """The live nodes whose programs carry no stamps. Copies wait for them (rule 4)."""
+        """The live nodes whose programs send no stamps (versions of their view of the ring). Before
+        a node copies data, these nodes must have seen that the copy begins (rule 4)."""
         return self._rows_in("without stamps")
 
     # --- keys -------------------------------------------------------------------------------
@@ -146,13 +154,15 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
         return tuple([row for row in rows if row is not None and row.node and row.lease])
 
     def readers(self, key: str | bytes) -> tuple[Member, ...]:
-        """The current owners of ``key`` (rule 3)."""
+        """The nodes that may answer a read of ``key``: the owners that have every acknowledged
+        write (rule 3)."""
         rows = map(self.members.__getitem__, self.layout.ring.replicas(key))
         return tuple([row for row in rows if row.node and row.state == "up"])
 
     def missing(self, key: str | bytes, written: Iterable[Member]) -> tuple[Member, ...]:
-        """The :meth:`writers` that still need a write which was sent to the rows ``written``. A
-        node in a new epoch may have lost the write, and so needs the write again (rule 2)."""
+        """The nodes that still need a write of ``key``, which was sent to the nodes ``written``. A
+        node that has begun a new copy of data (a new epoch) since may have lost the write, and so
+        needs the write again (rule 2)."""
         have = {(each.id, state_of_node(each).epoch) for each in written}
         return tuple(
             each for each in self.writers(key) if (each.id, state_of_node(each).epoch) not in have
@@ -210,7 +220,8 @@ def _rank(member: Member) -> float:
 
 
 def holder_text(lease: int, disk: str) -> str:
-    """The value of a :func:`holder_key`."""
+    """The text in which a node's process records its ``lease`` and ``disk``, under the node's
+    :func:`holder_key`."""
     return f"{lease} {disk}"
 
 
@@ -231,7 +242,7 @@ def plans_of_nodes(plans: Iterable[Plan], specs: RingSpecs, ring: str) -> tuple[
 
 
 def concerns_nodes(change: Change) -> bool:
-    """True if ``change`` may alter what the nodes of a store decide from their view."""
+    """True if ``change`` may alter what the nodes of a data store decide from their view."""
     if change.kind == "config":
         if change.key.startswith(FETCHED_PREFIX):
             return not _is_note(change.key)
@@ -240,8 +251,9 @@ def concerns_nodes(change: Change) -> bool:
 
 
 def _is_note(key: str) -> bool:
-    """True if ``key`` is a note. The suffix alone does not decide: the key of a report for a plan
-    ends with the name of a node, and that name may end like a note."""
+    """True if ``key`` is a note, which only operators and timers read. The suffix alone does not
+    decide: the key of a report for a plan ends with the name of a node, and that name may end like
+    a note."""
     return key.endswith(NOTE_SUFFIXES) and not _OF_A_PLAN.search(key.removeprefix(FETCHED_PREFIX))
 
 
@@ -249,7 +261,8 @@ class KeptViews:
     """The views of the rings of a state that changes. They share what is slow to compute.
 
     A listener calls :meth:`jump` first, and then :meth:`follow` for each slot. Only then do the
-    views have a stamp, and a cost that does not depend on the size of the ring."""
+    views have a stamp (the slot since which no node or plan has changed), and a cost that does not
+    depend on the size of the ring."""
 
     def __init__(self) -> None:
         self._newest: tuple[int, Census | None] = 0, None
@@ -272,7 +285,8 @@ class KeptViews:
         self._newest = state.slot, census.counted(names, state.members, state.config, state.rings)
 
     def has_nodes_without_stamps(self, ring: str) -> bool:
-        """True if the newest view of ``ring`` would have some :attr:`NodeRing.without_stamps`."""
+        """True if ``ring`` now has a live node that sends no stamps (versions of its view of the
+        ring)."""
         _, census = self._newest
         return census is not None and any(census.names(ring, "without stamps"))
 

@@ -1,7 +1,8 @@
 """One writer's word: a complaint that is shown to operators, and takes no node out (rule 14).
 
-A complaint is only a word if too few owners have answered the writer, or if the writer is a
-gateway, whose own network may be at fault. A word has a separate key, which nodes of 0.4.0 ignore.
+The code calls such a complaint a *word*. A complaint is only a word if too few owners have answered
+the writer, or if the writer is a gateway (not a node), whose own network may be at fault. A word
+has a separate key, which nodes of 0.4.0 ignore.
 """
 
 from __future__ import annotations
@@ -16,22 +17,26 @@ from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX
 
 CREDIT: Final = 5
-"""A node that has stored a write outlasts this many more complaints of gateways."""
+"""After a node has stored a write, gateways (writers that are not nodes) must complain this many
+more times before the node is shown as failing."""
 
 
 def word_key(name: str) -> str:
-    """The key of the word against the node ``name``."""
+    """The configuration key of a single writer's complaint that the node ``name`` fails. Such a
+    complaint is only shown to operators."""
     return f"{FETCHED_PREFIX}{name}@complaint"
 
 
 def slot_of(view: NodeRing, name: str) -> int:
-    """The slot that has last written the word against the node ``name``; 0 if there is no word."""
+    """The slot that last wrote a single writer's complaint against the node ``name``; 0 if there is
+    no complaint."""
     entry = view.config.get(word_key(name))
     return 0 if entry is None else entry.slot
 
 
 def word_of(view: NodeRing, name: str) -> faults.Fault | None:
-    """The word against the node ``name`` on the node's present lease, if there is one."""
+    """A single writer's complaint that the node ``name`` fails, if there is one about the node's
+    present lease."""
     entry, member = view.config.get(word_key(name)), view.members.get(name)
     if entry is None or member is None:
         return None
@@ -43,13 +48,14 @@ def word_of(view: NodeRing, name: str) -> faults.Fault | None:
 
 
 def showing(view: NodeRing, member: Member, word: faults.Fault, own_lease: int) -> Txn:
-    """The step that stores ``word`` against ``member``. The key ends with the sender's lease."""
+    """The transaction that stores ``word``, a single writer's complaint against ``member``, for
+    operators to see. The key is deleted when the sender's lease ``own_lease`` ends."""
     key = word_key(member.id)
     text = msgspec.json.encode(msgspec.structs.replace(word, slot=0, is_word=False)).decode()
     return Txn((faults.entry_unchanged(view, key),), (KeyPut(key, text, own_lease),))
 
 
 def forgetting(view: NodeRing, name: str) -> Txn:
-    """The step that deletes the word against the node ``name``."""
+    """The transaction that deletes a single writer's complaint against the node ``name``."""
     key = word_key(name)
     return Txn((faults.entry_unchanged(view, key),), (ConfigDeleteRange(key, key + "\0"),))

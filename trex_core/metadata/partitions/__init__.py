@@ -12,8 +12,8 @@ The code cites these rules:
 
 1. One owner. A worker takes a partition only while the partition has no owner key. That key is
    deleted when the owner releases the partition, after the function has ended, or when the owner's
-   lease ends. The function is told to stop before that lease can have ended.
-2. Fenced. The token of a grant is the slot that wrote the owner key, so tokens only rise.
+   lease ends. The function is asked to stop before that lease can have ended.
+2. Fenced. The fencing token of a grant is the slot that wrote the owner key, so tokens only rise.
 3. Even. Each worker's share is the exact part by weight, rounded up or down.
 4. Sticky. No more partitions move than rule 3 needs.
 5. Grace. A worker that is gone keeps the assigned partitions for the grace time, unless the worker

@@ -16,8 +16,9 @@ Assignment: TypeAlias = dict[str, tuple[str, ...]]
 
 
 class Room(NamedTuple):
-    """The workers that get no partitions beyond their ``limits`` (rules 8 and 11). If that leaves
-    partitions without a worker, the ``reserves`` share those partitions."""
+    """The workers that get no partitions beyond their ``limits`` because they have failed or are on
+    probation (rules 8 and 11). If that leaves partitions without a worker, the ``reserves`` share
+    those partitions."""
 
     limits: Mapping[str, int] = MappingProxyType({})
     reserves: Collection[str] = ()
@@ -75,7 +76,8 @@ def _evened(
 def _limited_shares(
     count: int, weights: Mapping[str, int], held: Assignment, room: Room
 ) -> dict[str, int]:
-    """Like :func:`_shares`, but what a worker has no room for is shared by the others."""
+    """How many of ``count`` partitions each worker gets, by weight. What exceeds a worker's limit
+    in ``room`` is shared by the others."""
     most = {worker: max(limit, len(held[worker])) for worker, limit in room.limits.items()}
     full: dict[str, int] = {}
     while True:

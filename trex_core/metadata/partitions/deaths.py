@@ -1,4 +1,4 @@
-"""The deaths in a group, and the probation that they cost a newcomer (rule 11).
+"""The deaths in a group of workers, and the probation that they cost a newcomer (rule 11).
 
 A worker writes a key below ``health/lives/`` on joining, and deletes that key on a clean stop. So
 such a key without a presence shows a death, whoever finds the key and however late.
@@ -34,12 +34,14 @@ from trex_paxos.core.metadata.partitions.steps import BATCH
 RECENT_MS: Final = 600_000
 """The deaths are forgotten this long after their count has last risen."""
 PROBATION_S_MIN: Final = 5.0
-"""The probation after one death. Each further generation doubles the probation."""
+"""How long a new worker takes no partitions from others after one worker has died. The time doubles
+with each death of a worker that joined after the previous counted death."""
 PROBATION_S_MAX: Final = 300.0
 
 
 class Notice(NamedTuple):
-    """A step that records deaths. If ``timer`` is not 0, renew that lease after the step."""
+    """A transaction (``step``) that records the deaths of workers. If ``timer`` is not 0, renew
+    that lease afterwards: the record of the deaths is on that lease."""
 
     step: Txn
     timer: int
@@ -53,8 +55,9 @@ def probation_s(deaths: Deaths | None) -> float:
 
 
 def noticing(keys: Keys, health: Health, workers: Collection[str], time_ms: int) -> Notice | None:
-    """The step that records the deaths that ``health`` shows; None if there are none. ``workers``
-    are the names with a presence, and should be read after ``health``."""
+    """The transaction that records the workers that have died without a clean stop, according to
+    ``health``; None if there are none. ``workers`` are the names of the running workers, and should
+    be read after ``health``."""
     dead = sorted(health.lives.keys() - set(workers))[:BATCH]
     if not dead:
         return None

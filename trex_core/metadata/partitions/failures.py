@@ -29,7 +29,8 @@ FORGET_S: Final = 1800.0
 
 
 def proof_s(lasted_s: float) -> float:
-    """How long a call must last to count as work, after failed calls that lasted ``lasted_s``."""
+    """How long a call of a worker's function must last to show that the partition works, after
+    failed calls that lasted ``lasted_s``."""
     return max(PROOF_S_MIN, 2 * lasted_s)
 
 
@@ -51,7 +52,8 @@ class Streak(NamedTuple):
 
 
 def after_failure(before: Streak | None, error: str, lasted_s: float, now_s: float) -> Streak:
-    """The streak after a call that has failed with ``error``, and has lasted ``lasted_s``."""
+    """A partition's record of consecutive failures, after a call of the worker's function that has
+    failed with ``error``, and has lasted ``lasted_s``."""
     if before is None:
         return Streak(error, 1, now_s, lasted_s if lasted_s <= SLOW_FAILURE_S else 0.0)
     keeps_failing = before.is_given_up or now_s - before.since_s >= GIVE_UP_S  # rule 8
@@ -60,7 +62,9 @@ def after_failure(before: Streak | None, error: str, lasted_s: float, now_s: flo
 
 
 def after_stall(progress_s: float, now_s: float) -> Streak:
-    """The streak after a call that has given no sign of progress for ``progress_s`` (rule 9)."""
+    """A partition's record of failures after the worker's function has given no sign of progress
+    for ``progress_s`` seconds. That counts as a failure (rule 9), and the worker gives the
+    partition up at once."""
     error = f"no sign of progress for {progress_s:g} s"
     return Streak(error, 1, now_s, progress_s, is_given_up=True, is_stall=True)
 
@@ -89,7 +93,8 @@ class Pace:
         self.limit, self.lasted_s, self._gave_up_s = kept, lasted_s, now_s
 
     def step(self, kept: int, working: int, now_s: float) -> None:
-        """Double the limit if that is due. ``working`` counts the kept partitions that surely
+        """Raise the limit on the worker's partitions to twice ``kept`` if that is due, or lift the
+        limit once the worker has its full share. ``working`` counts the kept partitions that surely
         work."""
         if self.limit is None or now_s < self._step_at_s or 2 * working < kept:
             return

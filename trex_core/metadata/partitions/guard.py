@@ -28,15 +28,17 @@ from trex_paxos.core.metadata.state import MetadataState
 
 
 def is_group_key(key: str) -> bool:
-    """True if ``key`` is where the record of a group would be stored."""
+    """True if ``key`` is where the record of a group of workers would be stored."""
     return bool(name := group_of(key)) and key == Keys(name).group
 
 
 def check_changes(
     before: MetadataState, after: MetadataState, command: Command, changes: Iterable[Change]
 ) -> None:
-    """Raise :class:`Rejection` if ``command``, which has made ``changes`` of keys, harms a group.
-    The texts of the rejections are results in the log, so they never change."""
+    """Raise :class:`Rejection` if ``command``, which has made ``changes`` of keys, harms a group of
+    workers: deletes a group that has workers, deletes named partitions by accident, or changes the
+    key of a partition's owner without comparing the fencing token. The texts of the rejections are
+    results in the log, so they never change."""
     owners = []
     for change in changes:
         entry = change.old
@@ -54,8 +56,8 @@ def check_changes(
 
 
 def _check_deletion(before: MetadataState, command: Command, entry: ConfigEntry) -> None:
-    """Refuse to delete a group that has workers, or a group of names among other keys. A numbered
-    group without workers holds nothing to lose."""
+    """Refuse to delete a group that has workers, or to delete a group of named partitions as a side
+    effect of deleting other keys. A numbered group without workers holds nothing to lose."""
     if (group := record_of(entry, Group)) is None:
         return
     keys = Keys(group_of(entry.key))
@@ -75,7 +77,8 @@ def _check_deletion(before: MetadataState, command: Command, entry: ConfigEntry)
 
 
 def _check_releases(before: MetadataState, command: Command, owners: list[ConfigEntry]) -> None:
-    """Refuse to change an owner key, except by a transaction that compares the grant's token."""
+    """Refuse to change the key that names a partition's owner, except by a transaction that
+    compares the grant's fencing token."""
     compares = command.compare if isinstance(command, Txn) else ()
     fences = {(each.key, each.slot) for each in compares if isinstance(each, ConfigCompare)}
     for entry in owners:
@@ -95,7 +98,8 @@ def _has_keys(state: MetadataState, prefix: str) -> bool:
 
 
 def _aims_at_groups(command: Command) -> bool:
-    """True if ``command`` names one key, or a range that begins among the keys of groups."""
+    """True if ``command`` names one key, or a range that begins among the keys of the groups of
+    workers."""
     match command:
         case ConfigDelete() | ConfigCas():
             return True

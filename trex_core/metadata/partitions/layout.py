@@ -1,4 +1,4 @@
-"""The keys of a group, the JSON records in them, and their limits.
+"""The keys of a group of workers, the JSON records in them, and their limits.
 
 All keys of the group G begin with ``partitions/G/``::
 
@@ -42,7 +42,8 @@ NAMES_BYTES_MAX: Final = 960 << 10
 """The most bytes of all names of a group, by :func:`listed_bytes`. One value can list them all."""
 GROUP_CHARS_MAX: Final = 128
 RULES: Final = 11
-"""The last rule that this version follows. The workers of 0.4.0 follow the rules up to 7."""
+"""The version of the workers' protocol: the number of the last rule, in this package's list, that
+this program follows. The workers of 0.4.0 follow the rules up to 7."""
 _GROUP_NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{GROUP_CHARS_MAX - 1}}}")
 
 _Weight = Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)]
@@ -53,8 +54,9 @@ _TimeMs = Annotated[int, msgspec.Meta(ge=0, le=1 << 47)]
 
 
 class Group(msgspec.Struct, frozen=True):
-    """A group, whose partitions are "0" to ``count - 1``. With a ``count`` of 0 the partitions have
-    names: ``names`` is the number of names, and ``names_bytes`` is their total size."""
+    """A group of workers, whose partitions are "0" to ``count - 1``. With a ``count`` of 0 the
+    partitions have names: ``names`` is the number of names, and ``names_bytes`` is their total
+    size."""
 
     count: Annotated[int, msgspec.Meta(ge=0, le=PARTITIONS_MAX)]
     created_ms: _TimeMs
@@ -69,8 +71,9 @@ class Mark(msgspec.Struct, frozen=True):
 
 
 class Drain(msgspec.Struct, frozen=True):
-    """The mark of a drained worker. While that worker does not run, ``is_timed`` is true: the mark
-    is then on the lease that was granted in the mark's slot, and which nobody renews."""
+    """The record that an operator keeps work away from a worker. While that worker does not run,
+    ``is_timed`` is true and the record expires: it is then on the lease that was granted in the
+    record's slot, and which nobody renews."""
 
     time_ms: _TimeMs
     is_timed: bool = False
@@ -79,7 +82,8 @@ class Drain(msgspec.Struct, frozen=True):
 class Presence(msgspec.Struct, frozen=True):
     """A running worker. The worker's functions get ``stop_ms`` to end. If ``is_leaving`` is true,
     the worker wants no partitions, now or later. If ``is_newcomer`` is true, the worker has joined
-    on probation. ``rules`` is the worker's RULES."""
+    on probation, and at first takes no partitions from others. ``rules`` is the version of the
+    workers' protocol that the worker follows."""
 
     lease: int
     address: str
@@ -93,14 +97,11 @@ class Presence(msgspec.Struct, frozen=True):
 
 
 class Troubles(msgspec.Struct, frozen=True):
-    """A worker's functions that have lately raised (``failing``, with the error), that were told to
-    stop and have not (``overdue``), and that have ``returned`` by themselves. A list may have fewer
-    items than the matching count. ``stalled`` functions have missed their sign of progress, and are
-    among the failing too. ``without_thread_count`` counts the functions that have no thread while a
-    pool is full.
-
-    Those that are ``stalled`` have missed their sign of progress, and are among the failing too.
-    ``without_thread_count`` counts the functions that have no thread while a pool is full."""
+    """A worker's functions that have lately raised (``failing``, with the error), that were asked
+    to stop and have not (``overdue``), and that have ``returned`` by themselves. A list may have
+    fewer items than the matching count. ``stalled`` functions have missed their sign of progress,
+    and are among the failing too. ``without_thread_count`` counts the functions that have no thread
+    while a pool is full."""
 
     failing: dict[str, str] = {}
     failing_count: int = 0
@@ -126,21 +127,24 @@ class Intake(msgspec.Struct, frozen=True):
 
     @property
     def attempt(self) -> tuple[int, int]:
-        """The worker's mark in a :class:`Failure`. A restart or a recovery changes the mark, so the
-        worker then tries the given-up partitions again."""
+        """The pair (lease, recoveries) that identifies this worker in a partition's
+        :class:`Failure`. A restart or a recovery changes the pair, so the worker then tries the
+        given-up partitions again."""
         return self.lease, self.recoveries
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """The ``attempts`` that have given a partition up, and the longest of their failed calls."""
+    """The record of a failing partition. ``attempts`` identifies the workers that have given the
+    partition up, and ``lasted_ms`` is the duration of their longest failed call."""
 
     attempts: tuple[tuple[int, int], ...]
     lasted_ms: _Count
 
 
 class Deaths(msgspec.Struct, frozen=True):
-    """How many generations of workers have died lately, and the last ``worker`` of them. The record
-    is on the lease ``timer`` (0: the lease that was granted in the record's slot)."""
+    """How many workers have died lately, and the last ``worker`` of them. A death counts only if
+    that worker joined after the count last rose. The record is on the lease ``timer`` (0: the lease
+    that was granted in the record's slot)."""
 
     count: Annotated[int, msgspec.Meta(ge=1, le=1 << 47)]
     worker: str
@@ -168,7 +172,8 @@ class Assigned(msgspec.Struct, frozen=True):
 
 
 class Planning(msgspec.Struct, frozen=True):
-    """The planner of a group, with that worker's RULES."""
+    """The worker that assigns the partitions of a group (the planner). ``rules`` is the version of
+    the workers' protocol that this worker follows."""
 
     worker: str
     lease: int
@@ -217,7 +222,8 @@ class Keys:
 
 
 class Health(NamedTuple):
-    """The keys below ``health/`` of a group."""
+    """A group's records below ``health/``: how much each worker can take, the failing partitions,
+    the workers that have not stopped cleanly, and the recent deaths."""
 
     intakes: Mapping[str, Stored[Intake]] = MappingProxyType({})
     failures: Mapping[str, Stored[Failure]] = MappingProxyType({})
@@ -226,7 +232,7 @@ class Health(NamedTuple):
 
 
 def group_of(key: str) -> str:
-    """The group that ``key`` would belong to; "" if there is none."""
+    """The group of workers that ``key`` would belong to; "" if there is none."""
     if not key.startswith(PREFIX):
         return ""
     name, slash, _ = key.removeprefix(PREFIX).partition("/")
@@ -270,8 +276,9 @@ def health_in(keys: Keys, entries: Sequence[ConfigEntry]) -> Health:
 
 
 def intake_of(presence: Presence, stored: Stored[Intake] | None) -> Intake:
-    """The intake of the worker with ``presence``. ``stored`` may belong to a former worker with the
-    same name. A newcomer is proven only by its own report (rule 11)."""
+    """How many partitions the worker with ``presence`` can take. ``stored`` is ignored if it
+    belongs to a former worker with the same name. A worker that has joined on probation can take
+    none until it reports otherwise (rule 11)."""
     if stored is not None and stored.record.lease == presence.lease:
         return stored.record
     if presence.is_newcomer:
@@ -280,7 +287,7 @@ def intake_of(presence: Presence, stored: Stored[Intake] | None) -> Intake:
 
 
 def numbered(count: int) -> tuple[str, ...]:
-    """The partitions of a group with a count."""
+    """The names "0" to ``count - 1`` of the partitions of a numbered group."""
     return tuple(map(str, range(count)))
 
 

@@ -20,9 +20,9 @@ class _Known(NamedTuple):
 
 
 class GroupObserver:
-    """Reads the groups of one state after another. So the observer knows when a partition lost its
-    owner, even if no worker was left to record that. Only one thread may use an observer at a
-    time."""
+    """Reads the groups of workers in one state after another. So the observer knows when a
+    partition lost its owner, even if no worker was left to record that. Only one thread may use an
+    observer at a time."""
 
     def __init__(self) -> None:
         self._known: dict[str, _Known] = {}

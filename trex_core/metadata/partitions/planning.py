@@ -46,7 +46,8 @@ DRAINED_MS: Final = LEASE_TTL_MS_MAX
 
 
 class Seen(NamedTuple):
-    """What the planner has read of the group. The parts may have been read at different moments."""
+    """What the planner (the worker that assigns partitions) has read of its group. The parts may
+    have been read at different moments."""
 
     partitions: Sequence[str]
     workers: Mapping[str, Stored[Presence]]
@@ -109,7 +110,8 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
 def _assignments(
     seen: Seen, takers: Mapping[str, Assigned], before: Mapping[str, Sequence[str]]
 ) -> tuple[Assignment, Assignment]:
-    """The suspects of each worker, and each worker's share of the other partitions."""
+    """Two assignments to the ``takers``: of the partitions that some worker has given up (the
+    suspects), and of all other partitions."""
     weights = {worker: record.weight for worker, record in takers.items()}
     away = [worker for worker, record in takers.items() if record.is_away]
     intakes = {worker: _intake(seen, worker) for worker in takers if worker in seen.workers}
@@ -140,8 +142,8 @@ def _reserves(intakes: Mapping[str, Intake]) -> list[str]:
 
 
 def _failures(seen: Seen) -> dict[str, Failure]:
-    """The records of the suspects. A worker of 0.4.0 would never delete a record, so the partitions
-    of such a worker are no suspects."""
+    """The failure records that count, by partition. A worker of 0.4.0 would never delete a record,
+    so the partitions of such a worker are left out."""
     names = set(seen.partitions) if seen.health.failures else set()
     for worker, (presence, _) in seen.workers.items():
         if presence.rules < RULES and worker in seen.assigned:
@@ -213,8 +215,8 @@ def _operations(keys: Keys, write: _Write) -> list[Operation]:
 
 
 def tidying(keys: Keys, seen: Seen) -> list[Txn]:
-    """The transactions that delete needless records of failures, and that keep the mark of a
-    drained worker on a timer just while that worker does not run."""
+    """The transactions that delete needless records of failures, and that let the record of a
+    drained worker expire only while that worker does not run."""
     transactions = []
     if needless := sorted(seen.health.failures.keys() - _failures(seen).keys())[:BATCH_WRITES]:
         slots = {keys.failures + name: seen.health.failures[name].slot for name in needless}

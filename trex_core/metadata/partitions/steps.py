@@ -69,8 +69,8 @@ def _slot_of(entry: ConfigEntry | None) -> int:
 
 
 def checked_group(keys: Keys, entry: ConfigEntry | None, count: int, time_ms: int) -> Group:
-    """The group in ``entry``, or a new group. Raises :class:`Rejection` unless the group has
-    ``count`` partitions (0: names)."""
+    """The group of workers in ``entry``, or a new group. Raises :class:`Rejection` unless the group
+    has ``count`` partitions (0: the partitions have names)."""
     if entry is None:
         return Group(count, time_ms)
     group = record_of(entry, Group)
@@ -98,8 +98,9 @@ def naming(
     removed: Collection[str],
     time_ms: int,
 ) -> Txn:
-    """The step that adds and removes up to BATCH names, if the group is still ``entry``. The
-    ``added`` names must be absent, and the ``removed`` names present. Raises :class:`Rejection`."""
+    """The transaction that adds and removes up to BATCH named partitions, if the group is still
+    ``entry``. The ``added`` names must be absent, and the ``removed`` names present. Raises
+    :class:`Rejection`."""
     group = resized(checked_group(keys, entry, 0, time_ms), added, removed)
     operations: list[Operation] = [ConfigPut(keys.group, text_of(group)), _changed(keys, time_ms)]
     operations += [ConfigPut(keys.names + name, text_of(Mark(time_ms))) for name in added]
@@ -109,7 +110,8 @@ def naming(
 
 
 def group_after(results: Sequence[OperationResult]) -> ConfigEntry:
-    """The group's entry, from the results of a :func:`naming` that has held."""
+    """The new entry of a group of workers, from the results of a successful transaction that added
+    or removed partitions (:func:`naming`)."""
     entry = results[-1]
     assert isinstance(entry, ConfigEntry)
     return entry
@@ -142,10 +144,10 @@ def joining(
     workers: Sequence[ConfigEntry],
     assigned: Assigned | None = None,
 ) -> Txn:
-    """The step by which ``worker`` joins, and creates the group if there is none. ``group`` and
-    ``workers`` are the entries that the worker has read. An entry of ``worker`` among them must be
-    from the same worker's earlier lease. A newcomer also passes what is ``assigned`` to that name.
-    Raises :class:`Rejection`."""
+    """The transaction by which ``worker`` joins, and creates the group if there is none. ``group``
+    and ``workers`` are the entries that the worker has read. An entry of ``worker`` among them must
+    be from the same worker's earlier lease. A worker that joins on probation also passes what is
+    ``assigned`` to that name. Raises :class:`Rejection`."""
     key, time_ms = keys.workers + worker, presence.since_ms
     record = checked_group(keys, group, count, time_ms)
     own = next((entry for entry in workers if entry.key == key), None)
@@ -195,14 +197,15 @@ def leaving(
 
 
 def becoming_planner(keys: Keys, planning: Planning, replaced_slot: int = 0) -> Txn:
-    """The step by which a worker becomes the planner: if there is none, or in place of the planner
-    whose key has ``replaced_slot``."""
+    """The transaction by which a worker becomes the planner, which assigns the group's partitions:
+    if there is none, or in place of the planner whose key has ``replaced_slot``."""
     put = KeyPut(keys.planner, text_of(planning), planning.lease)
     return Txn((ConfigCompare(keys.planner, slot=replaced_slot),), (put,))
 
 
 def reporting_intake(keys: Keys, worker: str, intake: Intake, time_ms: int) -> Txn:
-    """The step by which ``worker`` reports an :class:`Intake` to the planner."""
+    """The transaction by which ``worker`` reports how many partitions it can take, to the worker
+    that assigns them."""
     put = KeyPut(keys.intakes + worker, text_of(intake), intake.lease)
     return Txn((), (put, _changed(keys, time_ms)))
 
@@ -213,8 +216,8 @@ def reporting_failures(
     known: Mapping[str, Stored[Failure]],
     time_ms: int,
 ) -> Txn:
-    """The step that writes the records of up to BATCH partitions (None: deletes the record), if the
-    records are still as ``known``."""
+    """The transaction that writes the failure records of up to BATCH partitions (None: deletes the
+    record), if the records are still as ``known``."""
     compares: list[Compare] = []
     operations: list[Operation] = [_changed(keys, time_ms)]
     for name, failure in changes.items():
@@ -226,8 +229,9 @@ def reporting_failures(
 
 
 def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_names: bool) -> Txn:
-    """The step that takes up to BATCH ``partitions``, all or none. The step's slot is their token
-    (rule 2). If the transaction does not hold, pass the results to :func:`obstacles`."""
+    """The transaction that takes up to BATCH ``partitions``, all or none. The transaction's slot is
+    their fencing token (rule 2). If the transaction does not hold, pass the results to
+    :func:`obstacles`."""
     owner_keys = [keys.owners + partition for partition in partitions]
     # A record may be older than the removal of a name.
     name_keys = [keys.names + partition for partition in partitions if has_names]
@@ -241,7 +245,8 @@ def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_
 def obstacles(
     keys: Keys, partitions: Sequence[str], results: Sequence[OperationResult]
 ) -> dict[str, Obstacle]:
-    """The ``partitions`` that kept :func:`taking` from holding, each with the obstacle."""
+    """From the ``results`` of a failed :func:`taking`: the ``partitions`` that could not be taken,
+    each with the key that was in the way."""
     found = {}
     owners, names = results[: len(partitions)], results[len(partitions) :]
     for partition, entry in zip(partitions, owners, strict=True):
@@ -254,20 +259,23 @@ def obstacles(
 
 
 def fence(keys: Keys, partition: str, token: int) -> ConfigCompare:
-    """A comparison that holds while the grant with ``token`` is the present grant (rule 2)."""
+    """A comparison that holds while ``partition`` is still owned under the fencing token ``token``
+    (rule 2)."""
     return ConfigCompare(keys.owners + partition, slot=token)
 
 
 def releasing(keys: Keys, tokens: Mapping[str, int]) -> Txn:
-    """The step that releases up to BATCH partitions, all or none. The step never ends a later grant
-    (rule 1). If the transaction does not hold, pass the results to :func:`lost`."""
+    """The transaction that releases up to BATCH partitions, all or none. ``tokens`` has their
+    fencing tokens, so a later owner's grant is never ended (rule 1). If the transaction does not
+    hold, pass the results to :func:`lost`."""
     owner_keys = [keys.owners + partition for partition in tokens]
     compares = tuple(fence(keys, partition, token) for partition, token in tokens.items())
     return Txn(compares, tuple(map(ConfigDelete, owner_keys)), tuple(map(ConfigGet, owner_keys)))
 
 
 def lost(tokens: Mapping[str, int], results: Sequence[OperationResult]) -> list[str]:
-    """The partitions in ``tokens`` that kept :func:`releasing` from holding."""
+    """From the ``results`` of a failed :func:`releasing`: the partitions that are no longer owned
+    under their fencing token in ``tokens``."""
     return [
         partition
         for (partition, token), entry in zip(tokens.items(), results, strict=True)
@@ -279,7 +287,8 @@ def lost(tokens: Mapping[str, int], results: Sequence[OperationResult]) -> list[
 
 
 def deleting(keys: Keys) -> Txn:
-    """The step that deletes a group, unless the group has a worker or an owner."""
+    """The transaction that deletes a group of workers, unless the group has a worker or an
+    owner."""
     folders = keys.workers, keys.owners
     compares = tuple(ConfigRangeCompare(each, prefix_end(each), exists=False) for each in folders)
     return Txn(compares, (ConfigDeleteRange(keys.prefix, prefix_end(keys.prefix)),))

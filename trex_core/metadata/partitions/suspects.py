@@ -17,7 +17,8 @@ ATTEMPTS_MAX: Final = 8
 
 
 def with_attempt(before: Failure | None, intake: Intake, lasted_s: float) -> Failure:
-    """The record of a partition after the worker with ``intake`` has given the partition up."""
+    """The failure record of a partition after the worker with ``intake`` has given the partition
+    up."""
     before = before or Failure((), 0)
     attempts = (*before.attempts, intake.attempt)[-ATTEMPTS_MAX:]
     return Failure(attempts, max(before.lasted_ms, round(lasted_s * 1000)))
@@ -29,7 +30,8 @@ def has_given_up(intake: Intake | None, failure: Failure | None) -> bool:
 
 
 class Tries:
-    """Which of the running workers, with these ``intakes``, may still try a suspect."""
+    """Which of the running workers, with these ``intakes``, may still try a partition that some
+    worker has given up."""
 
     def __init__(self, intakes: Mapping[str, Intake]) -> None:
         self._attempts = {intake.attempt for intake in intakes.values()}
@@ -50,9 +52,9 @@ def placed(
     weights: Mapping[str, int],
     intakes: Mapping[str, Intake],
 ) -> Assignment:
-    """The suspects that each worker should have. ``held`` has all partitions of each worker so far.
-    A suspect moves only if the present worker has given up, and a worker with room has yet to try
-    the partition."""
+    """Assign the partitions in ``failures``, which some worker has given up, to workers. ``held``
+    has all partitions of each worker so far. Such a partition moves only if the present worker has
+    given up, and a worker with room has yet to try the partition."""
     suspects: dict[str, list[str]] = {worker: [] for worker in held}
     given_up: list[tuple[str, str]] = []
     kept = {worker: len(names) for worker, names in held.items()}

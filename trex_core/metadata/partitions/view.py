@@ -1,4 +1,4 @@
-"""A group as operators and routers see it: who owns what, and where a key belongs."""
+"""A group of workers as operators and routers see it: who owns what, and where a key belongs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ UNTOUCHED_LISTED: Final = 64
 
 class Route(msgspec.Struct, frozen=True):
     """Where the work on a key is done. Without an owner, ``owner`` and ``address`` are None, and
-    ``token`` is 0."""
+    the fencing ``token`` is 0."""
 
     group: str
     partition: str
@@ -48,7 +48,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class PartitionInfo(msgspec.Struct, frozen=True):
-    """One partition. ``state`` is "owned"; "moving" if the owner has been told to stop; "kept" if
+    """One partition. ``state`` is "owned"; "moving" if the owner has been asked to stop; "kept" if
     the partition waits for a worker in the grace time; or "unowned". ``assigned`` is the worker
     that should own the partition.
 
@@ -120,8 +120,9 @@ def partition_of(key: str | bytes, count: int) -> int:
 
 
 def route_of(config: Mapping[str, ConfigEntry], group: str, key: str | bytes) -> Route | None:
-    """The route of ``key`` by the keys in ``config``. In a group of names, ``key`` is the name.
-    None if there is no such group or name."""
+    """The partition of ``key`` in the ``group`` of workers, with the partition's owner, according
+    to ``config``. If the group's partitions have names, ``key`` is the name. None if there is no
+    such group or name."""
     keys = Keys(group)
     record = record_of(config.get(keys.group), Group)
     if record is None:
@@ -153,8 +154,8 @@ def why_no_route(config: Mapping[str, ConfigEntry], group: str, key: str | bytes
 
 
 def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
-    """The groups whose key ``group`` is among ``entries``. Other keys below ``partitions/`` may
-    belong to some other program."""
+    """The names of the groups of workers whose defining key (``partitions/NAME/group``) is among
+    ``entries``. Other keys below ``partitions/`` may belong to some other program."""
     return {
         name
         for entry in entries
@@ -167,9 +168,9 @@ def groups_among(entries: Iterable[ConfigEntry]) -> set[str]:
 def info_of(
     group: str, entries: Sequence[ConfigEntry], *, is_overview: bool = False
 ) -> GroupInfo | None:
-    """The group whose keys are ``entries``; None if they are not a group. One small key can make a
-    group of thousands of partitions. An overview lists only a few of the partitions that no key
-    names, and so costs only as much as the keys do."""
+    """The group of workers whose keys are ``entries``; None if they are not a group. One small key
+    can make a group of thousands of partitions. An overview lists only a few of the partitions that
+    no key names, and so costs only as much as the keys do."""
     keys = Keys(group)
     by_key = {entry.key: entry for entry in entries}
     record = record_of(by_key.get(keys.group), Group)

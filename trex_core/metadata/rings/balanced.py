@@ -27,7 +27,8 @@ from typing import Final, Protocol, TypeAlias
 from trex_paxos.core.metadata.ordered import Ordered
 
 PLAIN_TOKENS: Final = 32
-"""A walk examines at least this many entries before considering a jump."""
+"""A search for replicas examines at least this many tokens one by one, before it considers jumping
+straight to the members that it can still pick."""
 MEMBER_COST: Final = 8
 """Searching the tokens of one member takes about as long as walking past this many entries."""
 SORTED_PER_COST: Final = 64
@@ -48,8 +49,9 @@ class _Member(Protocol):
 
 
 def _cap_and_extra(want: int, members: int, zones: Mapping[str, int]) -> tuple[int, int]:
-    """The (cap, extra) of the module's docstring. ``zones`` has the number of members in each zone.
-    The other ``members`` have no zone."""
+    """The most copies that one zone may hold when ``want`` copies are spread evenly (cap), and how
+    many zones hold that many (extra). ``zones`` has the number of members in each zone. The other
+    ``members`` have no zone."""
     if len(zones) >= want:  # there may be thousands of zones, so do not add them up
         return 1, want
     zoneless = members - sum(zones.values())
@@ -80,7 +82,8 @@ class BalancedWalk:
         self.cap, self.extra = _cap_and_extra(want, len(members), zones)
 
     def replicas(self, at: int, index: int) -> tuple[str, ...]:
-        """The replicas found from the entry at chunk ``at``, ``index``."""
+        """The replicas that a walk along the ring picks, starting at the token at position
+        ``index`` of chunk ``at``."""
         chunks = self._entries.chunks
         cap, extra = self.cap, self.extra
         most = cap  # for any zone from here on

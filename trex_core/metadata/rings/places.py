@@ -27,15 +27,16 @@ class RingPlace(msgspec.Struct, frozen=True, array_like=True):
 
 
 def place_of(row: Row | None) -> RingPlace | None:
-    """The place of a member; None for a member that owns no ranges, and for any other row."""
+    """What decides the ranges of the member ``row`` (id, zone, weight and tokens); None for a
+    member that owns no ranges, and for any other row."""
     if not isinstance(row, Member) or row.state not in OWNING_STATES:
         return None
     return RingPlace(row.id, row.zone, row.weight, row.tokens)
 
 
 def digest_of(members: Iterable[Member]) -> bytes:
-    """The digest of a ``PlacesCompare``, for ``members`` in the order of their ids. This digest is
-    a part of level 7."""
+    """A hash of what decides the ranges of ``members``, which are in the order of their ids. A
+    ``PlacesCompare`` checks this digest, which is a part of level 7."""
     digest = hashlib.blake2b(digest_size=16)
     for place in filter(None, map(place_of, members)):
         digest.update(msgspec.msgpack.encode(place))

@@ -511,7 +511,8 @@ class Ring:
 
     @property
     def rules(self) -> tuple[int, ...]:
-        """The parameters that every range depends on, in addition to the nearby entries."""
+        """The ring-wide parameters of placement, such as the numbers of replicas and zones to pick.
+        Every range depends on them, in addition to the nearby tokens."""
         rules = self._want, self._want_zones, self.settings.tokens_per_weight
         if self._balanced is None:
             return rules
@@ -577,8 +578,9 @@ class Ring:
         return tuple(entry for _, entry in nearest), looked - len(nearest)
 
     def _looked_at(self, found: Range) -> tuple[tuple[int, int], ...]:
-        """The tokens from the start of a range to the last token that the range's walk looks at, as
-        one run, or as two runs if the walk wraps."""
+        """The tokens from the start of the range ``found`` to the last token that the search for
+        the range's replicas examines. Returns one (first, last) interval, or two if the search
+        wraps around the ring."""
         at, index = self._entries.find((found.end, "", None))
         index += self._walk(at, index)[1] - 1
         chunks = self._entries.chunks
@@ -592,7 +594,8 @@ class Ring:
         return (found.start, TOKEN_MAX), (0, last)
 
     def _walks_that_may_take(self, entry: Entry) -> int | None:
-        """A limit for the number of walks that make a replica of ``entry``; None if none is known.
+        """An upper bound on how many walks (searches for replicas, one from each token) pick the
+        token ``entry``; None if none is known.
 
         With the spread "zone", a walk that looks for a small zone examines many entries. But the
         walk takes no entry that comes after enough other members, if one of these members has the
@@ -702,14 +705,15 @@ def moves(before: Ring, after: Ring, changed: Iterable[Range] | None = None) -> 
 
 
 def _place(row: Row | None) -> tuple[object, ...] | None:
-    """All that :func:`_placed` reads of a member, beside the id."""
+    """The (zone, weight, tokens) of the member ``row``, which with the id decide the member's
+    ranges. None if ``row`` is not a member that owns ranges."""
     if not isinstance(row, Member) or row.state not in _OWNING_STATES:
         return None
     return row.zone, row.weight, row.tokens
 
 
 def _placed(member: Member | None, tokens_per_weight: int) -> _Placed | None:
-    """A member's entries; None if the member owns no ranges."""
+    """A member's (token, id, zone) entries in the ring; None if the member owns no ranges."""
     if member is None or member.state not in _OWNING_STATES:
         return None
     tokens = member_tokens(member, tokens_per_weight)
@@ -718,7 +722,8 @@ def _placed(member: Member | None, tokens_per_weight: int) -> _Placed | None:
 
 
 def _placing(member: Member, count: int) -> Generator[None, None, _Placed]:
-    """Like :func:`_placed`, in short steps, for a member with ``count`` derived tokens."""
+    """Compute the ring entries of a member with ``count`` derived tokens, like :func:`_placed`, and
+    yield after each short step."""
     entries: dict[int, Entry] = {}
     for skip in range(0, count, STEP_TOKENS):
         for token in derived_tokens(member.id, min(count, skip + STEP_TOKENS), skip):
@@ -735,7 +740,7 @@ def _counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
 
 
 def built(settings: RingSettings, members: Iterable[Member]) -> Ring:
-    """Like :func:`building`, but all at once."""
+    """Build the ring of ``members`` all at once. :func:`building` does the same in short steps."""
     steps = building(settings, Map({member.id: member for member in members}))
     while True:
         try:

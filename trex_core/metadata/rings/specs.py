@@ -288,7 +288,7 @@ def ring_of(state: _Rings, name: str = "") -> Ring:
 
 
 def changes_of(specs: RingSpecs, name: str, changes: Iterable[Change]) -> list[Change]:
-    """What :func:`changes_by_ring` gives for one ring."""
+    """The ``changes`` that concern the ring ``name``, as :func:`changes_by_ring` gives them."""
     return changes_by_ring(specs, changes).get(name, [])
 
 

@@ -1,8 +1,8 @@
 """Timers for periodic chores, which run when the event loop is awake anyway.
 
 Waking a sleeping process costs more than most chores do. A listener at rest is woken about once a
-second by the leader's tip, and calls :func:`run_due_timers`. So the listener's chores share that
-one wake-up.
+second by the leader's heartbeat (tip), and calls :func:`run_due_timers`. So the listener's chores
+share that one wake-up.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 SLACK_S: Final = 1.25
-"""How late a lazy timer may fire, in seconds. This is longer than the pause between two tips."""
+"""How late a lazy timer may fire, in seconds. This is longer than the pause between two heartbeats
+of the leader, which wake a listener anyway."""
 EARLY: Final = 0.75
 """The share of the interval after which :func:`sleep_about` may end."""
 

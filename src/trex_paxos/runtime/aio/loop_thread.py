@@ -34,7 +34,8 @@ SIGNAL_S: Final = 0.5
 """The interval at which a waiting thread wakes up, in seconds. A signal that arrives just before a
 wait begins does not interrupt that wait."""
 LONG_WAIT_S: Final = 5.0
-"""Replaces SIGNAL_S in a call that has waited once, so that a program at rest seldom wakes."""
+"""The interval, in seconds, at which a waiting thread wakes up to notice signals after its first
+wait of SIGNAL_S. This is longer, so that a program at rest seldom wakes."""
 CLOSE_S: Final = 30.0
 """The longest that :meth:`LoopThread.close` waits for the thread."""
 MAIN_ENDED_S: Final = 0.2

@@ -4,8 +4,6 @@
 refuses that exception, so the task that waits never wakes. A future accepts a subclass, but
 ``await`` then mistakes the exception for a result. ``anyio.to_thread`` and ``Workers.run`` are safe
 without this module.
-
-``anyio.to_thread`` and ``Workers.run`` are safe without this module.
 """
 
 from __future__ import annotations
@@ -27,5 +25,6 @@ def call_for_future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
 
 
 async def call_in_pool(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """Like ``asyncio.to_thread``, through :func:`call_for_future`."""
+    """Like ``asyncio.to_thread``, but a ``StopIteration`` from ``function`` becomes a
+    ``RuntimeError``."""
     return await asyncio.to_thread(call_for_future, function, *args, **kwargs)

@@ -31,13 +31,13 @@ CLIENT_REQUESTS_MAX: Final = 64
 """Maximum number of concurrent requests of each kind for one client, which is a user, certificate
 or token at one address."""
 GRANT: Final = "trex.grant"
-"""The key of the caller's :class:`Grant` in the state of an ASGI scope."""
+"""The key of the caller's rights (a :class:`Grant`) in the state of an ASGI scope."""
 CEILING: Final = "trex.ceiling"
 """The key, in the state of an ASGI scope, of a further grant that limits what the caller reads."""
 
 
 def grant_in(scope: Scope) -> Grant | None:
-    """The grant of the caller's certificate or user; None for any other caller. A certificate of
+    """The rights of the caller's certificate or user; None for any other caller. A certificate of
     the cluster counts even if a token or password is sent too."""
     return cast("Grant | None", scope.get("state", {}).get(GRANT))
 
@@ -105,7 +105,8 @@ class Guarded:
             self._count(kind, caller.name, shown.address, -1)
 
     async def _caller(self, shown: Presented) -> Admitted:
-        """Like :meth:`Guard.admit`, but waits for a listener that has just started."""
+        """The admitted caller of a request, as :meth:`Guard.admit` returns it. If the listener has
+        just started and does not know the revoked certificates yet, wait for them first."""
         try:
             return self._guard.admit(shown)
         except RefusedError as refusal:
@@ -161,7 +162,8 @@ class Guarded:
             await anyio.sleep_forever()  # until the lost connection cancels the request
 
     def _check_limits(self, kind: str, name: str, address: str) -> None:
-        """Raise :class:`RefusedError` if there is no place for another request of ``kind``."""
+        """Raise :class:`RefusedError` if too many requests of ``kind`` are being answered, for this
+        client or in all."""
         if name and self._asking[kind, name, address] >= CLIENT_REQUESTS_MAX:
             why = f"{CLIENT_REQUESTS_MAX} {kind} of yours are being answered"
             raise RefusedError(429, "too_many_requests", why)
@@ -176,8 +178,9 @@ class Guarded:
 
 
 def _kind_of(scope: Scope) -> str:
-    """The kind of a request. Each kind has separate places, because requests that wait for news
-    hold their places for minutes, and a renewal that finds no place can cost a lease."""
+    """The kind of a request: "renewals", "streams and long polls" or "requests". Each kind has a
+    separate limit of concurrent requests, because streams and long polls last for minutes, and a
+    renewal that is refused can cost a lease."""
     path, is_post = scope["path"], scope["method"] == "POST"
     if is_post and path.startswith("/v1/leases/"):
         return "renewals"

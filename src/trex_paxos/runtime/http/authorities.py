@@ -147,7 +147,9 @@ def _verified_chain(session: ssl.SSLObject) -> tuple[ChainLink, ...]:
 
 @lru_cache(4096)
 def _vouched_until_s(chain: tuple[ChainLink, ...], trusted: frozenset[bytes]) -> float:
-    """The end of the longest-lived way along ``chain`` to one of ``trusted``; 0: there is none."""
+    """Until when, in seconds since 1970, the certificate ``chain`` leads to one of the ``trusted``
+    authorities; 0 if it leads to none. If there are several ways, the one that expires last
+    counts."""
     best_s, until_s = 0.0, math.inf
     for index, link in enumerate(chain):
         until_s = min(until_s, link.not_after_s)

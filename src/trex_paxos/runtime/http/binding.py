@@ -100,7 +100,7 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
 def proofs(
     site: Site, sock: socket.socket, cluster: ClusterConfig, credentials: Path
 ) -> tuple[Tokens | None, Tls | None]:
-    """The tokens and TLS settings for serving ``site`` on ``sock``. TLS is used if other
+    """The bearer tokens and TLS settings for serving ``site`` on ``sock``. TLS is used if other
     machines can reach the socket, or a certificate is named. Raises :class:`ConfigError`."""
     tokens = Tokens(Path(site.token)) if site.token else None
     certificate = Path(site.certificate) if site.certificate else None

@@ -24,8 +24,8 @@ TLS12_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 
 
 class Tokens:
-    """The tokens in ``file``, one per line. The file is read for each request, so edits apply at
-    once. While the file cannot be used, there are no tokens."""
+    """The bearer tokens in ``file``, one per line. The file is read for each request, so edits
+    apply at once. While the file cannot be used, there are no tokens."""
 
     def __init__(self, file: Path) -> None:
         """Raises :class:`ConfigError` if the file is not private or has no valid tokens."""
@@ -131,7 +131,8 @@ class Tls:
         return context, validity
 
     def _sources(self) -> tuple[tuple[int, ...], frozenset[bytes]]:
-        """The stamp of the port's certificate, and the other authorities."""
+        """Values that change when the TLS context must be rebuilt: the file status of the port's
+        certificate, and the certificates of the ``--client-ca`` authorities."""
         stamp = stamp_of(self._certificate) if self._certificate else ()
         return stamp, self.authorities.trusted() if self.authorities else frozenset()
 
@@ -145,7 +146,8 @@ class Tls:
 
 
 def port_trouble(tls: Tls | None, tokens: Tokens | None = None) -> EtcdState | None:
-    """The state of a port that shuts callers out because of one of these files."""
+    """Which file makes a port shut callers out: a certificate that is not valid now, or an unusable
+    file of authorities or of bearer tokens. None if all are in order."""
     if tls and not tls.validity.is_valid():
         return EtcdState.BAD_CERTIFICATE
     if tls and tls.authorities and not tls.authorities.trusted():

@@ -75,7 +75,8 @@ class Admitted(NamedTuple):
     grant: Grant | None
     proof: Literal["certificate", "user", "token"] | None
     ceiling: Grant | None = None
-    """A further limit on what the caller reads: see :attr:`Guard.ceiling`."""
+    """A further limit on what the caller reads: the rights of the listener's own write credentials,
+    if they are to limit all callers."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +121,7 @@ class Guard:
         return caller._replace(ceiling=self.ceiling()) if self.ceiling else caller
 
     async def with_token(self, shown: Presented) -> Presented:
-        """``shown`` with the user's token in place of a password of HTTP's Basic, so that
+        """``shown`` with the user's login token in place of a password of HTTP's Basic, so that
         :meth:`admit` need not wait. Raises :class:`RefusedError`."""
         scheme, _, encoded = shown.authorization.partition(" ")
         if self.users is None or scheme.lower() != "basic":
@@ -188,7 +189,9 @@ class Guard:
         raise RefusedError(401, "unauthorized", " or ".join(ways), challenge)
 
     def _user(self, authorization: str, foreigner: Foreigner | None) -> Grant | None:
-        """The rights of a user. As in etcd, a token counts before a common name."""
+        """The rights of the user that the ``authorization`` header names, or else that
+        ``foreigner``, the holder of a ``--client-ca`` certificate, names. As in etcd, a login token
+        counts before a certificate's common name."""
         if self.users is None:  # the write credentials limit every role
             return Grant(foreigner.name or "unnamed", "admin") if foreigner else None
         if authorization:

@@ -74,12 +74,12 @@ class Logins:
         return name in self._passwords
 
     def bearer(self, authorization: str) -> Grant | None:
-        """The rights of the user whose token is in that header, with or without a scheme."""
+        """The rights of the user whose login token is in that header, with or without a scheme."""
         self._refresh()
         return self._by_token.get(_digest(authorization.rpartition(" ")[2]))
 
     async def token_for(self, name: str, password: bytes, address: str) -> str:
-        """The token of ``name``, if ``password`` is right. The caller is at ``address``."""
+        """The login token of ``name``, if ``password`` is right. The caller is at ``address``."""
         self._refresh()
         try:
             async with asyncio.timeout(LOGIN_S):
@@ -96,7 +96,8 @@ class Logins:
         return token
 
     async def _in_turn(self, name: str, password: bytes, address: str) -> str:
-        """The token, or "" for a wrong password. A right password waits in line like a guess, or
+        """Check ``password`` after the earlier attempts for ``name`` from ``address``. Returns the
+        login token, or "" for a wrong password. A right password waits in line like a guess, or
         else an answer that does not come at once would mean "wrong". A mistake that the address
         repeats, such as an old password, is no guess, and so takes no turn from others and causes
         no pause."""

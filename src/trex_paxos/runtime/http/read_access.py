@@ -28,7 +28,8 @@ class ReadAccess:
         self._limits: Final[list[Grant]] = [each for each in grants if each and each.read_prefixes]
 
     def _hiding(self, name: str) -> Grant | None:
-        """A grant that may not read ``name``."""
+        """The first of the grants (sets of rights) that limit this request which forbids reading
+        ``name``; None if all allow that."""
         for grant in self._limits:
             if not may_read(grant, name):
                 return grant

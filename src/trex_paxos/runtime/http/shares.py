@@ -7,9 +7,9 @@ from collections.abc import Hashable
 
 
 class Shares:
-    """The places of a limit, by caller. One caller may take all ``limit`` places, so a quarter more
-    are kept in reserve. A caller may use the reserve while holding less than a 32nd of the
-    limit."""
+    """Counts how many places under a shared limit, such as that of concurrent requests, each caller
+    holds. One caller may take all ``limit`` places, so a quarter more are kept in reserve. A caller
+    may use the reserve while holding less than a 32nd of the limit."""
 
     def __init__(self) -> None:
         self.total = 0

@@ -56,8 +56,9 @@ FOLLOW_LEASE_S: Final = 10.0
 SILENCE_S: Final = 3.0
 """Seconds without a datagram after which a feed counts as broken. Each voter sends every second."""
 IDLE_S: Final = 1.25
-"""A quiet follower that got nothing for this many seconds gets a detail after all. So the feed
-stays alive while only the leader's datagrams are missing."""
+"""A follower that has asked not to get the datagrams meant for monitors gets one after all, if it
+got nothing for this many seconds. So the feed stays alive while only the leader's datagrams are
+missing."""
 FOLLOWER_BYTES_MAX: Final = 1 << 18
 """Maximum bytes buffered for one follower; further datagrams for that follower are dropped."""
 STUCK_S: Final = 10.0
@@ -84,7 +85,7 @@ assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives rene
 
 
 class Detail(bytes):
-    """A voter's datagram, or the body of a datagram, that only monitors need
+    """A voter's datagram, or the body of a datagram, that only monitors such as the dashboard need
     (``core.stream.tip_schedule``)."""
 
     __slots__ = ()
@@ -203,7 +204,7 @@ class Fanout:
 
     @property
     def is_quiet(self) -> bool:
-        """True if no follower wants details."""
+        """True if no follower wants the datagrams that only monitors need."""
         return all(each.is_quiet for each in self._followers)
 
     def relays(self) -> tuple[str, ...]:
@@ -305,7 +306,8 @@ class Fanout:
             self._write(wanting, data)
 
     def moved(self) -> None:
-        """Send the changed ``path()`` to all followers, or dismiss them if the path is None."""
+        """Send this node's new route to the voters (``path()``) to all followers, or dismiss them
+        if the node has no route any more."""
         path = self._path()
         answer = FollowAccepted(path) if path is not None else AskOther(0, "its own stream ended")
         self._write(list(self._followers), self._framed(answer))
@@ -354,9 +356,9 @@ class FollowerFeed:
             self._first += await self._read()
 
     async def receive(self) -> tuple[bytes, ...]:
-        """Return the next datagrams; none if only ``path`` has changed. Call this method again at
-        once, because the call also renews the subscription. Raises ``ConnectionError`` if the feed
-        has ended or has been silent for SILENCE_S."""
+        """Return the next datagrams; none if only ``path``, the route to the voters, has changed.
+        Call this method again at once, because the call also renews the subscription. Raises
+        ``ConnectionError`` if the feed has ended or has been silent for SILENCE_S."""
         for _ in range(2):  # after a stall of this loop, data may be waiting
             with suppress(TimeoutError):
                 async with asyncio.timeout(SILENCE_S / 2):
@@ -401,7 +403,8 @@ class FollowerFeed:
         return tuple(found)
 
     def set_quiet(self, is_quiet: bool) -> None:
-        """Tell the other end whether to leave out details. A new feed gets them."""
+        """Tell the other end whether to leave out the datagrams that only monitors need. A new feed
+        gets them."""
         if is_quiet != self._is_quiet:
             self._is_quiet = is_quiet
             self.send(())
