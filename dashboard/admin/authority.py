@@ -188,8 +188,8 @@ class Authority:
         for_etcd: bool = False,
         hosts: Sequence[str] = (),
     ) -> Holder:
-        """Write credentials for ``grant`` into ``folder``: a new certificate, its private key, and
-        the datagram keys of the role.
+        """Write credentials for ``grant`` (a name, a role and rights) into ``folder``: a new
+        certificate, its private key, and the datagram keys of the role.
 
         Issuing into a used folder keeps a voter's signing key. Issuing cannot change the folder's
         role, or remove all of the folder's write prefixes, or all read prefixes. A new voter gets a
@@ -316,25 +316,28 @@ class Authority:
         _write_private(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
 
     def revoked(self) -> frozenset[str]:
-        """The revoked serials that :meth:`save_revoked` stored."""
+        """The serial numbers of the revoked certificates, as :meth:`save_revoked` stored them."""
         try:
             return revoked_serials(_read(self.folder / REVOKED_FILE).decode())
         except FileNotFoundError:
             return frozenset()
 
     def save_revoked(self, serials: frozenset[str]) -> None:
-        """Store the revoked serials, so that they can be read without the cluster."""
+        """Save the serial numbers of the revoked certificates in the authority's folder, so that
+        they can be read without the cluster."""
         _write_private(self.folder / REVOKED_FILE, revoked_text(serials))
 
     def grant_in(self, folder: Path) -> Grant | None:
-        """The grant of the certificate in ``folder``; None if no certificate there is readable."""
+        """The name, role and rights of the certificate in ``folder``; None if no certificate there
+        is readable."""
         try:
             return holder_of(_read(folder / CERTIFICATE_FILE), self._cluster_id).grant
         except (OSError, ConfigError):
             return None
 
     def _why_taken(self, grant: Grant, folder: Path) -> str:
-        """The reason why ``folder`` must not be written for ``grant``, or "" if there is none."""
+        """The reason why credentials for ``grant`` must not replace those in ``folder``, or "" if
+        there is none."""
         instead = "Choose another name or another folder (--out), or move this folder away"
         held = self.grant_in(folder) or grant  # without a certificate, the folder may be repaired
         if held.role != grant.role:
@@ -368,7 +371,7 @@ class Authority:
         self.save_keys(keys)
 
     def spread_keys(self, base: Path) -> None:
-        """Write the current keys into every credentials folder in ``base``."""
+        """Write the current datagram keys into every credentials folder in ``base``."""
         self._write_keys(read_holders(base, self._cluster_id), self.keys)
 
     def _keys_of(self, grant: Grant, folder: Path, keys: Keys) -> Keys:
@@ -418,8 +421,8 @@ class Authority:
         return "; ".join(steps)
 
     def _write_keys(self, holders: Sequence[tuple[Path, Holder]], keys: Keys) -> bool:
-        """Write each holder's part of ``keys``, and return whether any file changed. All checks run
-        before the first write."""
+        """Write to each certificate holder's folder those datagram ``keys`` that the holder needs,
+        and return whether any file changed. All checks run before the first write."""
         due = {}
         for path, holder in holders:
             place = path.parent / KEYS_FILE
@@ -431,7 +434,7 @@ class Authority:
         return bool(due)
 
     def save_keys(self, keys: Keys) -> None:
-        """Store ``keys`` as the keys to issue from now on. Raises ``OSError``."""
+        """Save ``keys`` as the datagram keys to issue from now on. Raises ``OSError``."""
         _write_private(self.folder / KEYS_FILE, keys_text(keys))
         self.keys = keys
 
@@ -498,7 +501,8 @@ def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
 
 
 def _next_step(ring: KeyRing) -> tuple[KeyRing, str]:
-    """The key ring after the next step of a rotation, and a description of that step."""
+    """The encryption keys ``ring`` after the next step of a key rotation, and a description of that
+    step."""
     newest = ring.keys[-1]
     if len(ring.keys) == 1:
         new = Key(next_epoch(ring), secrets.token_bytes(KEY_BYTES))
@@ -553,7 +557,7 @@ def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]
 
 
 def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
-    """The serials that ``who`` refers to.
+    """The serial numbers of the certificates that ``who`` refers to.
 
     These are the serials of all certificates that the authority in ``base`` issued to the name
     ``who``, and of the certificate in the folder of that name. If there are none and ``who`` is a

@@ -1,5 +1,5 @@
-"""Backups: taking a backup from a voter or a listener's store, inspecting a backup, and merging
-seed files.
+"""Backups: taking a backup from a voter or a listener's DuckDB file, inspecting a backup, and
+merging seed files.
 """
 
 from __future__ import annotations
@@ -99,9 +99,9 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
 
 
 def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
-    """Return a backup made from the store of listener ``name``, as of the last stored slot. Raises
-    :class:`ConfigError`, also if the listener is running, because a running listener locks the
-    store.
+    """Return a backup made from the DuckDB file of listener ``name``, as of the last stored slot.
+    Raises :class:`ConfigError`, also if the listener is running, because a running listener locks
+    the file.
     """
     path = directory / STORE_FILE
     if not path.exists():
@@ -156,7 +156,8 @@ def contents(file: Path, data: bytes) -> Contents:
 
 
 def read_seeds(files: Sequence[Path]) -> Merged:
-    """Read and merge seed files. Raises :class:`ConfigError`, which names the faulty file."""
+    """Read and merge seed files: backups or salvaged data from which a new cluster starts. Raises
+    :class:`ConfigError`, which names the faulty file."""
     seeds: list[Seed] = []
     for file in files:
         name = input_name(file)

@@ -313,8 +313,8 @@ def write_cluster(
 
 
 def format_voters(path: Path, config: ClusterConfig, life: Life | None = None) -> None:
-    """Format the journal of every voter on this machine, empty or with the data of ``life``. Raises
-    ``JournalError``, ``OSError``."""
+    """Format the journal of every voter on this machine, empty or with the initial data ``life``
+    (restored from a backup). Raises ``JournalError``, ``OSError``."""
     for voter in config.voter_ids:
         paths = voter_paths(config, voter, path.parent)
         with advising(paths.directory, paths.journal):

@@ -75,9 +75,9 @@ class OldCluster(msgspec.Struct, frozen=True):
 
 
 class Witness(msgspec.Struct, frozen=True):
-    """The voters (``eras``) and the revoked serials, according to a backup or to the running old
-    cluster. ``name`` says which of the two is the source. A field is None if the source lacks that
-    information.
+    """The set of voters (``eras``) and the serial numbers of revoked certificates, according to a
+    backup or to the running old cluster. ``name`` says which of the two is the source. A field is
+    None if the source lacks that information.
     """
 
     name: str
@@ -86,8 +86,8 @@ class Witness(msgspec.Struct, frozen=True):
 
 
 class Successor(msgspec.Struct, frozen=True):
-    """The new cluster. ``copies`` says which folder must be copied where. ``notes`` says what was
-    left out, and what the operator should check.
+    """A new cluster made like an old one. ``copies`` says which folder must be copied where.
+    ``notes`` says what was left out, and what the operator should check.
     """
 
     path: Path
@@ -139,7 +139,8 @@ def read_old(place: Path) -> OldCluster:
 
 
 def witness_of(replica: Replica) -> Witness:
-    """The voters and revocations in ``replica``. A user's ``Machine`` holds no revocations."""
+    """The voters and the revoked certificates in ``replica``, the state restored from a backup. A
+    user's own state machine holds no revocations."""
     revoked = None
     if machine_name(replica) != OWN_MACHINE:
         state = state_from(split_state(b"".join(replica.capture().machine))[1])
@@ -154,8 +155,8 @@ def init_like(
     name: str | None = None,
     life: Callable[[ClusterConfig], Iterable[bytes]] | None = None,
 ) -> Successor:
-    """Write a cluster like ``old`` into ``directory``, as ``init_cluster`` does. Raises
-    :class:`ConfigError`."""
+    """Write a cluster like ``old`` into ``directory``, as ``init_cluster`` does. ``witnesses`` give
+    the old cluster's voters and revoked certificates. Raises :class:`ConfigError`."""
     notes: list[str] = []
     seated = _seated(old.config, witnesses, notes)
     config = replace(seated, cluster_id=secrets.token_hex(16), name=name or seated.name)
@@ -199,8 +200,9 @@ def outside(directory: Path, config: ClusterConfig) -> list[str]:
 
 
 def _seated(config: ClusterConfig, witnesses: Sequence[Witness], notes: list[str]) -> ClusterConfig:
-    """``config`` with the newest voters that a witness knows. The cluster file may be out of date,
-    because a change of the voters does not rewrite the file.
+    """``config`` with the newest set of voters that the ``witnesses`` (a backup, the running old
+    cluster) report. The cluster file may be out of date, because a change of the voters does not
+    rewrite the file.
     """
     known = [(each.eras.coming or each.eras.now, each.name) for each in witnesses if each.eras]
     if not known:
@@ -335,7 +337,8 @@ def _is_within(grant: Grant, limit: Grant) -> bool:
 def _others(
     history: Sequence[OldCertificate], chosen: OldCertificate, revoked: frozenset[str]
 ) -> list[str]:
-    """Notes on those certificates of a holder that are not issued again, if they matter."""
+    """Warnings about a holder's old certificates other than ``chosen``, which are not issued again:
+    one was revoked, or had other rights or hosts."""
     name, last = chosen.holder.grant.name, _last(history)
     commands = {
         f"`{issue_command(each.holder.grant)}`"

@@ -225,9 +225,11 @@ class Call(NamedTuple):
     """True if the user has given ``deadline_s``, and False if the default applies."""
     groups: tuple[Path, ...] = ()
     folders: tuple[Path, ...] = ()
-    """The credentials folders of ``groups``, if the user has given any."""
+    """The credentials folders of ``groups`` (the clusters of a sharded service), if the user has
+    given any."""
     kept: Rows | None = None
-    """Collects the JSON rows instead of stdout, if this call is for one of several groups."""
+    """Collects the JSON rows instead of stdout, if this call is for one of several groups of a
+    sharded service."""
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """Read the cluster file. Returns the configuration and the file's folder. Raises
@@ -428,8 +430,9 @@ def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
 
 
 def _take_groups(context: typer.Context, arguments: dict[str, Any]) -> Call:
-    """Like :func:`_take_call`, for a command that takes several groups. Groups given before and
-    after the subcommand are all used.
+    """Like :func:`_take_call`, for a command that takes ``--group``: remove the shared options from
+    ``arguments``, and return them. Groups of a sharded service given before and after the
+    subcommand are all used.
     """
     levels = [context]
     while levels[0].parent is not None:
@@ -480,7 +483,8 @@ def _refuse_options_before_subcommand(context: typer.Context) -> None:
 
 
 def given_text(what: str, text: str | None) -> str | None:
-    """Like :func:`given_value`, for an argument that must be text."""
+    """The value of the argument named ``what``: ``text``, or standard input if ``text`` is ``-``.
+    Exits if the input is not UTF-8."""
     value = given_value(what, text)
     if isinstance(value, bytes):
         end(REFUSED, f"{what} is not text in UTF-8")

@@ -130,8 +130,9 @@ def progress_bar(keys: int, what: str) -> Iterator[Callable[[int], None]]:
 
 @contextmanager
 def refusals(code: int) -> Iterator[None]:
-    """Exit with a one-line message and ``code`` if the block raises a refusal. Where exit code 1 is
-    an answer, such as DIFFERENT, a refusal needs another code.
+    """Exit with a one-line message and ``code`` if the block raises an error about a file or a
+    setting, or a refusal by the cluster. Where exit code 1 is an answer, as with ``--dry-run``, a
+    refusal needs another code.
     """
     try:
         yield

@@ -52,7 +52,8 @@ lease has run out or somebody else writes.
 
 
 def move(call: Call, access: EtcdAccess, permits: Permits, *, dry_run: bool) -> None:
-    """Carry out the import. Returns only if both sides are equal, and otherwise exits."""
+    """Copy a running etcd into the cluster. Returns only if both sides are equal, and otherwise
+    exits."""
     run = EtcdMove(call, permits, dry_run=dry_run)
 
     async def work(client: Client) -> None:
@@ -70,7 +71,7 @@ def move(call: Call, access: EtcdAccess, permits: Permits, *, dry_run: bool) -> 
 
 
 class EtcdMove:
-    """One run of the command."""
+    """One run of ``trex config import --from-etcd``."""
 
     def __init__(self, call: Call, permits: Permits, *, dry_run: bool) -> None:
         self.refused: Final = USAGE if dry_run else REFUSED
@@ -85,7 +86,8 @@ class EtcdMove:
         return f"The copy has begun. {COMPLETES}" if self._has_written else "Nothing was written"
 
     async def carry_out(self, client: Client, source: EtcdSource, file: IO[bytes]) -> None:
-        """Copy and compare. ``file`` is an empty file that will hold the values read from etcd."""
+        """Copy etcd's keys and leases into the cluster, and compare both sides. ``file`` is an
+        empty file that will hold the values read from etcd."""
         await _check_cluster(client)
         copy = await self._read(source, file)
         async with writing.renewing(client, copy) as renewed:
@@ -126,8 +128,8 @@ class EtcdMove:
     async def _make_equal(
         self, client: Client, source: EtcdSource, copy: EtcdCopy, renewed: set[int]
     ) -> EtcdTarget:
-        """Compare and write until a comparison finds no difference. Returns the cluster's side of
-        that last comparison.
+        """Compare the cluster with ``copy`` (the data read from etcd) and write the difference,
+        until a comparison finds none. Returns the cluster's side of that last comparison.
         """
         for number in range(COMPARISONS_MAX):
             target = await target_of(client, source, copy)

@@ -46,8 +46,8 @@ RICH_VARIABLES: Final = ("FORCE_COLOR", "TTY_COMPATIBLE")
 """Environment variables that change what Rich takes for a terminal."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", {}, [], ())
 STATUS_SPARED: Final = ("address", "journal", "applied", "accepted", "fsync p50/p99")
-"""The columns that are dropped from the status, in this order, if the terminal is too narrow. A
-line below the table names the dropped columns.
+"""The columns that are dropped from ``trex status``, in this order, if the terminal is too narrow.
+A line below the table names the dropped columns.
 """
 
 
@@ -318,7 +318,8 @@ def status_table(
     columns_max: int,
     rings: RingVerdicts | None = None,
 ) -> RenderableType:
-    """The status as something Rich can draw, in ``columns_max`` columns of a terminal."""
+    """The output of ``trex status`` as something Rich can draw, in ``columns_max`` columns of a
+    terminal."""
     from rich.console import Group
     from rich.text import Text
 
@@ -345,7 +346,8 @@ def status_table(
 def _status_summary(
     found: Mapping[int, Status | Unavailable], judged: Health, rings: RingVerdicts | None
 ) -> list[str]:
-    """The paragraphs below the status. If a ring does not work, the rings come first."""
+    """The paragraphs below the table of ``trex status``. If a ring does not work, the rings come
+    first."""
     from trex_paxos.dashboard.health.status_report import status_words
 
     lines = status_words(found, judged)
@@ -361,7 +363,7 @@ def show_status(
     judged: Health,
     rings: RingVerdicts | None = None,
 ) -> None:
-    """Print the status once."""
+    """Print the output of ``trex status`` once."""
     from trex_paxos.dashboard.health.status_report import status_rows
 
     width = 0 if sys.stdout.isatty() else _plain_width()  # a terminal gets colours

@@ -1,8 +1,8 @@
 """A member process of the demo: the part of a database node that uses TRex.
 
-It embeds a listener without a store, and joins the ring with a lease that it keeps renewing. It
-reports to its parent, one JSON object a line: ``joined`` (id, slot, lease) each time it joins, and
-``members`` (slot, members) each time they change. On SIGTERM it leaves at once, and exits.
+It embeds a listener without a DuckDB file, and joins the ring with a lease that it keeps renewing.
+It reports to its parent, one JSON object a line: ``joined`` (id, slot, lease) each time it joins,
+and ``members`` (slot, members) each time they change. On SIGTERM it leaves at once, and exits.
 """
 
 from __future__ import annotations

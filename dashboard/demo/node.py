@@ -1,4 +1,4 @@
-"""A node process of the demo: the part of a store that uses TRex, without the store's data.
+"""A node process of the demo: the part of a data store that uses TRex, without the store's data.
 
 It joins the ring of its name, or returns to it. On SIGTERM it goes down at once, and exits.
 """
@@ -15,7 +15,8 @@ from trex_paxos.node import Member, TokenRanges, open_node
 
 
 async def run(name: str, zone: str, credentials: Path, lease_ms: int, copy_s: float) -> None:
-    """Be the node ``name`` until SIGTERM. Each copy takes ``copy_s`` seconds."""
+    """Be the node ``name`` of the demo's data store until SIGTERM. Instead of copying data from
+    another node, sleep for ``copy_s`` seconds."""
 
     async def copy(_source: Member, _ranges: TokenRanges) -> None:
         await anyio.sleep(copy_s)  # a real store would fetch the ranges from the source here

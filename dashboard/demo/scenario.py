@@ -1,10 +1,10 @@
 """``trex demo``: start a real cluster on this machine, kill processes, and check the result.
 
-Voters, a listener, members and the nodes of a store start, each in its own process. Clients write,
-and the leader, a member and a node are killed. The member leaves its ring. The node returns, and no
-owner changes. At the end, the listener's SQL tables must equal exactly what was acknowledged to the
-clients. Everything runs on loopback and in one directory, and ends when this process ends, for
-whatever reason.
+Voters, a listener, members and the nodes of a data store start, each in its own process. Clients
+write, and the leader, a member and a node are killed. The member leaves its ring. The node returns,
+and no owner changes. At the end, the listener's SQL tables must equal exactly what was acknowledged
+to the clients. Everything runs on loopback and in one directory, and ends when this process ends,
+for whatever reason.
 """
 
 from __future__ import annotations
@@ -96,7 +96,8 @@ JOINED: Final = '"event": "joined"'
 LISTENING: Final = "listener.started"
 MEMBERS: Final = '"event": "members"'
 WITHOUT: Final = r'"event": "members".*"members": \[(?!.*"{}")'
-"""Patterns of the children's output that the demo waits for."""
+"""Like the patterns above, matches output of a child process that the demo waits for: a list of
+members that lacks a given member."""
 
 Joined: TypeAlias = tuple[str, str, str, int, int]
 """A member's id, zone, state, lease and slot."""
@@ -249,7 +250,8 @@ def _aside(text: str) -> None:
 
 
 class _DemoFeed:
-    """The feed of the demo's cluster, with added events for the demo's steps and the demo's end."""
+    """The dashboard's source of events from the demo's cluster, with added events for the demo's
+    steps and the demo's end."""
 
     def __init__(self, feed: Feed, child: Child) -> None:
         self.cluster = feed.cluster
@@ -262,7 +264,7 @@ class _DemoFeed:
 
     @property
     def speed(self) -> float:
-        """The speed of the underlying feed."""
+        """The replay speed of the wrapped source of events."""
         return self._feed.speed
 
     @speed.setter
@@ -271,11 +273,11 @@ class _DemoFeed:
 
     @property
     def progress(self) -> tuple[int, int] | None:
-        """The progress of the underlying feed."""
+        """The replay position of the wrapped source of events."""
         return self._feed.progress
 
     def take(self) -> tuple[Event, ...]:
-        """The new events of the underlying feed and of the demo."""
+        """The new events of the cluster and of the demo."""
         *events, clock = self._feed.take()
         if self._child.line_count != self._lines:
             lines, self._lines = (
@@ -692,7 +694,7 @@ class _Scenario:
         )
 
     def _joined(self) -> tuple[Joined, ...]:
-        """The last acknowledged row of each surviving member."""
+        """The id, zone, state, lease and slot of each surviving member, as of its last join."""
         rows = []
         for name in self._names[1:]:
             lines = self._cluster.children[name].output.splitlines()

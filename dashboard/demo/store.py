@@ -1,4 +1,4 @@
-"""The demo's store: a ring of node processes, of which one is killed and started again."""
+"""The demo's data store: a ring of node processes, of which one is killed and started again."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NODES: Final = {f"{PREFIX}1": "a", f"{PREFIX}2": "b", f"{PREFIX}3": "c"}
 """The zone of each node."""
 VICTIM: Final = f"{PREFIX}1"
 TOKENS_EACH: Final = 16
-"""Tokens per node: few enough for the dashboard to draw each range."""
+"""Ring tokens per node: few enough for the dashboard to draw each range."""
 CREDENTIALS: Final = "nodes"
 """Name of the credentials of all nodes."""
 LOOK_S: Final = 0.1
@@ -30,8 +30,8 @@ LOOK_S: Final = 0.1
 
 
 class DemoStore:
-    """The nodes of ``cluster``. Each wait raises ``TimeoutError`` after ``deadline_s``, and
-    ``ChildProcessError`` if a node that should be running has ended.
+    """The node processes of the demo's data store in ``cluster``. Each wait raises ``TimeoutError``
+    after ``deadline_s``, and ``ChildProcessError`` if a node that should be running has ended.
     """
 
     def __init__(self, cluster: LocalCluster, lease_ms: int, deadline_s: float) -> None:
@@ -48,7 +48,7 @@ class DemoStore:
         return len(self._owners) == 1
 
     async def start(self, client: Client) -> None:
-        """Create the ring, start the nodes, and wait until all nodes are current."""
+        """Create the ring, start the nodes, and wait until all nodes are up to date."""
         cluster = self._cluster
         await client.rings.create(RING, prefix=PREFIX, tokens_per_weight=TOKENS_EACH)
         grant = Grant(CREDENTIALS, "writer", follows=True)
@@ -58,20 +58,20 @@ class DemoStore:
         self._owners = {await self._wait(client, NODES, "current")}
 
     def kill(self) -> None:
-        """Kill VICTIM."""
+        """Kill the first node (VICTIM) with SIGKILL."""
         self._running.pop(VICTIM).kill()
 
     async def stop(self) -> None:
-        """Stop VICTIM as an operator does, with SIGTERM."""
+        """Stop the first node (VICTIM) as an operator does, with SIGTERM."""
         await anyio.to_thread.run_sync(self._running.pop(VICTIM).terminate)
 
     async def wait_down(self, client: Client) -> None:
-        """Wait until VICTIM is down."""
+        """Wait until the ring shows the first node (VICTIM) as down."""
         await self._wait(client, [VICTIM], "down")
 
     async def bring_back(self, client: Client, copy_s: float) -> None:
-        """Start VICTIM again, and wait until all nodes are current. VICTIM's copying takes
-        ``copy_s`` seconds in total.
+        """Start the first node (VICTIM) again, and wait until all nodes are up to date. That node's
+        copying takes ``copy_s`` seconds in total.
         """
         self._start(VICTIM, copy_s / (len(NODES) - 1))  # copies from each other node in turn
         await self._wait(client, NODES, "current")

@@ -107,7 +107,7 @@ def kept_folder(folder: Path) -> Iterator[Path]:
 
 def publish(file: Path) -> Path:
     """Give the cluster file its final name, and return the new path. The rename is durable, because
-    the next start erases the cluster in a folder that still has only the draft.
+    the next start erases the cluster in a folder whose cluster file still has its temporary name.
     """
     final = file.with_name(CLUSTER_FILE)
     move_whole(file, final)

@@ -65,7 +65,8 @@ class DevService(Protocol):
     """The module that runs as a voter."""
 
     def prepare(self, cluster: DevCluster) -> None:
-        """Make the service ready for calls, once the voters work at their highest levels."""
+        """Make the service ready for calls, once the voters work at their highest feature
+        levels."""
 
     def log_handler(self) -> logging.Handler:
         """The handler that shows the warnings of all processes."""
@@ -153,7 +154,7 @@ class DevCluster(LocalCluster):
         self._wait_for(self.children[LISTENER], "listener.etcd.ready")
 
     def _raise_levels(self) -> None:
-        """Wait until a leader works at the highest levels of TRex and of the service."""
+        """Wait until a leader works at the highest feature levels of TRex and of the service."""
         from trex_paxos.voters.client.blocking_driver import open_driver_blocking
         from trex_paxos.voters.driver.errors import TrexError
 

@@ -1,4 +1,4 @@
-"""Importing a recorded conftool history: each commit becomes one transaction.
+"""Importing a recorded history of Wikimedia's conftool: each commit becomes one transaction.
 
 A node in conftool becomes the member ``DC/CLUSTER/HOST``. The node's data centre becomes the zone,
 the host becomes the address, and the services become an attribute. A config object becomes a
@@ -106,8 +106,8 @@ _decoder: Final = msgspec.json.Decoder(
 
 
 class RowChange(msgspec.Struct, frozen=True):
-    """One line of the file: a row changes from ``before`` to ``after`` (None: the row does not
-    exist). ``write`` is applied only if ``guard`` holds.
+    """One line of a conftool history: a row (a member or a key) changes from ``before`` to
+    ``after`` (None: the row does not exist). ``write`` is applied only if ``guard`` holds.
     """
 
     line: int
@@ -135,8 +135,8 @@ class EventFile(msgspec.Struct, frozen=True):
     commits: tuple[Commit, ...]
 
     def imported(self, entry: ConfigEntry | None) -> int:
-        """The number of imported commits, given the ``entry`` at the import's key. Raises
-        ImportRefusedError."""
+        """The number of imported commits, given the ``entry`` at the key that records the import's
+        progress. Raises ImportRefusedError."""
         if entry is None:
             return 0
         for number, commit in enumerate(self.commits, 1):
@@ -153,7 +153,8 @@ def _text(value: object) -> str:
 
 
 def _event(number: int, line: bytes) -> tuple[str, RowChange]:
-    """The commit and the event of one line. Raises ``ValueError``."""
+    """Parse line ``number`` of a conftool history into the name of its commit and the change.
+    Raises ``ValueError``."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
     try:
@@ -296,8 +297,9 @@ def _stopped_at(number: int) -> str:
 
 
 async def _explain(client: Client, history: EventFile, number: int) -> None:
-    """Raise ImportRefusedError for the row that differs from what a commit expects. Returns if no
-    row differs any more, or if another import of the same history has applied this commit."""
+    """Raise ImportRefusedError for the row (a member or a key) that differs from what commit
+    ``number`` expects. Returns if no row differs any more, or if another import of the same history
+    has applied this commit."""
     if history.imported(await client.get(history.key)) != number:
         return
     commit = history.commits[number]

@@ -264,7 +264,7 @@ class _ImportProgress(NamedTuple):
 
     entry: ConfigEntry
     session: int
-    """The id of the import's session, or 0 if the import is done."""
+    """The id of the client session that sends the rows, or 0 if the import is done."""
     before: int
     """Rows imported before this session."""
 
@@ -295,8 +295,8 @@ async def _begun(client: Client) -> list[tuple[int, _ImportProgress]]:
 async def _consistent_read(
     client: Client,
 ) -> tuple[list[tuple[int, _ImportProgress]], dict[str, Member]]:
-    """:func:`_begun` and all members, as of the same moment. Rows that were in flight when an
-    import stopped may arrive meanwhile: then both are read again."""
+    """The progress of all imports that have begun, and all members, as of the same moment. Rows
+    that were in flight when an import stopped may arrive meanwhile: then both are read again."""
     begun = await _begun(client)
     for _ in range(READS_MAX):
         members = {member.id: member for member in await client.members()}
@@ -369,7 +369,8 @@ async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -
 
 
 async def _begin(client: Client, source: TraceFile) -> None:
-    """Create the key for the import of ``source``. Raises ImportRefusedError."""
+    """Create the key that records the progress of the import of ``source``. Raises
+    ImportRefusedError."""
     begun, members = await _consistent_read(client)
     earlier = await _earlier(source, begun, members)
     imported = 0 if earlier is None else earlier[1]

@@ -228,8 +228,9 @@ def edits(
 async def plan(
     client: Client, wanted: Mapping[str, str | bytes], prune: str | None
 ) -> tuple[Edit, ...]:
-    """The :func:`edits` that the cluster needs now. Raises Unauthorized if a limit on reading may
-    hide keys that are to be pruned, and ConfigError for the deletion of a group that is in use."""
+    """The edits that give the cluster's keys the ``wanted`` values, and remove other keys that
+    begin with ``prune`` (None: none). Raises Unauthorized if a limit on reading may hide keys that
+    are to be pruned, and ConfigError for the deletion of a group of workers that is in use."""
     grant = grant_held_by(client.driver)
     if prune is not None and not may_read(grant, prune):
         what = f"all of {prune!r}, which --prune needs unless --prefix narrows it"

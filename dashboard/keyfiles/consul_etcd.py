@@ -1,6 +1,6 @@
 """Reading the output of ``consul kv export`` and ``etcdctl get --prefix -w json``.
 
-Both write the keys and values of their store as one JSON document, with the values in base64.
+Both write their keys and values as one JSON document, with the values in base64.
 """
 
 from __future__ import annotations

@@ -17,7 +17,8 @@ from trex_paxos.voters.driver.errors import Unauthorized
 
 
 def is_live(key: str, groups: Collection[str]) -> bool:
-    """True if ``key`` is *live*: it records what the workers of one of ``groups`` do now."""
+    """True if ``key`` is *live*: it records what the workers of one of ``groups`` do now, such as
+    who owns a partition."""
     if (name := group_of(key)) not in groups:
         return False
     keys = Keys(name)
@@ -26,8 +27,8 @@ def is_live(key: str, groups: Collection[str]) -> bool:
 
 
 def is_of_group(key: str, groups: Collection[str]) -> bool:
-    """True if ``key`` is live (see :func:`is_live`), or defines one of ``groups``: the number or
-    names of the partitions, or the drained workers.
+    """True if ``key`` records what the workers of one of ``groups`` do now, or defines such a
+    group: the number or names of the partitions, or the drained workers.
     """
     if (name := group_of(key)) not in groups:
         return False
@@ -36,7 +37,7 @@ def is_of_group(key: str, groups: Collection[str]) -> bool:
 
 
 def named_by(keys: Iterable[str]) -> list[Keys]:
-    """The groups to which some of ``keys`` would belong, if those groups exist."""
+    """The groups of workers to which some of ``keys`` would belong, if those groups exist."""
     names = {name for key in keys if (name := group_of(key)) and is_of_group(key, (name,))}
     return [Keys(name) for name in sorted(names)]
 

@@ -15,7 +15,8 @@ from trex_paxos.dashboard.keyfiles.values import EXPANDED_CHARS_MAX, Bare, FileF
 from trex_paxos.runtime.files import DEPTH_MAX, TOO_DEEP
 
 NODE_CHARS: Final = 64
-"""What each value counts against EXPANDED_CHARS_MAX, on top of the length of the value's text."""
+"""The characters that each value counts toward the limit on expanding aliases, on top of the length
+of the value's text."""
 _NOTHING: Final = frozenset({"", "~", "null", "Null", "NULL"})
 _TAG: Final = "tag:yaml.org,2002:"
 _BARE_TAGS: Final = frozenset(f"{_TAG}{kind}" for kind in ("int", "float", "bool"))

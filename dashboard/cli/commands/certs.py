@@ -226,7 +226,8 @@ def cert_show(
 
 
 def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]:
-    """The revoked serials, from the cluster or, if that fails, from the authority."""
+    """The serial numbers of the revoked certificates, from the cluster or, if that fails, from the
+    certificate authority's folder."""
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
@@ -398,9 +399,9 @@ async def _revoke_at_each(
     serials: frozenset[str],
     deadline_s: float,
 ) -> tuple[frozenset[str], dict[int, TrexError]]:
-    """Send ``serials`` to each voter, and retry until the voter answers or the deadline passes.
-    Returns all serials that the voters have revoked, and the error of each voter that has not
-    confirmed.
+    """Ask each voter to revoke the certificates ``serials``, and retry until the voter answers or
+    the deadline passes. Returns all serials that the voters have revoked, and the error of each
+    voter that has not confirmed.
     """
     import anyio
 

@@ -262,7 +262,8 @@ def _init_like(
 
 
 async def _ask_old(old: OldCluster) -> list[Witness]:
-    """Ask the old cluster for its voters and revocations. Returns [] if no voter answers."""
+    """Ask the old cluster for its voters and revoked certificates. Returns [] if no voter
+    answers."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.successor import Witness
@@ -304,8 +305,9 @@ def _seed_encoder(
     machine: Machine | None,
     old: OldCluster | None,
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
-    """Return a function that encodes the seed of the new cluster, the name of the state machine,
-    and what the seed knows of ``old``. Asks the user for confirmation if writes may be lost.
+    """Read the backups or salvaged ``files``. Returns a function that encodes the new cluster's
+    initial data, the name of the state machine, and the voters and revoked certificates of ``old``
+    according to the files. Asks the user for confirmation if writes may be lost.
     """
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.metadata.state import StateError

@@ -68,14 +68,15 @@ def flag(name: str, command: str = "") -> Any:  # noqa: ANN401 - as typer.Option
 
 
 def _check_attributes(pairs: list[str] | None) -> list[str] | None:
-    """Report a usage error before the command connects."""
+    """Check the NAME=VALUE ``pairs`` of ``--attribute`` and return them, so that a usage error is
+    reported before the command connects."""
     attributes(pairs)
     return pairs
 
 
 def _rows(members: Sequence[Member], *, as_json: bool) -> Rows:
-    """A row for each member. A table has little space, so in a table a node's status replaces the
-    node's state.
+    """A row of output for each member. A table has little space, so for a node of a data store the
+    column ``state`` shows the node's status (such as current or returning).
     """
     from trex_paxos.dashboard.health.ring_words import status_cells
     from trex_paxos.voters.driver.connection_state import now_ms
@@ -251,7 +252,7 @@ def members_join(
 async def _keep(
     client: Client, call: Call, member: str, ttl_ms: int, fields: dict[str, Any]
 ) -> None:
-    """Keep ``member`` in the cluster until a signal comes."""
+    """Join ``member`` on a lease, and keep it in the ring until Ctrl-C or SIGTERM."""
     import logging
     import signal
 

@@ -27,8 +27,8 @@ app = typer.Typer()
 UNIT_CONFIG: Final = Path("/etc/trex/cluster.toml")
 UNIT_DATA: Final = Path("/var/lib/trex")
 UNIT_PREFIX: Final = "listener-"
-"""The cluster file of ``trex-listener@NAME.service``, and the parts of the path of that listener's
-folder.
+"""The listener of ``trex-listener@NAME.service`` has the cluster file UNIT_CONFIG, and a folder in
+UNIT_DATA whose name is UNIT_PREFIX and then NAME.
 """
 
 

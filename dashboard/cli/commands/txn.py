@@ -71,7 +71,8 @@ def txn(
 
 
 def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str, object]]:
-    """A row for the comparison, and one for each operation that was done."""
+    """A row of output for the transaction's comparison, and one for each operation that was
+    done."""
     from msgspec.structs import asdict
 
     from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, Member, MemberPage
@@ -106,7 +107,8 @@ def _lines(page: ConfigPage | MemberPage) -> str:
 
 
 def _fields(member: Member) -> dict[str, object]:
-    """The fields of a member, for a table. A node's status replaces the raw field ``node``."""
+    """The fields of a member, for a table. For a node of a data store, the node's status replaces
+    the raw field ``node``."""
     from msgspec.structs import asdict
 
     from trex_paxos.dashboard.health.ring_words import status_cells

@@ -53,8 +53,9 @@ def status(call: Call) -> None:
 async def judge_levels(
     client: Client, call: Call
 ) -> tuple[list[NodeLevels], int, Upgrade, Upgrade | None]:
-    """Return the levels of the voters and listeners, the number of further listeners that are not
-    listed, and the state of the feature level and of the service's level.
+    """Return the feature levels that the voters and listeners support, the number of further
+    listeners that are not listed, and two verdicts on whether a level can be raised: for the
+    cluster's feature level, and for the level of the user's service (None without a service).
     """
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health import feature_levels
@@ -110,8 +111,8 @@ def _words(judged: Upgrade, service: Upgrade | None) -> str:
 
 
 async def _listeners(client: Client, known: list[Status], deadline_s: float) -> Levels:
-    """The levels of the listeners, from the leader or else from another voter. Empty if all voters
-    are too old to report levels."""
+    """The feature levels that the listeners support, from the leader or else from another voter.
+    Empty if all voters are too old to report levels."""
     from trex_paxos.core.wire.messages import Levels
     from trex_paxos.dashboard.health import feature_levels
 
@@ -183,8 +184,8 @@ async def _raise(client: Client, call: Call, level: int | None) -> None:
 
 
 async def _service_level(client: Client, deadline_s: float) -> int:
-    """The level of the service at the voter that has just answered. Returns 0 if there is no
-    service, or if that voter has failed since: the levels were raised all the same.
+    """The feature level of the user's service at the voter that has just answered. Returns 0 if
+    there is no service, or if that voter has failed since: the levels were raised all the same.
     """
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.voters.client import TrexError

@@ -270,7 +270,7 @@ def _rows(
     *,
     as_json: bool,
 ) -> list[dict[str, object]]:
-    """One row for each voter."""
+    """A row of output for each voter: role, address, committed slot, lag, and when last heard."""
     from trex_paxos.core.addresses import with_port
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.fmt import age

@@ -37,7 +37,7 @@ _KEYS: Final = processes.STOPS | {signal.SIGINT, signal.SIGQUIT}
 _MESSAGE_BYTES_MAX: Final = 1 << 16
 
 Keep: TypeAlias = Callable[[CallerSignals, FrontLine], None]
-"""The main function of the keeper's process."""
+"""The main function of the keeper, the child process that holds the lock or the partitions."""
 
 
 def run_job(call: Call, job: Job, hold: Hold) -> int:
@@ -56,7 +56,8 @@ def run_job(call: Call, job: Job, hold: Hold) -> int:
 
 
 def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
-    """Fork a keeper that runs ``keep``, act as the keeper's front, and return the exit code.
+    """Fork a child process (the keeper) that runs ``keep``, pass signals on to the keeper, and
+    return the exit code that it reports.
 
     If the keeper dies, end the processes that the keeper has started, and print ``if_it_dies``.
     This function takes over the signals and files of the process, which must have one thread and
@@ -111,8 +112,8 @@ class _SignalWitness:
         self.pid, self._channel = _fork(answer)
 
     def has_received(self, number: int) -> bool:
-        """True if the witness has received the signal ``number`` since the last such question, or
-        has received a signal that cancels that signal.
+        """True if this idle process has received the signal ``number`` since the last such
+        question, or has received a signal that cancels that signal.
         """
         if stopped := processes.is_stopped(self.pid):  # only the front was continued
             processes.send(self.pid, signal.SIGCONT)
@@ -123,7 +124,7 @@ class _SignalWitness:
             return False
 
     def close(self) -> None:
-        """End the witness process."""
+        """End the idle process that detects signals to the process group."""
         with suppress(ChildProcessError):
             if not os.waitpid(self.pid, os.WNOHANG)[0]:
                 os.kill(self.pid, signal.SIGKILL)
@@ -132,7 +133,9 @@ class _SignalWitness:
 
 
 class _JobFront:
-    """The front of one job. ``strangers`` are descendants that do not belong to the command."""
+    """The process that the caller started, which stands in for the user's command while the child
+    process ``keeper`` runs that command. ``strangers`` are descendants that do not belong to the
+    command."""
 
     def __init__(
         self,
@@ -151,7 +154,8 @@ class _JobFront:
         self._witness = _SignalWitness(channel)
 
     def run(self) -> int:
-        """Serve until the keeper reports a result or dies. Returns the exit code."""
+        """Pass signals on to the keeper (the child process that runs the command) until the keeper
+        reports a result or dies. Returns the exit code."""
         interrupted = False
         code = None
         while code is None:
@@ -174,15 +178,17 @@ class _JobFront:
         return SIGNALLED - code if code < 0 else code
 
     def _pass_on(self, number: int, *, by_key: bool) -> None:
-        """Pass a signal on to the keeper, with TO_GROUP if the whole group has received the signal.
-        A key at the terminal always signals the whole group, whatever the witness says.
+        """Pass a signal on to the child process that runs the command, adding TO_GROUP if the whole
+        process group has received the signal. A key at the terminal (``by_key``) always counts as a
+        signal to the whole group.
         """
         mark = TO_GROUP if self._witness.has_received(number) or by_key else 0
         with suppress(OSError):
             self._channel.send(bytes([number + mark]))
 
     def _read_reports(self) -> int | None:
-        """Act on the keeper's messages. Returns the job's result, or None if there is none yet."""
+        """Act on the messages from the child process that runs the command. Returns the exit code
+        (or minus the number of a signal), or None if there is none yet."""
         # A stopped keeper could neither renew the lock nor notice the lock's loss.
         if processes.is_stopped(self._keeper):
             processes.send(self._keeper, signal.SIGCONT)
@@ -225,7 +231,8 @@ class _JobFront:
             signal.pthread_sigmask(signal.SIG_BLOCK, {number})
 
     def _end_command(self) -> int:
-        """End the command, because the keeper has died."""
+        """End the command's processes, because the process that held the lock has died. Returns the
+        exit code for a lost lock."""
 
         def have_ended() -> bool:
             with suppress(ChildProcessError):

@@ -1,5 +1,5 @@
-"""A job, which is a command to run under a lock: the options, starting the command, and the
-keeper's reports.
+"""A job, which is a command to run under a lock: the options, starting the command, and the reports
+of the process that holds the lock.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ NOT_FOUND: Final = 127
 SIGNALLED: Final = 128
 """The exit code of a command that a signal ended is this plus the number of the signal."""
 TO_GROUP: Final = 0x80
-"""Added to the number of a signal that the front passes on, if the whole process group has received
-the signal.
+"""Added to the number of a signal that is passed on to the process that runs the command, if the
+whole process group has received the signal.
 """
 _CHANGED: Final = STOPS | {signal.SIGCHLD}
-"""The signals whose handling the keeper changes for itself."""
+"""The signals whose handling the process that holds the lock changes for itself."""
 _FIRST_LINE_BYTES_MAX: Final = 256
 """Linux reads this many bytes of a script to find the interpreter."""
 
@@ -45,7 +45,8 @@ class Job(NamedTuple):
 
 
 class JobEvent(enum.IntEnum):
-    """The first byte of a message from the keeper to the front. The rest is a number or text."""
+    """The first byte of a message from the keeper (the process that holds the lock) to its parent,
+    the process that the caller started. The rest is a number or text."""
 
     STARTED = 1
     """The command has started. The number is the process id."""
@@ -56,8 +57,8 @@ class JobEvent(enum.IntEnum):
     ENDED = 4
     """Everything is released. The number is the exit code, or minus the number of a signal."""
     LEFT = 5
-    """The command has ended, and the number is the exit code. The keeper stays until the command's
-    background processes have ended.
+    """The command has ended, and the number is the exit code. The process that holds the lock stays
+    until the command's background processes have ended.
     """
 
 

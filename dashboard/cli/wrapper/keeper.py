@@ -50,8 +50,8 @@ def is_fatal(number: int, signals: CallerSignals) -> bool:
 
 
 class FrontLine:
-    """A keeper's connection to the front, which is the process ``pid``. The keeper receives signal
-    numbers, and sends reports.
+    """The connection from the process that holds the lock to its parent ``pid`` (the front), which
+    the caller started. Signal numbers come from the parent, and reports go to the parent.
     """
 
     def __init__(self, channel: socket.socket, pid: int) -> None:
@@ -59,8 +59,9 @@ class FrontLine:
         self.pid: Final = pid
 
     def receive(self) -> int | None:
-        """The number of the next signal, perhaps plus TO_GROUP. None if the front has died: the
-        event loop then stops reading the channel.
+        """The number of the next signal that the parent process passes on, plus TO_GROUP if the
+        whole process group has received the signal. None if the parent has died: the event loop
+        then stops reading the channel.
         """
         with suppress(ConnectionError):
             if message := self.channel.recv(1):
@@ -69,8 +70,9 @@ class FrontLine:
         return None
 
     def report(self, event: JobEvent, value: int | str | None) -> None:
-        """Send the front a message, and wake the front with SIGCHLD. Only the last message (ENDED)
-        may block, because a blocked keeper does not renew the lease.
+        """Send the parent process a message, and wake the parent with SIGCHLD. Only the last
+        message (ENDED) may block, because this process does not renew the lease while it is
+        blocked.
         """
         flags = 0 if event == JobEvent.ENDED else socket.MSG_DONTWAIT
         with suppress(OSError):
@@ -78,13 +80,14 @@ class FrontLine:
         self.signal(signal.SIGCHLD)
 
     def signal(self, number: int) -> None:
-        """Send the front a signal, if the front is alive."""
+        """Send the parent process a signal, if the parent is alive."""
         if os.getppid() == self.pid:
             processes.send(self.pid, number)
 
 
 class JobKeeper:
-    """The keeper of one job."""
+    """The process that holds the lock and runs the command of ``job``. ``front`` is the connection
+    to its parent, which the caller started."""
 
     def __init__(self, job: Job, signals: CallerSignals, front: FrontLine) -> None:
         self._job = job
@@ -93,7 +96,7 @@ class JobKeeper:
         self._command: int | None = None
         """The process id of the command, or None before the start."""
         self._code: int | None = None
-        """The job's result for the front, or None while there is no result."""
+        """The job's result for the parent process, or None while there is no result."""
         self._must_end = False
         """True if the processes that the command leaves behind must be ended."""
         self._abandoned = False
@@ -101,7 +104,7 @@ class JobKeeper:
         self._changed = asyncio.Event()
 
     def run(self, call: Call, hold: Hold) -> None:
-        """Wait for the lock, run the job, and report the result to the front."""
+        """Wait for the lock, run the job, and report the result to the parent process."""
         processes.set_title(b"lock-keeper")
         processes.adopt_orphans()
         try:
@@ -202,8 +205,8 @@ class JobKeeper:
             await self._changed.wait()
 
     def _read_signal(self, waiting: anyio.CancelScope) -> None:
-        """Pass a signal from the front on to the command. Before the command has started, a fatal
-        signal ends the wait for the lock instead.
+        """Pass a signal from the parent process on to the command. Before the command has started,
+        a fatal signal ends the wait for the lock instead.
         """
         received = self._front.receive()
         if received is None:
@@ -223,7 +226,8 @@ class JobKeeper:
             waiting.cancel()
 
     def _reap(self) -> None:
-        """Reap the children that have ended, and tell the front if the command stops or resumes."""
+        """Reap the children that have ended, and report to the parent process if the command stops
+        or resumes."""
         if self._command is None:
             return
         try:

@@ -1,4 +1,5 @@
-"""The keeper of ``trex partitions run``: a worker whose function runs a command."""
+"""The keeper of ``trex partitions run``: the child process that joins a group of workers, and runs
+a command for each partition that it owns."""
 
 from __future__ import annotations
 
@@ -67,12 +68,14 @@ class PartitionJob(NamedTuple):
 
     @property
     def progress_s(self) -> float | None:
-        """The worker's deadline for a sign of progress. A touch is seen only at the next check."""
+        """Seconds that the worker waits for a sign of progress; None without a limit. This is
+        longer than ``touch_s``, because a touch of the progress file is seen only at the next
+        check."""
         return None if self.touch_s is None else self.touch_s + self.look_s
 
     @property
     def stop_s(self) -> float:
-        """Seconds after which a command that was told to stop is overdue."""
+        """Seconds that a command may take to stop before it counts as overdue."""
         return STOP_S if math.isinf(self.kill_after_s) else self.kill_after_s + KILLED_S
 
 
@@ -81,7 +84,8 @@ class CommandError(Exception):
 
 
 class _Notices(logging.Handler):
-    """Passes the worker's events to the front. Unlike the keeper, the front may block on stderr."""
+    """Passes the worker's log events to the parent process, which prints them. Unlike the worker,
+    the parent may block on stderr."""
 
     def __init__(self, front: FrontLine) -> None:
         super().__init__()
@@ -93,7 +97,8 @@ class _Notices(logging.Handler):
 
 
 class PartitionKeeper:
-    """The keeper of all partitions of one worker."""
+    """The process that is a worker, and runs a command for each partition that it owns. ``front``
+    is the connection to its parent, which the caller started."""
 
     def __init__(self, job: PartitionJob, signals: CallerSignals, front: FrontLine) -> None:
         self._job = job
@@ -107,7 +112,7 @@ class PartitionKeeper:
         self._abandoned = False
 
     def run(self, call: Call, join: Join) -> None:
-        """Be a worker until a signal comes or the front dies, and report the exit code."""
+        """Be a worker until a signal comes or the parent process dies, and report the exit code."""
         os.setsid()  # no signal to the job may stop or end the keeper
         processes.set_title(b"worker-keeper")
         processes.adopt_orphans()

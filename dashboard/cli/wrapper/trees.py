@@ -1,4 +1,5 @@
-"""Tracking the many commands of one keeper. A *tree* is a command with all of its descendants.
+"""Tracking the commands that one process, the keeper, runs for its partitions. A *tree* is a
+command with all of its descendants.
 
 No extra process watches a command. A running command is the subreaper of its descendants. When the
 command has ended, the orphans become children of the keeper, and an orphan's session tells which
@@ -65,8 +66,8 @@ class Tree:
 
 
 class Trees:
-    """The trees of all children of this process. This process must adopt orphans, and :meth:`run`
-    must be running.
+    """The process trees of all children of this process. This process must adopt orphans, and
+    :meth:`run` must be running.
     """
 
     def __init__(self, signals: CallerSignals, kill_after_s: float) -> None:
@@ -88,7 +89,7 @@ class Trees:
         await tree.ended.wait()
 
     async def end_all(self) -> None:
-        """End the trees that are left when their leases are gone, as far as SIGKILL can."""
+        """End the process trees that are left when their leases are gone, as far as SIGKILL can."""
         left = list(self._trees)
         patience_s = max((last_chance_s(tree.lease.ttl_ms) for tree in left), default=0)
         with anyio.move_on_after(patience_s + KILLED_S, shield=True):
@@ -122,9 +123,9 @@ class Trees:
     def _sweep(self, ending: list[Tree]) -> None:
         """Signal the processes of the ``ending`` trees, and remove the trees that have none left.
 
-        One census of the machine serves all trees. No tree is taken for empty too early, however
-        quickly processes come and go: each process is below a child of this process, and that child
-        stays until :meth:`_reap`.
+        One scan of the machine's processes serves all trees. No tree is taken for empty too early,
+        however quickly processes come and go: each process is below a child of this process, and
+        that child stays until :meth:`_reap`.
         """
         census, running = processes.census(), self._running()
         orphans = {

@@ -22,8 +22,8 @@ from trex_paxos.dashboard.keyfiles.group_keys import is_of_group
 
 RECORD_BYTES: Final = 16 << 10
 RECORD_LEASE_BYTES: Final = 40
-"""The import's own two keys take about RECORD_BYTES of the quota, plus RECORD_LEASE_BYTES for each
-lease.
+"""The two keys in which the import records its progress take about RECORD_BYTES of the quota, plus
+RECORD_LEASE_BYTES for each lease.
 """
 _NOT_OWN: Final = "was not written by this import"
 _OVERWRITE: Final = "--overwrite replaces keys of the cluster with those of etcd"
@@ -39,8 +39,8 @@ class Permits(NamedTuple):
 
 
 class EtcdDifference(NamedTuple):
-    """The steps that make the cluster equal to the copy, in their order. A key that must get
-    another place in the order of creation is both ``deleted`` and ``created``."""
+    """The steps that make the cluster equal to the data read from etcd, in their order. A key that
+    must get another place in the order of creation is both ``deleted`` and ``created``."""
 
     deleted: list[bytes]
     revoked: list[int]
@@ -50,7 +50,8 @@ class EtcdDifference(NamedTuple):
 
 
 def difference(copy: EtcdCopy, target: EtcdTarget, permits: Permits) -> EtcdDifference:
-    """The steps that make ``target`` equal to ``copy``. Check them with :func:`obstacles`."""
+    """The steps that make the cluster (``target``) equal to the data read from etcd (``copy``).
+    Check them with :func:`obstacles`."""
     kept = kept_leases(copy, target)
     revoked = sorted(target.own_leases - kept.keys())
     ending = {target.leases[each].id for each in revoked}
@@ -92,9 +93,10 @@ def kept_leases(copy: EtcdCopy, target: EtcdTarget) -> dict[int, int]:
 
 
 def _misplaced(keys: Sequence[SourceKey], found: Mapping[bytes, TargetKey]) -> Sequence[SourceKey]:
-    """The tail of ``keys``, starting at the first key that is missing from ``found`` or was created
-    too early there. A key on a lease must not share a revision with an older key, or both keys
-    would hold their lock.
+    """The etcd ``keys`` that must be created again to keep their order of creation: the tail
+    starting at the first key that is missing from the cluster (``found``) or was created too early
+    there. A key on a lease must not share a revision with an older key, or both keys would hold
+    their lock.
     """
     revision = before = newest = 0
     for at, each in enumerate(keys):
@@ -126,7 +128,8 @@ def _only_in_target(copy: EtcdCopy, target: EtcdTarget) -> list[bytes]:
 def obstacles(
     copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, permits: Permits
 ) -> Iterator[MoveObstacle]:
-    """What the ``steps`` would destroy without the user's consent, or leave unequal."""
+    """What the ``steps`` of an import from etcd would destroy without the user's consent, or leave
+    unequal."""
     if copy.revision < target.revision and not permits.overwrite:
         why = f"is at revision {copy.revision}, and an earlier import read {target.revision}"
         yield MoveObstacle("etcd", why, "Run the same command again")
@@ -167,8 +170,8 @@ def _deleted_by_others(
 
 
 def held_leases(left_ms: Mapping[int, int]) -> Iterator[MoveObstacle]:
-    """The obstacles for leases that the import would end, although their holders may have moved to
-    the cluster.
+    """A reason to refuse the import from etcd for each lease that the import would end, although
+    the holder may have moved to the cluster. ``left_ms`` has the time that each lease has left.
     """
     advice = (
         "Run it again when these leases have ended, as they do if nobody renews them. "
@@ -182,7 +185,8 @@ def held_leases(left_ms: Mapping[int, int]) -> Iterator[MoveObstacle]:
 def over_quotas(
     copy: EtcdCopy, target: EtcdTarget, steps: EtcdDifference, used: Sequence[int]
 ) -> Iterator[MoveObstacle]:
-    """The quotas that the ``steps`` would exceed. ``used`` is as in a voter's status."""
+    """The cluster's quotas that the ``steps`` of an import from etcd would exceed. ``used`` is the
+    present use of each quota, as in a voter's status."""
     most = limits.lease_keys_max(target.level)
     for lease, count in copy.on_lease.items():
         if count > most:

@@ -1,4 +1,5 @@
-"""Finding out which of the records of earlier imports belongs to this etcd.
+"""Finding out which of the records of earlier imports belongs to this etcd. A record is a key in
+the cluster that says what an import has written.
 
 The cluster id does not tell, because all etcds with default flags have the same id. Nor does the
 address. So a record counts only if etcd's data shows that the record was made from this etcd. In
@@ -20,7 +21,8 @@ _NOT_REACHED: Final = "required revision is a future revision"
 
 
 async def target_of(client: Client, source: EtcdSource, copy: EtcdCopy) -> EtcdTarget:
-    """The cluster's current state, with the record of this etcd or else a new record."""
+    """The cluster's current state, with the record of what earlier imports from this etcd wrote, or
+    else with an empty record."""
     number = 0
     while True:
         target = EtcdTarget(client, copy.cluster_id, number)
@@ -44,7 +46,8 @@ async def _is_recorded(source: EtcdSource, copy: EtcdCopy, target: EtcdTarget) -
 
 
 async def _held_the_same(source: EtcdSource, target: EtcdTarget) -> bool:
-    """True if etcd's data at the record's revision equals what the recorded import read."""
+    """True if the earlier import that ``target`` records came from this etcd: etcd's data at the
+    revision of that import equals what the import read."""
     content, unseen = 0, target.own_keys()
     async for page in pages(source, target.revision):
         for each in page:
@@ -58,8 +61,9 @@ async def _held_the_same(source: EtcdSource, target: EtcdTarget) -> bool:
 
 
 def _has_most_keys(copy: EtcdCopy, target: EtcdTarget) -> bool:
-    """True if most of the import's own keys have been in etcd since the record's revision, and some
-    have not changed. Keys on leases come and go, so they count only if there are no other keys.
+    """True if most of the keys that an earlier import wrote have been in etcd since the revision
+    that it read, and some have not changed. Keys on leases come and go, so they count only if there
+    are no other keys.
     """
     own = target.own_keys()
     lasting = {key: each for key, each in own.items() if not each.lease} or own

@@ -23,8 +23,8 @@ from trex_paxos.dashboard.importers.etcd.source import EtcdError, EtcdSource
 from trex_paxos.voters.client.watch.exchange import LongAnswerError
 
 VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX - (12 << 10)
-"""The size of the largest value. The rest of a command is for the key, and for the import's own
-record.
+"""The size of the largest value. The rest of a command is for the key, and for the import's note of
+its progress.
 """
 PAGE_BYTES: Final = 2 << 20
 """The target size of the keys and values in a page. etcd needs about ten times as much memory to
@@ -58,7 +58,8 @@ class MoveObstacle(NamedTuple):
 
 
 class SourceKey(msgspec.Struct, frozen=True, gc=False):
-    """A key of etcd. The value is the ``size`` bytes at ``offset`` in the file of the copy."""
+    """A key of etcd. The value is the ``size`` bytes at ``offset`` in the temporary file that holds
+    the values."""
 
     key: bytes
     created: int
@@ -187,7 +188,8 @@ class EtcdCopy:
         return self._file.read(key.size)
 
     async def read(self, source: EtcdSource, told: Callable[[int], None]) -> None:
-        """Fill the copy. ``told`` is called with the number of keys so far."""
+        """Read etcd's keys and leases into this object. ``told`` is called with the number of keys
+        so far."""
         self.address = source.authority
         async for page in pages(source, self.revision):
             for each in page:
@@ -246,7 +248,7 @@ async def check_shows_all(source: EtcdSource) -> None:
     try:
         status = await source.call("maintenance/status", {}, _EtcdStatus)
     except EtcdError as error:
-        if error.refusal.endswith("permission denied"):  # some versions of etcd tell only root
+        if error.refusal.endswith("permission denied"):  # some versions of etcd answer only root
             return
         raise
     if status.size == _HIDDEN_SIZE:

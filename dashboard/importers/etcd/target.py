@@ -74,8 +74,8 @@ class _ImportRecord(msgspec.Struct):
     revision: int = 0
     """The newest revision of etcd that a run has begun to write."""
     steps: list[int] = []
-    """The import's slots, each as the difference from the previous slot (the first: from 0). The
-    differences are shorter than the slots.
+    """The slots in which the import wrote, each as the difference from the previous slot (the
+    first: from 0). The differences are shorter than the slots.
     """
     leases: list[int] = []
     run_out_s: list[int] = []
@@ -88,8 +88,8 @@ class _ImportRecord(msgspec.Struct):
     """The revision at which a run ended with exit code 0; 0 if a later run has begun to write."""
     content: int = 0
     address: str = ""
-    """``content`` and ``address`` are taken from the copy of ``revision``. They distinguish etcds
-    that have the same cluster id.
+    """``content`` is the checksum of etcd's data at ``revision``, and ``address`` is where that
+    data was read. They distinguish etcds that have the same cluster id.
     """
 
 
@@ -115,7 +115,7 @@ class EtcdTarget:
         self.record_key: Final = RECORD_PREFIX + name
         self.mark_key: Final = IMPORTS_PREFIX + name
         self.keys: dict[bytes, TargetKey] = {}
-        """The keys that etcd's clients see, without the mark."""
+        """The keys that etcd's clients see, without the import's temporary key, ``mark_key``."""
         self.leases: dict[int, AliasedLease] = {}
         """The cluster's leases, by their etcd ids."""
         self.groups: set[str] = set()
@@ -136,7 +136,7 @@ class EtcdTarget:
         self._marked: list[int] = []
 
     async def read(self) -> None:
-        """Read the record, the leases and the keys."""
+        """Read the cluster's leases and keys, and the record of what earlier imports wrote."""
         record, mark = await self.client.get(self.record_key), await self.client.get(self.mark_key)
         recorded = _ImportRecord()
         if record is not None:
@@ -159,7 +159,8 @@ class EtcdTarget:
         return {key: each for key, each in self.keys.items() if each.slot in self.own_slots}
 
     def follow(self, copy: EtcdCopy) -> None:
-        """Let the next :meth:`save` record that the import's own keys are from ``copy``."""
+        """Note that the imported keys come from ``copy``, one revision of etcd. The next
+        :meth:`save` writes that to the cluster."""
         self.revision, self.run_out_s = copy.revision, copy.run_out_s
         self.content, self.address = copy.content, copy.address
 
@@ -217,7 +218,8 @@ class EtcdTarget:
         return alive
 
     async def note_equal(self, copy: EtcdCopy) -> None:
-        """Record that this run ends with exit code 0. Raises :class:`OvertakenError`."""
+        """Record in the cluster that it equals etcd's ``copy``, so that this run ends with exit
+        code 0. Raises :class:`OvertakenError`."""
         before = self.equal_revision, self.run_out_s
         if self.has_finished and before == (copy.revision, copy.run_out_s):
             return
@@ -246,8 +248,9 @@ class EtcdTarget:
             await self.save()
 
     async def save(self) -> None:
-        """Write the record, and delete the mark. Raises :class:`OvertakenError` if another run has
-        written the record or the mark.
+        """Write the record (the key that lists the import's slots and leases), and delete the mark
+        (the temporary key that lists the slots since the last save). Raises :class:`OvertakenError`
+        if another run has written either key.
         """
         leases = sorted(self.own_leases)
         record = _ImportRecord(

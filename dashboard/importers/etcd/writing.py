@@ -19,7 +19,8 @@ from trex_paxos.voters.client.base import done
 T = TypeVar("T")
 
 PART_KEYS_MAX: Final = TXN_OPERATIONS_MAX - 1
-"""The maximum number of keys in a transaction. One operation is reserved for the mark."""
+"""The maximum number of keys in a transaction. One operation is reserved for the key in which the
+import notes its slots."""
 PART_BYTES_MAX: Final = 1 << 20
 KEY_OVERHEAD_BYTES: Final = 48
 SINGLY_KEYS_MAX: Final = 1000
@@ -59,8 +60,9 @@ async def write(
     renewed: set[int],
     told: Callable[[int], None],
 ) -> None:
-    """Carry out the ``steps``. ``renewed`` receives the slots of new leases, and ``told`` is called
-    with the number of writes so far. Raises :class:`OvertakenError`."""
+    """Carry out the ``steps`` that make the cluster equal to etcd's ``copy``. ``renewed`` receives
+    the slots of new leases, and ``told`` is called with the number of writes so far. Raises
+    :class:`OvertakenError`."""
     count = 0
 
     async def write_part(writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:

@@ -44,7 +44,8 @@ def _checking_names() -> Iterator[None]:
 
 @contextmanager
 def _saying_warnings() -> Iterator[None]:
-    """Print the client's warnings about groups as sentences, unless the user wants a log."""
+    """Print the client's warnings about groups of workers as sentences, unless the user wants a
+    log."""
     import logging
 
     from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr

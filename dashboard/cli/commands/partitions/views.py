@@ -1,4 +1,4 @@
-"""The rows and sentences with which ``trex partitions`` describes a group."""
+"""The rows and sentences with which ``trex partitions`` describes a group of workers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trex_paxos.dashboard.health.group_advice import (
 )
 
 ROWS_MAX: Final = 30
-"""A table of one group has at most this many rows."""
+"""A table of one group of workers has at most this many rows."""
 LISTED_CHARS_MAX: Final = 40
 """A list of partition names is cut before the name that would exceed this length."""
 TROUBLED_MAX: Final = 5
@@ -30,7 +30,7 @@ _STATES: Final = ("unowned", "kept", "moving", "owned")
 
 
 def group_row(group: GroupInfo, *, as_json: bool) -> dict[str, object]:
-    """The totals of ``group``. Only workers that run are counted."""
+    """A row of output with the totals of a group of workers. Only workers that run are counted."""
     states = Counter(each.state for each in group.partitions)
     row: dict[str, object] = {
         "group": group.name,
@@ -135,7 +135,8 @@ def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
 
 
 def paragraphs(group: GroupInfo, *, is_cut: bool) -> Iterator[tuple[str, str]]:
-    """The sentences below the tables, each with its advice."""
+    """Pairs of a sentence and advice, to print below the tables of a group of workers: a summary,
+    then the problems. ``is_cut`` is True if the tables omit rows."""
     yield _summary(group)
     if names := group.failing_everywhere:
         listed = _listed(names, len(names), group)

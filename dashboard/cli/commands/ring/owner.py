@@ -1,4 +1,4 @@
-"""``trex ring owner``: the members that hold a key, and which of them are current."""
+"""``trex ring owner``: the members that hold a key, and which of them are up to date."""
 
 from __future__ import annotations
 
@@ -67,8 +67,8 @@ async def ring_owner(
 async def _read_owners(
     client: Client, key: str, ring: str, *, linearizable: bool
 ) -> tuple[int, list[Owner]]:
-    """The token of ``key``, and the key's owners. A voter's answer has only the owners' ids, so
-    each member takes a further read.
+    """The ring token of ``key``, and the key's owners. A voter's answer has only the owners' ids,
+    so each member takes a further read.
     """
     from trex_paxos.core.metadata.owners import as_owner
     from trex_paxos.core.metadata.rings.places import place_of

@@ -1,4 +1,5 @@
-"""Helpers for the ``trex ring`` commands about plans: a plan's row, and waiting for the end."""
+"""Helpers for the ``trex ring`` commands about plans, which change a ring in steps: showing a plan,
+and waiting for its end."""
 
 from __future__ import annotations
 
@@ -25,7 +26,8 @@ AcceptLoss = Annotated[
 
 
 def plan_row(call: Call, plan: Plan, fetching: tuple[str, ...]) -> dict[str, object]:
-    """The row of ``plan``, which waits for the members ``fetching``."""
+    """A row of output for ``plan``, a ring change in progress. ``fetching`` are the members that
+    still have to fetch data."""
     from trex_paxos.core.metadata.nodes.view import named
 
     names: object = list(fetching)
@@ -42,7 +44,8 @@ def plan_row(call: Call, plan: Plan, fetching: tuple[str, ...]) -> dict[str, obj
 
 
 def after_step(call: Call, plan: Plan, ended: str = "") -> Rows:
-    """The row of a plan after one step. If the step ended the plan, ``ended`` says how."""
+    """The row of output for ``plan``, a ring change, after one of its steps. If the step ended the
+    plan, ``ended`` says how."""
     if ended:
         return [{**plan_row(call, plan, ()), "step": ended}]
     return [plan_row(call, plan, plan.gainers)]
@@ -56,8 +59,9 @@ async def run_plans(
     deadline_s: float | None,
     again: str,
 ) -> Rows:
-    """Run ``plans`` to their ends. A string stands for the plan of the member with that id.
-    ``again`` is the advice to print if the deadline passes.
+    """Take the ring changes ``plans`` through all remaining steps, and return a row of output for
+    each. A string stands for the plan of the member with that id. ``again`` is the advice to print
+    if the deadline passes.
     """
     import anyio
 
@@ -83,7 +87,7 @@ async def run_plans(
 
 
 async def _has_finished(client: Client, plan: Plan) -> bool:
-    """True if ``plan``, which no longer exists, has taken effect."""
+    """True if the ring change ``plan``, which no longer exists, has taken effect."""
     from trex_paxos.core.metadata.plans import member_after
     from trex_paxos.core.metadata.rings.places import place_of
     from trex_paxos.voters.client.plans.view import look

@@ -1,4 +1,4 @@
-"""The commands of ``trex ring`` that wait for the end of a plan: ``run`` and ``replace``."""
+"""The commands of ``trex ring`` that wait for the end of a ring change: ``run`` and ``replace``."""
 
 from __future__ import annotations
 
@@ -91,7 +91,8 @@ def ring_run(
 
 async def _accept_loss(client: Client, member: str | None, name: str) -> list[Plan]:
     """Accept the loss of data for ``member``, or, if ``member`` is None, for all members of the
-    ring ``name`` that wait for a source. Returns the plans of those members.
+    ring ``name`` that wait because they have no member to copy from. Returns the plans (ring
+    changes in progress) of those members.
     """
     from trex_paxos.core.metadata.nodes.view import named
     from trex_paxos.core.metadata.plans import Plan

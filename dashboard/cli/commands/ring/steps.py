@@ -1,4 +1,5 @@
-"""The commands of ``trex ring`` that list plans, or take one step of a plan."""
+"""The commands of ``trex ring`` that list plans (ring changes in progress), or take one step of a
+plan."""
 
 from __future__ import annotations
 
@@ -36,7 +37,8 @@ if TYPE_CHECKING:
 app = typer.Typer()
 
 HAND_RUN: Final = "Hand-run plans (for a new store, use nodes instead)"
-"""The last heading of `trex ring --help`. Nodes need none of the commands under this heading."""
+"""The last heading of `trex ring --help`. The nodes of a data store need none of the commands under
+this heading."""
 PLANS: Final = "RING_"
 """Part of the names of the environment variables for the options that describe a plan."""
 Wait = Annotated[
@@ -184,9 +186,9 @@ async def ring_leave(
 
 
 async def _asked(client: Client, call: Call, plan: Plan, *, until_done: bool) -> Rows:
-    """The row of a plan that was just requested. With ``until_done``, first wait for the plan to
-    end. A separate `trex ring run` may start after the plan is gone, and could then not tell
-    whether the plan has finished.
+    """The row of output for ``plan``, a ring change that was just requested. With ``until_done``,
+    first wait for the plan to end. A separate `trex ring run` may start after the plan is gone, and
+    could then not tell whether the plan has finished.
     """
     if until_done:
         return await run_plans(client, call, [plan], None, None, "")
