@@ -102,8 +102,9 @@ class Differences:
 
 
 def _hash_of(capture: Capture) -> tuple[tuple[int, StateBasis], float]:
-    """The hash of the captured state with the hash's basis, and the processor time that hashing
-    took. Whether a state can be encoded may depend on this host's memory."""
+    """Hash the captured state. Returns the hash with its basis (the terms on which two hashes can
+    be compared), and the processor time that hashing took. Whether a state can be encoded may
+    depend on this host's memory."""
     began_s, state = time.thread_time(), StateHash(capture.sessions, capture.machine)
     try:
         hashed = state.read().value, state.basis

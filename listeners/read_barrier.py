@@ -56,10 +56,11 @@ AGAIN_S: Final = 1.0
 """If the answered slot is not applied within this time, in seconds, the voters are asked again: a
 voter may have dropped the slot since, because a new leader told the voter to."""
 HEDGE_S: Final = 0.01
-"""If a question has not passed within this time, in seconds, all voters are asked."""
+"""If a round of requests to one quorum has not released its readers within this time, in seconds,
+all voters are asked."""
 ALL_S: Final = 2.0
-"""A question goes to all voters at once if no question has done so for this many seconds. This
-finds the fastest quorum again, and keeps the connections to the other voters open."""
+"""A round of requests goes to all voters at once if no round has done so for this many seconds.
+This finds the fastest quorum again, and keeps the connections to the other voters open."""
 
 
 class _Question:
@@ -137,7 +138,7 @@ class ReadBarrier:
             await anyio.sleep_forever()
 
     def use(self, era: Era) -> None:
-        """Set the era that is in force from the next slot on."""
+        """Set the era (the set of voters) that is in force from the next slot on."""
         is_new, self._era = era != self._era, era
         if is_new:
             self._spare_nobody()
@@ -184,12 +185,14 @@ class ReadBarrier:
             raise anyio.ClosedResourceError
 
     def _open(self) -> list[_Question]:
-        """The questions for which the answer to a request that is sent now counts."""
+        """The unfinished rounds of requests to the voters. The answer to a request that is sent now
+        counts for all of them."""
         return [*self._answered, *filter(None, [self._asked])]
 
     async def _pass(self, question: _Question) -> None:
-        """Release the callers of ``question`` once its slot is applied. That slot changes with
-        further answers, and with the era."""
+        """Wait until the slot that a quorum has answered to ``question`` is applied, then release
+        the readers that wait for it. That slot changes with further answers, and when the voters
+        change."""
         while question.waiting:
             slot = question.slot
             with anyio.move_on_after(AGAIN_S) as question.passing:
@@ -204,7 +207,8 @@ class ReadBarrier:
         question.end()
 
     def missing(self) -> str:
-        """What the newest question is waiting for, as text for an error message."""
+        """What the newest round of requests to the voters is waiting for, as text for an error
+        message."""
         if self._era is None:
             return "the first slot has not come yet, which says who votes"
         if slot := max((each.slot or 0 for each in self._answered), default=0):
@@ -221,13 +225,13 @@ class ReadBarrier:
         return ". ".join([summary, *silent])
 
     def _ask_soon(self) -> None:
-        """Ask after the tasks that are ready have run, so that all reads that begin now share the
-        next question.
-        """
+        """Ask the voters after the tasks that are ready have run, so that all reads that begin now
+        share the next round of requests."""
         asyncio.get_running_loop().call_soon(self._ask)
 
     def _ask(self) -> None:
-        """Start the next question, if a caller waits and no question is in flight."""
+        """Start the next round of requests to the voters, if a reader waits and no round is still
+        waiting for a quorum."""
         allow_anyio_in_callback()
         if self._asked is None and self._next.waiting and not self._closed:
             # Swap in one step: after an error between two assignments, later callers would get an
@@ -244,7 +248,8 @@ class ReadBarrier:
             self._wake_askers()
 
     def _spare_nobody(self) -> None:
-        """Ask all voters, for the open questions and until a quorum decides again."""
+        """Ask all voters instead of only one quorum: in the unfinished rounds of requests, and in
+        new rounds until a quorum has answered again."""
         self._spared = frozenset()
         for question in self._open():
             question.spared = frozenset()
@@ -322,7 +327,8 @@ class ReadBarrier:
 
     @staticmethod
     def _answers(era: Era, question: _Question) -> dict[int, int]:
-        """The answers of those disks that have a seat in ``era``, by voter."""
+        """The slot that each voter has answered to ``question``, by voter. An answer counts only if
+        it comes from the disk with which that voter votes in ``era``."""
         slots = question.slots
         return {
             seat.id: slots[seat.id, seat.incarnation]
@@ -331,8 +337,9 @@ class ReadBarrier:
         }
 
     def _lowest(self, era: Era, question: _Question) -> tuple[int | None, list[int]]:
-        """The lowest slot that a promise quorum of ``era`` allows, and that quorum. The slot is
-        None if no quorum has answered."""
+        """The lowest slot that a linearizable read must wait for, and the quorum of ``era`` that
+        allows it: the quorum whose highest answer to ``question`` is lowest. The slot is None if no
+        quorum has answered."""
         slots, quorum = self._answers(era, question), Majority(era.voters)
         lowest: list[int] = []
         for voter in sorted(slots, key=slots.__getitem__):
@@ -342,7 +349,8 @@ class ReadBarrier:
         return None, []
 
     def _decide(self, question: _Question) -> None:
-        """Update the slot of ``question``, after an answer or a change of the era."""
+        """Work out again which slot the readers of ``question`` must wait for, after an answer or a
+        change of the voters."""
         if self._era is None or not (question is self._asked or question in self._answered):
             return
         slot, quorum = self._lowest(self._era, question)

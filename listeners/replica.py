@@ -172,8 +172,9 @@ class _Jump(msgspec.Struct, frozen=True):
 
 
 class Handover(msgspec.Struct, frozen=True):
-    """What a listener knows when starting a child process: the newest applied ``slot``, and the
-    ``seats`` of the voters. Both may be newer than the files from which the child begins."""
+    """What a listener knows when starting a child process: the newest applied ``slot``, and each
+    voter's id, disk, key and address (``seats``). Both may be newer than the files from which the
+    child begins."""
 
     slot: int = 0
     seats: tuple[Seat, ...] = ()
@@ -302,7 +303,7 @@ class ListenerReplica:
         self._use_eras()
 
     def _prepare_backfill(self, storage: Storage) -> None:
-        """Let ``storage`` fetch the history before the store's first snapshot."""
+        """Let ``storage`` fetch the history before the first snapshot in its DuckDB file."""
         assert isinstance(self._network, Remembering)
         assert self._directory is not None
         from trex_paxos.listeners.store.backfill import Backfill
@@ -327,16 +328,14 @@ class ListenerReplica:
 
     @property
     def is_building(self) -> bool:
-        """True if the applied slots are not published yet, because one of the :attr:`used_rings` is
-        being built.
-        """
+        """True if the applied slots are not yet shown to the replica's users, because one of the
+        :attr:`used_rings` is being built."""
         return self._unpublished_after is not None
 
     @property
     def published(self) -> int:
-        """The newest slot that the views of nodes have. Reports and waits use this slot, not the
-        newest applied slot.
-        """
+        """The newest slot that is shown to the replica's users. It lags behind the applied slot
+        while a ring is being built. Reports and waits use this slot."""
         return self.kept.applied if self._unpublished_after is None else self._unpublished_after
 
     @property
@@ -365,12 +364,14 @@ class ListenerReplica:
         return self._views.of(self.state, name, self.ring(name), self.plans)
 
     def has_nodes_without_stamps(self, member: str) -> bool:
-        """True if the ring of ``member`` has live nodes whose programs carry no stamps."""
+        """True if the ring of ``member`` has live nodes whose programs send no stamps (the version
+        of the sender's view of the ring) with their requests and answers."""
         return self._views.has_nodes_without_stamps(ring_name_of(self.state.rings, member))
 
     @property
     def seats(self) -> tuple[Seat, ...]:
-        """The voters of the current and the coming era according to the log, the newest last."""
+        """The id, disk, key and address of each voter according to the log: the current voters,
+        then those of an announced change."""
         return self._voters.seats
 
     @property
@@ -485,9 +486,10 @@ class ListenerReplica:
                 await self._wait_for_store(self.storage)
 
     def _is_settled(self) -> bool:
-        """True if the replica needs no detailed tips and no reports. At the start, the replica must
-        hear the leader soon. After a failed catch-up, the replica must know which listeners can
-        help."""
+        """True if the replica can do without the voters' extra heartbeats and the other listeners'
+        reports. It cannot at the start, when it must hear the leader soon, nor after a failed
+        catch-up, when it must know which listeners can help, nor before
+        :attr:`monitors_until_s`."""
         catching = self._learning.state.catching
         return (
             self.ready.is_set()
@@ -496,8 +498,8 @@ class ListenerReplica:
         )
 
     async def _wait_for_store(self, storage: Storage) -> None:
-        """Wait while the store is too far behind. Meanwhile datagrams queue in the kernel, and
-        catch-up replaces the lost datagrams. If the disk refuses writes, do not wait: the store
+        """Wait while the DuckDB file is too far behind. Meanwhile datagrams queue in the kernel,
+        and catch-up replaces the lost datagrams. If the disk refuses writes, do not wait: the file
         later continues from the whole state."""
         if not await storage.writer.wait_for_capacity():
             storage.reset(self._replica)
@@ -601,7 +603,8 @@ class ListenerReplica:
             self.may_apply = True
 
     def _learn(self, event: LearnerEvent) -> None:
-        """Give ``event`` to the learner, and carry out its effects."""
+        """Give ``event`` to the learner (the state machine that puts slots in order), and carry out
+        its effects."""
         effects = self._learning.step(event)
         for run in effects.deliver:
             self._apply(run)
@@ -645,9 +648,8 @@ class ListenerReplica:
             self._observer.delivered(run)
 
     def _note_nodes(self, state: MetadataState, changes: list[Change]) -> None:
-        """Process the ``changes`` that concern nodes or plans. They belong to the slot of
-        ``state``.
-        """
+        """Update the views of the rings with ``changes``, which concern the nodes of data stores or
+        planned changes of rings, and belong to the slot of ``state``."""
         self._views.follow(state, changes)
         for change in changes:
             is_plan = change.key.startswith(PLAN_PREFIX)
@@ -659,7 +661,8 @@ class ListenerReplica:
                 self._sharing.plans_changed = True
 
     def _use_eras(self) -> None:
-        """From the next slot on, receive from, ask and trust the voters of the applied eras."""
+        """From the next slot on, receive from, ask and trust the voters that the applied log
+        names."""
         eras = self._eras = self._replica.eras
         if eras is None:
             return
@@ -670,7 +673,7 @@ class ListenerReplica:
         self.barrier.use(eras.now)
 
     def _publish(self) -> None:
-        """Pass what this turn applied to the store, to waiting calls and to subscribers."""
+        """Pass the newly applied slots to the DuckDB file, to waiting calls and to subscribers."""
         kept = self.kept
         applied = kept.applied
         tip = max(self._learning.state.tip, self._catching_up.detours.tip, applied)

@@ -77,7 +77,8 @@ class Reports:
             self._schedule()
 
     def _is_node(self) -> bool:
-        """True if this process runs the member of this listener's name as a node of a store."""
+        """True if this process runs the member of this listener's name as a node of a data
+        store."""
         member = self._replica.state.members.get(self._name)
         if member is None or member.node is None:
             return False
@@ -85,8 +86,12 @@ class Reports:
 
     def _is_awaited(self) -> bool:
         """True if somebody may wait until this listener has applied the newest changes of nodes and
-        plans. Among nodes with stamps, a return waits for nobody. A plan waits only for the nodes
-        that lose ranges, and those nodes call :meth:`soon` themselves."""
+        plans (changes of a ring in steps).
+
+        If all nodes send the version of their view with each request, a node that recovers waits
+        for nobody. A plan waits only for the nodes that lose ranges, and those nodes call
+        :meth:`soon` themselves.
+        """
         replica = self._replica
         seen, self._seen_slot = self._seen_slot, replica.state.slot
         if replica.probed_slot > seen or replica.has_nodes_without_stamps(self._name):
@@ -94,9 +99,10 @@ class Reports:
         return replica.planned_slot > seen and not self._is_node()
 
     def moved(self, *, plans_changed: bool) -> None:
-        """Report early if somebody may wait for the report, or if the member is on a new lease of
-        this process. This is checked after each turn, because a client may begin to keep a lease
-        after the slot that put the member on that lease."""
+        """Report early if somebody may wait for the report, or if the member of this listener's
+        name is on a new lease of this process. This is checked after each pass of the replica's
+        main loop, because a client may begin to renew a lease after the slot that put the member on
+        that lease."""
         if plans_changed and self._is_awaited():
             self.soon()
         member = self._replica.state.members.get(self._name)

@@ -29,7 +29,8 @@ NICE: Final = 3
 """The nice value of a child. When processors are scarce, the listener gets twice as much time. With
 a much higher value, health probes would go unanswered on a busy machine."""
 FOLLOWER: Final = ListenerOptions(helps=False, reports=False)
-"""The options of a child's follower. With these, the follower does not count as a listener."""
+"""The options with which a child process follows the cluster. With these, the child serves no other
+listeners and sends no reports, and so does not count as a listener."""
 
 
 @asynccontextmanager

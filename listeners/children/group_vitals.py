@@ -54,7 +54,7 @@ class GroupFigures:
 
 
 def _vitals(group: GroupInfo) -> GroupVitals:
-    """The figures of ``group``."""
+    """The figures for the metrics of one ``group`` of workers."""
     counts = Counter(each.state for each in group.partitions)
     counts["unowned"] += group.unlisted
     unowned_ms = (each.since_ms for each in group.partitions if each.state == "unowned")

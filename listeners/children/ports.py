@@ -136,8 +136,9 @@ class Ports:
             tasks.cancel_scope.cancel()
 
     async def _report(self, listener: Listener) -> None:
-        """Until cancelled, send the vitals to the process that serves metrics and health, and put
-        the states of both ports into the listener's reports."""
+        """Until cancelled, send the listener's figures to the process that serves metrics and
+        health, and put the states of the HTTP port and the etcd port into the listener's reports to
+        the voters."""
         while True:
             etcd = self._endpoint.vitals if self._endpoint else None
             http, _, rest = self._of_http[0].removesuffix(b"\n").partition(b" ")

@@ -54,7 +54,7 @@ class RingFigures:
             await sleep_at_least(max(REPORT_S, REST_TIMES * spent_s))
 
     def of(self, state: MetadataState) -> tuple[RingVitals, ...]:
-        """The figures of ``state``."""
+        """The figures for the metrics of each ring in ``state`` that has nodes of a data store."""
         names = sorted({ring_name_of(state.rings, name) for name in state.nodes.since("")})
         self._rings = {name: self._ring(state, name) for name in names}
         plans, reported = self._plans.of(state), health.reported_in_state(state)
@@ -105,6 +105,7 @@ def _vitals(view: NodeRing, reported: list[str]) -> RingVitals:
 
 
 def _is_stuck(wait: health.NodeWait) -> bool:
-    """True if the node is stuck, or has a report, whatever the node's status is. A reported node
-    tries to return again and again, so no single status lasts long enough for an alert."""
+    """True if the node that ``wait`` describes is stuck, or has been reported as failing, whatever
+    the node's status is. A reported node tries to recover again and again, so no single status
+    lasts long enough for an alert."""
     return wait.is_stuck or wait.report is not None

@@ -29,7 +29,9 @@ def admitting(
     is_plain: bool = False,
     needs_certificate: bool = False,
 ) -> Admit:
-    """Admits callers by the revocations that ``listener`` knows. See :class:`Guard`."""
+    """The function that admits or refuses each caller of the etcd endpoint, and returns the
+    caller's rights. Certificates that ``listener`` knows as revoked are refused. See
+    :class:`Guard`."""
     replica = replica_of(listener)
     guard = RecordingGuard(
         replica.cluster_id,

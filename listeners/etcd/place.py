@@ -20,7 +20,8 @@ from trex_paxos.runtime.net.sockets import addresses_of, interfaces, way_to_vote
 
 
 def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:
-    """The place of the endpoint that is bound to ``ip`` and ``port``. The call may wait for DNS."""
+    """The address at which clients reach the endpoint that is bound to ``ip`` and ``port``, and
+    which kind of clients can. The call may wait for DNS."""
     host = ip
     if ip in ANY_HOSTS:
         host = ""

@@ -94,7 +94,8 @@ def _vitals(
 
 
 async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
-    """Wait until the follower knows the revocations, but only as long as a request would."""
+    """Wait until this process has caught up, and so knows the revoked certificates, or until
+    ``over`` is set. Waits only as long as a request would."""
     async with anyio.create_task_group() as tasks:
 
         async def wait() -> None:
@@ -110,8 +111,9 @@ async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
 async def _keep_place(
     members: Members, writer: FolderWriter, find: Callable[[], EndpointPlace], over: asyncio.Event
 ) -> None:
-    """Keep the endpoint's place and group up to date: addresses, certificates and credentials may
-    all change."""
+    """Until ``over`` is set, keep ``members.place`` (the endpoint's address) and ``members.group``
+    (a number that interchangeable endpoints share) up to date. Addresses, certificates and
+    credentials may all change."""
     found_s = -math.inf
     while not over.is_set():
         if time.monotonic() - found_s > PLACE_S:

@@ -52,8 +52,8 @@ Readable: TypeAlias = tuple[bytes, ...] | None
 
 
 class RpcCaller(NamedTuple):
-    """Who makes a call. ``grant`` is the grant in the client's certificate; None for a local caller
-    without a certificate. ``url`` is this endpoint as the caller has addressed it."""
+    """Who makes a call. ``grant`` has the rights in the client's certificate; None for a local
+    caller without a certificate. ``url`` is this endpoint as the caller has addressed it."""
 
     grant: Grant | None
     url: str

@@ -51,8 +51,9 @@ class CatchingUp:
         return wanted
 
     async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
-        """Ask ``helper`` for the slots from ``first``. Without ``skip``, a snapshot is taken only
-        if no other voter's log has the slots, because a snapshot loses the individual changes."""
+        """Ask ``helper`` (a voter or another listener) for the slots from ``first``. Without
+        ``skip``, a snapshot is taken only if no other voter's log has the slots, because a snapshot
+        loses the individual changes."""
         found = await self.detours.ask(helper, first, skip=skip)
         if isinstance(found.answer, SnapshotOffer) and not skip:
             found = await self.detours.from_a_log(found, first)

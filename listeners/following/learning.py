@@ -24,7 +24,7 @@ class Learning:
         self.config = config
         self.state = state
         self.wake_ms: int | None = None
-        """When the learner wants to be told the time, even if nothing arrives."""
+        """When the learner wants to be given the time, even if nothing arrives."""
         self._counters = counters
 
     def use_voters(self, voters: tuple[int, ...]) -> None:
@@ -37,7 +37,8 @@ class Learning:
             self.config = msgspec.structs.replace(self.config, upstream=upstream)
 
     def step(self, event: LearnerEvent) -> LearnEffects:
-        """Give ``event`` to the learner, and count the events that the learner reports."""
+        """Give ``event`` to the learner (the state machine that puts slots in order), and count the
+        events that the learner reports. Returns the effects for the caller to carry out."""
         catching = self.state.catching is not None
         self.state, effects = learn(self.config, self.state, event)
         if not catching and self.state.catching is not None:

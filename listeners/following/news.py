@@ -44,6 +44,7 @@ class ClusterNews:
 
     def listeners(self, own: int, now_ms: int, *, is_quiet: bool) -> int:
         """How many listeners there are, including the ``own`` listeners that share this replica.
-        The roster of a quiet listener is out of date."""
+        With ``is_quiet``, this replica does not receive the others' reports, so only the leader's
+        count of them is used."""
         here = 0 if is_quiet else self.roster.expected(now_ms)
         return max(here + own, self._listeners_at_leader)

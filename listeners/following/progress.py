@@ -44,7 +44,7 @@ class Readiness:
 
 
 class Lateness:
-    """How long a listener has been behind.
+    """How long a listener has been behind the tip (the newest slot known to be committed).
 
     Lateness is not the time since the listener was last at the tip: a listener that follows a busy
     stream closely may never be exactly there. Lateness is measured from the oldest tip that the
@@ -56,7 +56,8 @@ class Lateness:
         self._since_ms: int | None = None
 
     def moved(self, applied: int, tip: int, now_ms: Callable[[], int]) -> None:
-        """Record that the listener is at ``applied`` and knows of ``tip``."""
+        """Record that the listener has applied the slot ``applied``, and knows that the slot
+        ``tip`` is committed."""
         if self._since_ms is not None and applied < self._target:
             return
         self._target = tip

@@ -38,7 +38,8 @@ class UsedRings:
 
     @contextmanager
     def using(self, name: str) -> Iterator[None]:
-        """A block during which the ring ``name`` is ready before each slot is published."""
+        """A block during which the ring ``name`` is brought up to date before each new slot is
+        shown to the replica's users."""
         self._users[name] += 1
         try:
             yield
@@ -48,7 +49,8 @@ class UsedRings:
                 self._futures.pop(name, None)
 
     def are_ready(self) -> bool:
-        """Do a little work on the rings in use. Returns True if their views are quick to make."""
+        """Do a little of the work of updating the rings in use. Returns True if no slow computation
+        is left for any of them."""
         return all(self._step(name) and self._lacking_future(name) is None for name in self._users)
 
     async def make_ready(self) -> None:
@@ -58,7 +60,8 @@ class UsedRings:
                 await self.build(name)
 
     async def build(self, name: str) -> None:
-        """Work until the view of the ring ``name`` is quick to make and to use."""
+        """Bring the ring ``name`` up to date, and compute the ring that will result from a change
+        under way. Other tasks run meanwhile."""
         while True:
             if not self._step(name):
                 await checkpoint()
@@ -81,8 +84,9 @@ class UsedRings:
         return kept.is_current
 
     def _lacking_future(self, name: str) -> NodeRing | None:
-        """The view of the up-to-date ring ``name``, if the first write through the view would have
-        to compute the ring that results from a plan; otherwise None."""
+        """The view of the up-to-date ring ``name``, if a plan (a change of the ring in steps) has
+        started and the resulting ring is not computed yet; otherwise None. The first write through
+        the view would have to compute that ring."""
         if name and name not in self._machine().state.rings:
             return None
         view = self._view_of(name)

@@ -10,8 +10,9 @@ class ReplicaCallbacks(Protocol):
     """Callbacks from a replica to the listeners that share the replica."""
 
     def moved(self, *, plans_changed: bool) -> None:
-        """Called after each turn, in which slots may have been applied. With ``plans_changed``, one
-        of these slots concerns a plan, or the nodes of a store."""
+        """Called after each pass of the replica's main loop, in which slots may have been applied.
+        With ``plans_changed``, one of these slots concerns a planned change of a ring, or the nodes
+        of a data store."""
         ...
 
     def ended(self, failure: Exception | None) -> None:
@@ -40,7 +41,7 @@ class Sharing:
         return max(1, sum(self.listeners.values()))
 
     def moved(self) -> None:
-        """Tell all receivers that a turn has ended."""
+        """Call ``moved`` of all receivers, because the replica may have applied slots."""
         plans_changed, self.plans_changed = self.plans_changed, False
         for listener in self.listeners:
             listener.moved(plans_changed=plans_changed)

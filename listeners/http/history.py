@@ -53,7 +53,7 @@ Page: TypeAlias = list[tuple[int, list[responses.ChangeShown], Sequence[str | No
 
 
 class NotStoredError(Exception):
-    """The store does not have all changes of a gap, or cannot be read now."""
+    """The listener's DuckDB file lacks some of the requested changes, or cannot be read now."""
 
 
 class StoredChanges:
@@ -66,7 +66,8 @@ class StoredChanges:
         self._turn = anyio.Lock()
 
     async def pages(self, gap: Lagged, about: Since, access: ReadAccess) -> AsyncIterator[Page]:
-        """The changes of ``gap`` that match ``about`` and are readable with ``access``. Raises
+        """The changes in the slots of ``gap``, read page by page from the listener's DuckDB file.
+        Only those that match ``about`` and are readable with ``access`` are included. Raises
         :class:`NotStoredError`, possibly after some pages."""
         first, last = gap.from_slot, gap.to_slot
         if last - first >= GAP_SLOTS_MAX:

@@ -1,10 +1,10 @@
-"""The nodes of a store over HTTP, for programs in any language. Start with ``routes``.
+"""The nodes of a data store over HTTP, for programs in any language. Start with ``routes``.
 
 Being a node needs ``--http-write``. ``routes`` lists a node's requests, ``hold``, ``work`` and
 ``answers`` carry them out, and ``caller`` has what these three share.
 
-Every HTTP service lets a program write and read a store: ``key_nodes`` names the nodes of a key,
-and ``ring_steps`` takes the steps of one write or read.
+Every HTTP service lets a program write and read a data store: ``key_nodes`` names the nodes of a
+key, and ``ring_steps`` takes the steps of one write or read.
 
 The service keeps nothing between requests. The program carries the state in a ticket: see
 ``tickets`` and ``node_tickets``.

@@ -1,9 +1,10 @@
 """How a node over HTTP answers another node: the node asks the listener once before touching the
 data, and once after.
 
-The node's own process keeps the newest stamp that the node has heard of (rule 10), because the node
-may change listeners. TRex knows no clock of the node, so the node is never sure of its lease, and
-reads are confirmed. Only a request without a stamp needs the voters.
+A stamp is the version of a sender's view of the ring. By rule 10, a node remembers the newest stamp
+that it has heard of. The node's own process keeps that stamp, because the node may change
+listeners. TRex knows no clock of the node, so the node is never sure of its lease, and reads are
+confirmed. Only a request without a stamp needs the voters.
 """
 
 from __future__ import annotations
@@ -32,19 +33,23 @@ NO_SURE_LEASE: Final = 0
 
 
 class AnswerTicket(msgspec.Struct, omit_defaults=True):
-    """A request that the node ``name`` has begun to answer on ``lease``."""
+    """What the node ``name`` on ``lease`` carries from the beginning of an answer to its end, so
+    that the listener keeps nothing in between."""
 
     name: str
     lease: int
     begun: Begun | None = None
-    """None if the request has no stamp."""
+    """The state when the answer began. None if the request has no stamp (the version of the
+    sender's view of the ring)."""
     read: tuple[int, int] | None = None
-    """For a read without a stamp: the token of the key, and the node's epoch."""
+    """For a read without a stamp (the version of the sender's view): the key's token on the ring,
+    and the node's epoch (the slot in which the node last began to copy)."""
 
 
 class NodeAnswers:
-    """Begins and ends the answers of nodes, and passes complaints on in ``tasks``. The methods
-    raise :class:`RefusedError`."""
+    """Makes the checks before and after a node of a data store answers a request. Writers'
+    complaints about failing nodes are passed on to the voters in ``tasks``. The methods raise
+    :class:`RefusedError`."""
 
     def __init__(self, tasks: TaskGroup) -> None:
         self._tasks = tasks
@@ -54,7 +59,8 @@ class NodeAnswers:
         """
 
     async def begin(self, node: NodeCaller, report: BeginReport) -> BeginAnswer:
-        """Begin to answer a request."""
+        """Check that ``node`` may serve the request in ``report``, before the node touches its
+        data. The result has the ticket that the node must pass to :meth:`end`."""
         await node.sender.watch.ready()
         if not report.stamp and report.named_lease:
             return await _begin_without_stamp(node, report)
@@ -72,7 +78,9 @@ class NodeAnswers:
         return BeginAnswer(me.heard, begun.request.version, ticket)
 
     async def end(self, node: NodeCaller, report: EndReport) -> EndAnswer:
-        """End an answer."""
+        """Check that ``node`` may still answer, after the node has stored or read. The result has
+        the stamp (the version of the node's view of the ring) to send with the answer; "" if the
+        request had none."""
         ticket = ticket_in(report.ticket, AnswerTicket)
         if ticket.name != node.name:
             raise bad_ticket("The ticket is of another node")
@@ -102,9 +110,9 @@ class NodeAnswers:
 
 
 async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAnswer:
-    """Begin to answer a request without a stamp. The sender can neither say how new its view is,
-    nor wait for this node to catch up. So the listener asks the voters for the newest view.
-    """
+    """Check that ``node`` may serve a request without a stamp (the version of the sender's view of
+    the ring). The sender can neither say how new its view is, nor wait for this node to catch up.
+    So the listener asks the voters for the newest view."""
     await node.ask_voters()
     view, ticket = node.view(), AnswerTicket(node.name, report.lease)
     with _refusing():
@@ -117,7 +125,9 @@ async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAn
 
 
 def _read(me: NodeProcess, view: NodeRing, token: int) -> tuple[int, int]:
-    """The value for ``AnswerTicket.read``, from a ``view`` that the voters have just confirmed."""
+    """Check that the node ``me`` may serve a read at ``token`` of the ring, in a ``view`` that the
+    voters have just confirmed. Returns the token and the node's epoch (the slot in which the node
+    last began to copy)."""
     me.begin_reading(view, token, sure_lease=me.lease)
     return token, state_of_node(view.members[me.name]).epoch
 

@@ -39,13 +39,13 @@ leases.
 
 
 def now_ms() -> int:
-    """The time for the parts of a node's machine."""
+    """The wall-clock time in milliseconds, for the state machines of a node."""
     return time.time_ns() // 1_000_000
 
 
 class NodeCaller:
-    """The request of ``scope``, made for the node ``name``. Each wait for the voters may take
-    ``step_s``. The methods raise :class:`RefusedError`."""
+    """One HTTP request (the ASGI ``scope``), made for the node ``name`` of a data store. Each wait
+    for the voters may take ``step_s`` seconds. The methods raise :class:`RefusedError`."""
 
     def __init__(
         self, sender: WriteSender, aside: Aside, scope: Scope, name: str, step_s: float
@@ -66,13 +66,15 @@ class NodeCaller:
         return replica_of(self.listener).node_ring(ring)
 
     def new_process(self, *, carries_stamps: bool) -> NodeProcess:
-        """The node's process before the node has a lease."""
+        """A new ``NodeProcess`` (the state of the process that runs this node), without a lease
+        yet."""
         cluster = replica_of(self.listener).cluster_id
         return NodeProcess(self.name, cluster, secrets.token_hex(8), carries_stamps)
 
     def process(self, view: NodeRing, lease: int, label: str = "") -> NodeProcess:
-        """The process that is the node on ``lease`` in ``view``. The log has only the id of the
-        node's disk, so the process expects ``label`` if that label names this disk."""
+        """Rebuild the state of the process that runs this node on ``lease`` in ``view``. ``label``
+        is the text that the node keeps with its data. The log has only the id of the node's disk,
+        so the process expects ``label`` if that label names this disk."""
         me = self.new_process(carries_stamps=view.carries_stamps(view.members[self.name]))
         me.lease = lease
         if me.carries_stamps:
@@ -80,7 +82,8 @@ class NodeCaller:
         return me
 
     def is_its_label(self, view: NodeRing, label: str) -> bool:
-        """True if ``label`` is the label of the disk on which the node was last held."""
+        """True if ``label`` (the text that a node keeps with its data) names the disk on which this
+        node last ran."""
         cluster = replica_of(self.listener).cluster_id
         with suppress(UnknownDataError):
             disk = labelled_disk(view, cluster, self.name, label) if label else None
@@ -88,7 +91,8 @@ class NodeCaller:
         return False
 
     def is_held(self, view: NodeRing, lease: int) -> bool:
-        """True if the node is held over HTTP on ``lease``."""
+        """True if, in ``view``, this node is attached to ``lease`` and is run by a program over
+        HTTP."""
         row = view.members.get(self.name)
         if row is None or row.node is None:
             return False

@@ -22,15 +22,14 @@ from trex_paxos.listeners.writes.parameters import HoldAnswer, NodeFields
 from trex_paxos.runtime.http.errors import RETRY_AFTER_S, RefusedError
 
 ATTEMPTS_MAX: Final = 3
-"""Maximum number of attempts to hold a node. An attempt fails if the node's row, or the report
-about the node, changes meanwhile.
-"""
+"""Maximum number of attempts to attach a node to a lease. An attempt fails if the node's entry in
+the state, or a report that the node is failing, changes meanwhile."""
 
 
 async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
-    """Hold the node, unless the node is already on the lease of ``new``. Raises
-    :class:`RefusedError`.
-    """
+    """Attach the node to the lease of ``new``, unless the node is already on that lease. Returns a
+    slot by which that was done, and the label: a text that the program must store with its data.
+    Raises :class:`RefusedError`."""
     _check(node.name, new)
     await node.ask_voters()
     if new.label is not None and (level := node.listener.state.level) < STAMPS_LEVEL:
@@ -62,9 +61,9 @@ def _check(name: str, new: NodeFields) -> None:
 
 
 def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
-    """The step that holds the node. The actions that ``Holding`` asks for before this step (asking
-    the voters, loading the label, granting the lease) are already done.
-    """
+    """The action that sends the transaction which attaches the node to the lease of ``new``. The
+    state machine ``Holding`` decides on it. The actions that ``Holding`` asks for first (asking the
+    voters, loading the disk's label, granting the lease) are already done."""
     me = node.new_process(carries_stamps=new.label is not None)
     has_data = new.has_data is not False and not new.restored
     listens = False  # so nobody waits for this node, and the node relies on no lease
@@ -83,15 +82,17 @@ def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
 
 
 def _with_zone_note(step: Txn, row: Member | None, new: NodeFields) -> Txn:
-    """``step``, with the note about the node's zone if a note is needed. Only a hold names the
-    zone, so the later requests for work cannot write the note.
-    """
+    """The transaction ``step``, extended if needed by a note for operators about the zone in which
+    the node was started. ``row`` is the node's entry in the state. Only the request that attaches a
+    node to a lease names the zone, so later requests cannot write the note."""
     note = None if row is None else notes.zone_step(replace(row, lease=new.lease), new.zone)
     return step if note is None else Txn(step.compare, (*step.then, note))
 
 
 def _label_to_store(node: NodeCaller, view: NodeRing, new: NodeFields) -> str:
-    """The label of the disk on which the node is held; "" for a program without labels."""
+    """The label (a text that names the cluster, ring, node and disk) that the node's program must
+    store with its data; "" for a program without labels. Raises :class:`RefusedError` if the lease
+    was used for another disk or process."""
     if new.label is None:
         return ""
     name = node.name

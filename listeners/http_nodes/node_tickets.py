@@ -19,42 +19,51 @@ from trex_paxos.listeners.writes.parameters import WorkReport
 
 
 class Offer(msgspec.Struct, omit_defaults=True):
-    """The copies that the last answer has asked for."""
+    """The copies of ranges from other nodes that the last answer has asked the node's program to
+    make."""
 
     offered: tuple[SourceCopy, ...] = ()
 
 
 class WorkTicket(msgspec.Struct, omit_defaults=True):
-    """The ticket of the node ``name`` on ``lease``."""
+    """The state of the background work of the node ``name`` on ``lease``. The node's program gets
+    this ticket with each answer, and sends it back with the next request."""
 
     name: str
     lease: int
     status: str = ""
-    """The status that the program was told last."""
+    """The node's status in the last answer to the program."""
     progress: Offer = msgspec.field(default_factory=Offer)
     transfers: Transfers = msgspec.field(default_factory=Transfers)
     waits_for: str = ""
-    """What :attr:`transfers` waits for, kept here because that part does not repeat the reason
-    during a pause.
-    """
+    """What the copying of ranges waits for, as text. Kept here because :attr:`transfers` does not
+    repeat the reason during a pause."""
     informed: Informed = msgspec.field(default_factory=Informed)
-    """``Runner.informed``. The rest of that part is a pause, which a new request may end."""
+    """The nodes that are known to have applied a step of a change of the ring
+    (``Runner.informed``). The rest of ``Runner``'s state is a pause, which a new request may
+    end."""
     watched: tuple[int, int] = (0, 0)
-    """``Fitness.watched``. The rest of that part is about a step down, which ends the lease."""
+    """The slot of a standing report that this node is failing, and since when that report has been
+    watched (``Fitness.watched``). The rest of ``Fitness``'s state is about a step down, which ends
+    the lease."""
     words: dict[str, tuple[int, int]] = {}
-    """``Lapsing.watched``."""
+    """For each node that a single writer has complained about: the slot of the complaint, and when
+    the complaint was first seen (``Lapsing.watched``)."""
     asked: int = 0
-    """``Showing.asked``. A program that sends this value back has shown that the program runs."""
+    """The slot of the last request that the node show that it works (``Showing.asked``). A program
+    that sends this value back has shown that it runs."""
     is_asking: bool = False
-    """True if :attr:`progress` has a question to a peer, in place of copies."""
+    """True if :attr:`progress` has no real copies, but a request that finds out how new a peer's
+    view of the ring is."""
     questions: int = 0
-    """How many such questions the program was given."""
+    """How many requests the program was given to find out how new a peer's view of the ring is."""
     peer_stamp: int = 0
-    """The newest stamp in the answers to those questions."""
+    """The slot of the newest view of the ring that a peer has shown in answer to such a request."""
 
 
 def ticket_of(name: str, report: WorkReport) -> WorkTicket:
-    """The ticket of ``report``, or a new ticket. Raises :class:`RefusedError`."""
+    """Decode the state of work that the program of the node ``name`` has sent back in ``report``,
+    or make a new state if the program has sent none. Raises :class:`RefusedError`."""
     if not report.ticket:
         return WorkTicket(name, report.lease)
     ticket = ticket_in(report.ticket, WorkTicket)
@@ -68,7 +77,8 @@ def ticket_of(name: str, report: WorkReport) -> WorkTicket:
 
 
 def check_sources(ticket: WorkTicket, view: NodeRing) -> None:
-    """Raise :class:`RefusedError` if ``ticket`` has a copy from a member that is no node."""
+    """Raise :class:`RefusedError` if ``ticket`` names, as the source of a copy, a member that is
+    not a node of a data store."""
     for each in (*ticket.progress.offered, *ticket.transfers.progress.made):
         source = view.members.get(each.source)
         if source is not None and source.lease == each.lease and source.node is None:
@@ -76,7 +86,9 @@ def check_sources(ticket: WorkTicket, view: NodeRing) -> None:
 
 
 def copies_in(report: WorkReport, ticket: WorkTicket) -> Copied:
-    """How the copies that came with ``ticket`` have ended. Raises :class:`RefusedError`."""
+    """Which of the copies of ranges that ``ticket`` asked for have succeeded and which have failed,
+    according to ``report``. A copy that is not reported has failed. Raises
+    :class:`RefusedError`."""
     offered = [each.source for each in ticket.progress.offered]
     if not {*report.copied, *(each.id for each in report.answers)}.issubset(offered):
         raise bad_ticket("A report may only have ids from the `copies` that came with this ticket")

@@ -1,4 +1,4 @@
-"""Writing and reading a store from any language: the service takes the steps of ``core.node``.
+"""Writing and reading a data store from any language: the service runs the steps of ``core.node``.
 
 A step does not wait for owners, nor for a change of the ring. The program pauses instead. So the
 program can report an answer at any time, and writes that are held up do not count against the
@@ -96,7 +96,8 @@ class StepAnswer(msgspec.Struct, frozen=True):
 
 
 class StepTicket(msgspec.Struct, omit_defaults=True):
-    """A ``write`` or a ``read`` in ``ring``."""
+    """The state machine of a ``write`` or a ``read`` in ``ring``, which the program carries from
+    one step to the next."""
 
     ring: str
     write: Write | None = None
@@ -104,7 +105,8 @@ class StepTicket(msgspec.Struct, omit_defaults=True):
 
 
 class RingSteps:
-    """Answers the steps of writes and reads."""
+    """Answers the HTTP requests by which a program writes or reads a data store, one step at a
+    time."""
 
     def __init__(self) -> None:
         self._lags: defaultdict[str, Lags] = defaultdict(dict)
@@ -150,14 +152,14 @@ class RingSteps:
 
 
 def _now_ms() -> int:
-    """The wall-clock time, because a ticket may go to another host. The time affects only
-    waiting.
-    """
+    """The wall-clock time in milliseconds, because the next step of a write or read may be taken on
+    another host. The time affects only waiting."""
     return time.time_ns() // 1_000_000
 
 
 def _machine_of(about: OfStep, text: str, cluster: bytes) -> Write | Read:
-    """The machine of the ticket ``text``, or a new machine. Raises :class:`RefusedError`."""
+    """The state machine of a write or a read, decoded from the ticket ``text`` that the program has
+    sent back; a new machine if ``text`` is empty. Raises :class:`RefusedError`."""
     key, kind = about.key.encode(), Write if about.do == "write" else Read
     if not text:
         ends_ms = _now_ms() + int(1000 * about.wait_s)

@@ -1,4 +1,4 @@
-"""The routes by which a program in any language is a node of a store."""
+"""The routes by which a program in any language is a node of a data store."""
 
 from __future__ import annotations
 

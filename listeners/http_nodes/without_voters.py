@@ -1,7 +1,8 @@
-"""The answer to a request for work when the voters do not answer (rule 16).
+"""The answer to a node's request for work when the voters do not answer.
 
-The node's program takes its status from these answers. So each answer has the program ask a peer,
-and the next answer says "down" if that peer has a stamp that this listener could not catch up with.
+By rule 16, a node that cannot catch up with a peer's view of the ring says that it is down. The
+node's program takes its status from these answers. So each answer has the program ask a peer, and
+the next answer says "down" if that peer has a view that this listener could not catch up with.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from trex_paxos.listeners.http_nodes.node_tickets import WorkTicket
 
 
 def take_copies(ticket: WorkTicket, me: NodeProcess, copied: Copied) -> None:
-    """Take the outcome of what the last answer has offered: copies, or the question to a peer."""
+    """Record in ``ticket`` the outcome ``copied`` of what the node's program was last asked to do:
+    to copy ranges, or to find out how new a peer's view of the ring is."""
     offered, ticket.progress.offered = ticket.progress.offered, ()
     if ticket.is_asking:
         stamps = [stamp_in(copied.answers.get(each.source, ""), each) for each in offered]
@@ -25,8 +27,10 @@ def take_copies(ticket: WorkTicket, me: NodeProcess, copied: Copied) -> None:
 
 
 def ask_peer(ticket: WorkTicket, me: NodeProcess, view: NodeRing) -> bool:
-    """Put the node's status, and a question if one is needed, into ``ticket``. Returns False if the
-    program has nothing to learn: the node was not current, or has no peer to ask."""
+    """Put the node's status into ``ticket`` while the voters do not answer. The status is "down" if
+    a peer has shown a newer view of the ring than ``view``. Otherwise it is "current" (in sync),
+    and the program is to ask a peer again. Returns False if the program has nothing to learn: the
+    node was not current, or has no peer to ask."""
     if view.slot < ticket.peer_stamp:
         ticket.status = "down"
         return True

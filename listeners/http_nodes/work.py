@@ -41,8 +41,9 @@ ASK_S: Final = 1.0
 
 
 class WorkRequest:
-    """One request of ``node``, which has sent ``report`` with ``ticket``, and waits ``wait_s`` for
-    work. The methods raise :class:`RefusedError`."""
+    """One long poll in which ``node`` asks for ranges to copy or delete. The node has sent
+    ``report`` with ``ticket`` (the state from the last answer), and waits up to ``wait_s`` seconds.
+    The methods raise :class:`RefusedError`."""
 
     def __init__(
         self, node: NodeCaller, report: WorkReport, ticket: WorkTicket, wait_s: float
@@ -67,8 +68,8 @@ class WorkRequest:
         self._needs_program = False
 
     async def answer(self, copied: actions.Copied) -> WorkAnswer:
-        """Take the outcome of the last copies. Then let the parts take turns until the program has
-        work or a new status, or the wait is over."""
+        """Record the outcome of the last copies of ranges. Then run the node's state machines in
+        turn until the node's program has work or a new status, or the wait is over."""
         node, ticket = self._node, self._ticket
         try:
             await node.ask_voters()
@@ -98,9 +99,8 @@ class WorkRequest:
                 await self._sleep(since_slot, [each.ms for each in waits if each and each.ms])
 
     async def _without_voters(self, copied: actions.Copied, error: RefusedError) -> WorkAnswer:
-        """Tell the program whether its node is still current, or raise ``error`` if there is no way
-        to find out.
-        """
+        """The answer while the voters cannot be reached: whether the node is still current (in
+        sync). Raises ``error`` if there is no way to find out."""
         node, ticket = self._node, self._ticket
         if error.reason != "behind" or ticket.status not in ("current", "down"):
             raise error
@@ -162,9 +162,8 @@ class WorkRequest:
                 await self._node.send(do.put(key, why, lease=lease) if why else do.delete(key))
 
     async def _view(self) -> NodeRing:
-        """The current view of the ring, in which the node is held over HTTP on the lease of the
-        ticket.
-        """
+        """The current view of the ring. Raises :class:`RefusedError` unless the node is still run
+        over HTTP on the same lease. If the node was taken down, that lease is revoked first."""
         node, name, lease = self._node, self._node.name, self._ticket.lease
         view = node.view()
         if lease not in node.listener.state.leases:
@@ -190,7 +189,8 @@ class WorkRequest:
     # --- actions ----------------------------------------------------------------------------
 
     async def _turn(self, part: Part, me: NodeProcess, view: NodeRing) -> actions.Wait | None:
-        """Carry out the next action of ``part``. Returns the action if that is a wait."""
+        """Carry out the next action of ``part``, one of the node's state machines. Returns the
+        action if that is a wait, and else None."""
         began_ms = now_ms()
         action: actions.Action = await self._node.aside(part.next, me, view, began_ms)
         is_pausing = began_ms < part.paused_at_ms + part.pause_ms

@@ -52,16 +52,19 @@ ANSWER_DEADLINE_S: Final = 5.0
 SNAPSHOT_BYTES_MAX: Final = 1 << 32
 """Largest snapshot a listener downloads, in bytes."""
 MARK_SPREAD_S: Final = 1.0
-"""The request for a voter's address mark is delayed at random by up to this many seconds, because
-hundreds of listeners may need it at once."""
+"""The request for a voter's address mark (a hash of the voters' addresses) is delayed at random by
+up to this many seconds, because hundreds of listeners may need it at once."""
 UNCONFIRMED_MAX: Final = 3
-"""Number of failed requests in a row for a voter's address mark after which the failure is logged.
-The delay gives a voter that has moved time to get its new address into the log."""
+"""Number of failed requests in a row for a voter's address mark (a hash of the voters' addresses)
+after which the failure is logged. The delay gives a voter that has moved time to get its new
+address into the log."""
 COPY_FOUND: Final = "copy_found"
-"""The counter of the times that a voter has disowned an address mark used in its name."""
+"""The counter of the times that a copy of the cluster was found: a voter has disowned the address
+mark (a hash of the voters' addresses) of messages in its name."""
 LOG: Final = logging.getLogger("trex.listener")
 _BEYOND: Final = 1 << 62
-"""A slot that no voter has. A request for this slot returns only the signed tip."""
+"""A slot that no voter has. A request for this slot returns only the voter's signed tip: the newest
+committed slot and its hash."""
 
 CatchupAnswer: TypeAlias = CatchupEntries | SnapshotOffer | AskOther
 
@@ -134,8 +137,9 @@ class _Download:
 def _why_ignored(
     cluster: ClusterConfig, voter: int, places: Sequence[tuple[str, int]], reason: str
 ) -> str:
-    """The log message about an ignored address mark. ``reason`` is why ``voter`` could not be asked
-    for its mark; "" if the voter answered."""
+    """The log message about messages in the name of ``voter`` that are ignored, because they may
+    come from a copy of the cluster at other addresses. ``reason`` is why the voter could not be
+    asked at ``places``; "" if the voter answered."""
     there = f"voter {voter} at " + " or ".join(with_port(*place) for place in places)
     copy = f"give it another [stream] group than {cluster.stream.group} in its cluster file."
     if not reason:
@@ -301,7 +305,8 @@ class CatchupClient(CatchupConnection):
         self._drop_download()
 
     def by_files(self) -> CatchupClient:
-        """See :class:`trex_paxos.listeners.source.network.Rereading`."""
+        """A client that trusts the voters of the cluster file and keys.toml, as a new listener
+        would. See :class:`trex_paxos.listeners.source.network.Rereading`."""
         if self._by_files is None:
             trust = Trust(self._cluster, self._credentials, self._counters)
             client = CatchupClient(
@@ -438,8 +443,9 @@ class CatchupClient(CatchupConnection):
         request.add_done_callback(self._mark_requests.discard)
 
     async def _learn_mark(self, voter: int) -> None:
-        """Ask ``voter`` for its address mark, at the address in the log or in the cluster file. Log
-        a warning if a copy of the voter's disk then still sends under another mark."""
+        """Ask ``voter`` for its address mark (a hash of the voters' addresses, which distinguishes
+        a cluster from a copy), at the address in the log or in the cluster file. Log a warning if a
+        copy of the voter's disk then still sends under another mark."""
         await asyncio.sleep(random.uniform(0, MARK_SPREAD_S))  # noqa: S311 - spreads questions
         connection = CatchupConnection(
             self._cluster, self._credentials, self._counters, {}, self._revoked, self._voters

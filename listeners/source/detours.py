@@ -141,13 +141,13 @@ class Detours:
 
     @property
     def lacks_keys(self) -> bool:
-        """True if the listener is lost although a voter answers, because that voter's signature
-        cannot be checked."""
+        """True if the listener can follow no voter although one answers, because that voter's
+        signature cannot be checked."""
         return any(isinstance(error, KeysError) for error in self._errors().values())
 
     @property
     def trouble(self) -> str:
-        """Why the listener is lost, and what to do; "" if the listener is not lost."""
+        """Why the listener can follow no voter, and what to do; "" if a voter can be followed."""
         errors = [error for _, error in sorted(self._errors().items())]
         for error in errors:
             if isinstance(error, KeysError):

@@ -47,7 +47,7 @@ STREAM, REPAIR, CARRIED = range(3)
 
 
 def _group_socket(group: str, port: int) -> socket.socket:
-    """A socket bound to ``group`` at ``port``. Raises ``OSError``."""
+    """A socket bound to the multicast ``group`` at ``port``. Raises ``OSError``."""
     opened = socket_for(group)
     try:
         opened.setblocking(False)
@@ -77,7 +77,7 @@ def _cannot_join(cluster: ClusterConfig, error: OSError) -> SourceError:
 
 
 class Port:
-    """The group's socket for datagrams of one ``origin``: STREAM or REPAIR."""
+    """The multicast socket for datagrams of one ``origin``: STREAM or REPAIR."""
 
     def __init__(self, sock: socket.socket, origin: int, counters: Counter[str]) -> None:
         self.socket = sock
@@ -169,8 +169,9 @@ class MulticastGroup:
         return tuple(port for port in ports if port is not None)
 
     def set_quiet(self, is_quiet: bool) -> None:
-        """With ``is_quiet``, close the repair port, so that no report or detail wakes this process.
-        Otherwise open the port again. Best effort: repeat the call later."""
+        """With ``is_quiet``, close the repair port, so that the other listeners' reports and the
+        voters' extra heartbeats do not wake this process. Otherwise open the port again. Best
+        effort: repeat the call later."""
         is_joining = self._joining is not None and not self._joining.done()  # in another thread
         if is_quiet == (self.repair is None) or is_joining or self._closed:
             return

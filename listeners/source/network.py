@@ -35,7 +35,8 @@ class SourceError(OSError, BaseTrexError):
 
 
 class NotYetSourceError(SourceError, AddressError):
-    """The group cannot be joined now, but may be joined later: the network interface is missing."""
+    """The multicast group cannot be joined now, but may be joined later: the network interface is
+    missing."""
 
 
 class Stream(Protocol):
@@ -74,21 +75,22 @@ class Stream(Protocol):
         ...
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """Hint that the listener already has everything up to ``slot``, where the chain is
-        ``chain``, so contradictions can be detected."""
+        """Hint that the listener already has everything up to ``slot``, where the log's running
+        hash is ``chain``, so contradictions can be detected."""
         ...
 
     def delivered(self, run: FixedRun) -> None:
-        """Hint that ``run`` was delivered, so it can be served to other listeners."""
+        """Hint that the consecutive slots of ``run`` were delivered, so they can be served to other
+        listeners."""
         ...
 
     def request(self, wanted: RepairRequest) -> None:
-        """Send a repair request to the group. Best effort; never raises."""
+        """Ask the multicast group to send missed slots again. Best effort; never raises."""
         ...
 
     def report(self, report: ListenerReport) -> None:
-        """Send a report to the group. Best effort; never raises. :meth:`take` does not return the
-        listener's own reports."""
+        """Send a report to the multicast group. Best effort; never raises. :meth:`take` does not
+        return the listener's own reports."""
         ...
 
     def close(self) -> None:

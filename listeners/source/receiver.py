@@ -99,14 +99,15 @@ Further datagrams are still forwarded, but dropped here and fetched by catch-up.
 LED_MS: Final = 1_000
 """A voter that has heard from its leader within this many milliseconds still has a leader."""
 DETAILS_S: Final = 0.5
-"""A monitor that has had no multicast from the leader for this many seconds lacks the details."""
+"""A monitor (a listener that wants every heartbeat) that has had no multicast from the leader for
+this many seconds is missing the extra heartbeats on the repair port."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
 """Maximum listeners' reports accepted per second; further ones are dropped without decoding."""
 ADDRESSES_MAX: Final = 1024
 """Maximum number of listeners' addresses kept; the least recently reported is dropped first."""
 TIPS_TRIED_MAX: Final = 8
-"""Maximum tips verified per batch of datagrams, newest first, while some runs of the batch are
-unproven."""
+"""Maximum heartbeats whose signatures are verified per batch of datagrams, newest first, while no
+signature covers some slots of the batch."""
 REFRESH_S: Final = 1.0
 """Seconds between two checks for renewed credentials."""
 LOG: Final = logging.getLogger("trex.listener")
@@ -170,7 +171,7 @@ class Sockets:
         self._source: Source | None = None
 
     def stream(self, counters: Counter[str]) -> Source:
-        """Open the stream and join the group. Raises :class:`SourceError`."""
+        """Open the stream and join the multicast group. Raises :class:`SourceError`."""
         self._source = Source(
             self._cluster,
             self.credentials,
@@ -199,11 +200,13 @@ class Sockets:
         )
 
     def past(self, counters: Counter[str], revoked: Revoked) -> CatchupClient:
-        """See :class:`trex_paxos.listeners.source.network.Remembering`."""
+        """Create a catch-up client for history, whose requests have the lowest priority. See
+        :class:`trex_paxos.listeners.source.network.Remembering`."""
         return self.archives(counters, revoked, past=True)
 
     def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
-        """See :class:`trex_paxos.listeners.source.network.Asked`."""
+        """Create a separate connection to voters. See
+        :class:`trex_paxos.listeners.source.network.Asked`."""
         assert self._source is not None, "stream() comes first"
         trust = self._source.trust
         return CatchupConnection(
@@ -211,7 +214,8 @@ class Sockets:
         )
 
     def use(self, voters: Voters) -> None:
-        """See :class:`trex_paxos.listeners.source.network.Signed`."""
+        """Receive from, ask and trust ``voters`` from the next slot on. See
+        :class:`trex_paxos.listeners.source.network.Signed`."""
         assert self._source is not None, "stream() comes first"
         self._source.trust.use(voters)
 
@@ -405,7 +409,7 @@ class Source:
     # -- receiving --
 
     def close(self) -> None:
-        """Leave the group and the upstream node, and close the sockets. Idempotent."""
+        """Leave the multicast group and the upstream node, and close the sockets. Idempotent."""
         self._following.leave()
         self._repairs.close()
         if self.relay is not None:
@@ -417,7 +421,8 @@ class Source:
         self._choose_quiet()
 
     def _choose_quiet(self) -> None:
-        """Leave out reports and details, unless this listener or a follower needs them."""
+        """Stop receiving the other listeners' reports and the voters' extra heartbeats, or receive
+        them again if this listener, or one that it forwards the stream to, needs them."""
         feed = self._following.feed
         self.is_quiet = (
             self._has_details
@@ -466,7 +471,7 @@ class Source:
         return taken
 
     def _is_kept(self, data: bytes) -> bool:
-        """Apply the test hook."""
+        """False if the test hook that simulates loss drops the datagram ``data``."""
         if self._keep is None or self._keep(data):
             return True
         self.counters["dropped_by_test"] += 1
@@ -548,12 +553,12 @@ class Source:
         self.trust.proof.begin(slot, chain)
 
     def delivered(self, run: FixedRun) -> None:
-        """Record that ``run`` was delivered."""
+        """Record that the consecutive slots of ``run`` were delivered."""
         self.trust.delivered(run)
 
     def _take_inbox(self) -> None:
-        """Open and decode all queued datagrams, and make what they prove available to
-        :meth:`take`."""
+        """Decode all queued datagrams, and check the voters' signatures. The messages that pass
+        become available to :meth:`take`."""
         inbox, believed = self._inbox, self._believed
         runs: list[tuple[int, StreamRun]] = []
         proven: list[tuple[int, StreamRun]] = []
@@ -609,7 +614,8 @@ class Source:
         believed.extend(tips)
 
     def _joined(self, sender: int, part: StreamPart) -> list[tuple[int, StreamRun]]:
-        """The unproven runs that ``part`` completes."""
+        """Add ``part``, one datagram's share of a large value. Returns the runs of slots that are
+        now complete, whose signatures are not verified yet."""
         runs = self._joiner.add(sender, part)
         if runs and not values_good(runs[0][1].values):
             self._count("dropped_body")
@@ -688,7 +694,7 @@ class Source:
         return not twice
 
     def _hear_leader(self, tip: StreamTip) -> None:
-        """Record what the leader's tip says of the stream and of the listeners."""
+        """Record what the leader's heartbeat ``tip`` says of the stream and of the listeners."""
         digest = tip.digest
         self._has_details = digest.pause_ms > 0
         self._following.expect_pause(digest.pause_ms / 1000)
@@ -699,14 +705,17 @@ class Source:
             self._note_address(helper)
 
     def helper_in(self, tip: StreamTip) -> ListenerReport | None:
-        """The report in ``tip`` from which a quiet listener learns of a listener that can help."""
+        """The report, repeated in the leader's heartbeat ``tip``, of another listener that can
+        serve catch-up. None if there is none, or if this listener receives the others' reports
+        directly."""
         if not (self.is_quiet and tip.leading):
             return None
         return helper_in(tip.digest.listeners, self.instance, turn=tip.digest.uptime_s)
 
     def _note_multicast(self, tip: StreamTip) -> None:
-        """Record that multicast arrives. A firewall may close just one port: so a detail proves
-        nothing alone, and a monitor needs the tips of both ports."""
+        """Record that multicast works, because the heartbeat ``tip`` came that way. A firewall may
+        close just one of the two ports. So an extra heartbeat on the repair port proves nothing
+        alone, and a listener that wants every heartbeat needs both ports."""
         digest, lacks_details = tip.digest, False
         if tip.leading:
             before_s, self._leader_s = self._leader_s, self._loop.time()

@@ -53,8 +53,8 @@ LATE_S: Final = 0.55
 flood, FORGED_FREE / LATE_S datagrams are checked per second. That is a little below FAILURES_PER_S,
 so that budget is rarely used up."""
 ASK_AGAIN_S: Final = 8.0
-"""Seconds before a voter is asked for its address mark again. The time doubles with each request,
-up to ASK_AGAIN_S_MAX."""
+"""Seconds before a voter is asked again for its address mark (a hash of the voters' addresses). The
+time doubles with each request, up to ASK_AGAIN_S_MAX."""
 ASK_AGAIN_S_MAX: Final = 64.0
 REPAIR_CACHE_SLOTS_MAX: Final = 8192
 """Maximum number of slots cached for other listeners."""
@@ -118,8 +118,8 @@ class Trust:
     # --- copies of the cluster ----------------------------------------------------------------
 
     def _on_unknown_mark(self, voter: int, mark: int) -> None:
-        """Ask ``voter`` for its mark, unless the voter was asked recently. ``mark`` is the unknown
-        mark that was seen, or 0 for a new voter."""
+        """Ask ``voter`` for its address mark (a hash of the voters' addresses), unless the voter
+        was asked recently. ``mark`` is the unknown mark that was seen, or 0 for a new voter."""
         due_s, wait_s = self._ask_again.get(voter, (math.inf, 0.0))
         now_s = time.monotonic()
         if self.ask is not None and now_s >= due_s:
@@ -128,17 +128,21 @@ class Trust:
 
     def has_twin(self, voter: int) -> bool:
         """True if the disk that votes as ``voter``, or a copy of that disk, sends under an unknown
-        mark. Any other disk of that id is waiting to replace the voting disk, or was replaced."""
+        address mark (a hash of the voters' addresses). Any other disk of that id is waiting to
+        replace the voting disk, or was replaced."""
         disk = self.marks.stranger(voter)
         return any(seat.id == voter and seat.incarnation == disk for seat in self.voters.seats) or (
             disk is not None and not self.voters.seats
         )
 
     def given(self, voter: int, tip: SignedTip) -> None:
-        """Accept the address mark in ``tip``, which ``voter`` sent over TLS from the address in the
-        log or in the cluster file. That proves that the mark belongs to this cluster. If no key of
-        that voter is known, the voter's certificate must suffice: otherwise the voters would ignore
-        the reports in which this listener says that the key is missing."""
+        """Accept the address mark (a hash of the voters' addresses) in ``tip``, which ``voter``
+        sent over TLS from the address in the log or in the cluster file. That proves that the mark
+        belongs to this cluster, and not to a copy.
+
+        If no key of that voter is known, the voter's certificate must suffice: otherwise the voters
+        would ignore the reports in which this listener says that the key is missing.
+        """
         mark = mark_in(tip.ballot)
         if (
             mark != self.marks.given_by(voter)
@@ -163,7 +167,7 @@ class Trust:
         self._forged *= math.exp(-passed_s / LATE_S)
         if self._forged < 1 and failures_left >= FAILURES_PER_S:
             self._forged = 0.0  # no clock reads until the next forgery
-        draw = random.random()  # noqa: S311 - gives each a chance, and hides nothing
+        draw = random.random()  # noqa: S311 - samples evenly, and hides nothing
         if failures_left >= 1 and draw * self._forged < FORGED_FREE:
             return True
         self._forged += 1
@@ -202,8 +206,9 @@ class Trust:
     # --- answers over TCP, which come only on request -----------------------------------------
 
     def readable(self, answer: CatchupEntries) -> CatchupEntries:
-        """Return ``answer`` without its tip if the tip's signer is not known here yet. Entries
-        signed by a known voter can then lead the listener to the change that adds that signer."""
+        """Return ``answer``, but without its tip (the signed newest committed slot) if the tip's
+        signer is not known here yet. Entries signed by a known voter can then lead the listener to
+        the change that adds that signer."""
         if self._verifier.knows(answer.tip.voter):
             return answer
         return replace(answer, tip=answer.end)
@@ -238,7 +243,8 @@ class Trust:
     # --- what was delivered -------------------------------------------------------------------
 
     def delivered(self, run: FixedRun) -> None:
-        """Record that ``run`` was delivered. ``run`` must follow the previously delivered run."""
+        """Record that the consecutive slots of ``run`` were delivered. They must follow the slots
+        that were delivered before."""
         self.proof.delivered(run)
         if self.cache.last != run.first - 1:
             self.cache.reset(run.first - 1, run.chain_before)

@@ -130,7 +130,7 @@ class UnicastSubscriber:
             self._waker.wake()
 
     def expect_pause(self, pause_s: float) -> None:
-        """Record the pause that the leader has announced between its tips."""
+        """Record the pause that the leader has announced between its heartbeats."""
         self._mode.pause_s = pause_s
 
     def unheard(self) -> None:

@@ -46,7 +46,8 @@ class Upstream(NamedTuple):
 
 
 class UpstreamChoice:
-    """The searches of the listener ``instance``. ``draw`` returns a random number from 0 to 1."""
+    """Chooses the nodes that the listener ``instance`` asks for the stream by unicast. ``draw``
+    returns a random number from 0 to 1."""
 
     def __init__(self, instance: int, draw: Callable[[], float]) -> None:
         self.place = Upstream(0, "", 0)
@@ -67,7 +68,9 @@ class UpstreamChoice:
         """Number of consecutive searches that timed out before an archive's first answer."""
 
     def begin(self, archives: Sequence[Upstream], now_s: float, turns_s: float) -> None:
-        """Begin a search. ``turns_s`` is the time over which a crowd spreads its turns, or 0."""
+        """Begin a search for a node that forwards the stream. If there are many listeners, each
+        asks the voters' ``archives`` only after a random delay of up to ``turns_s`` seconds;
+        otherwise ``turns_s`` is 0."""
         if self._turn_s is None:  # an archive's own followers are few, and need not wait
             self._turn_s = now_s + (0 if self.place.voter else self._draw() * turns_s)
         self._began_s = now_s
@@ -119,7 +122,8 @@ class UpstreamChoice:
         self.place = place
 
     def is_bad(self, path: Sequence[int]) -> bool:
-        """True if the listener must leave a node that gets the stream by ``path``."""
+        """True if the listener must leave an upstream node that gets the stream through the nodes
+        of ``path``: the path includes this listener, or is too long."""
         return self._instance in path or len(path) > PATH_MAX
 
     def rest(self) -> None:

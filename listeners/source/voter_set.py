@@ -23,9 +23,9 @@ from trex_paxos.core.wire.messages import Eras, Genesis, Seat
 
 
 class Voters(msgspec.Struct, frozen=True, dict=True):
-    """A set of voters. ``seats`` are the seats of the current and the coming era, newest last.
-    ``named`` has the ids of all voters that the log has named so far. ``told`` are the seats that a
-    child process got from the parent listener."""
+    """A set of voters. ``seats`` has the id, disk, key and address of the current voters, then of
+    those of an announced change. ``named`` has the ids of all voters that the log has named so far.
+    ``told`` are the seats that a child process got from the parent listener."""
 
     cluster: ClusterConfig
     seats: tuple[Seat, ...] = ()
@@ -33,7 +33,8 @@ class Voters(msgspec.Struct, frozen=True, dict=True):
     told: tuple[Seat, ...] = ()
 
     def after(self, eras: Eras, genesis: Genesis) -> Voters:
-        """The voters after the log was read from ``genesis`` up to ``eras``."""
+        """The voters after the log was read from its first slot (``genesis``) up to the changes of
+        voters in ``eras``."""
         seats = eras.now.seats + (eras.coming.seats if eras.coming is not None else ())
         named = self.named.union(genesis.voters, (seat.id for seat in seats))
         return Voters(self.cluster, seats, named, self.told)
@@ -73,7 +74,7 @@ class Voters(msgspec.Struct, frozen=True, dict=True):
 
 
 def in_files(cluster: ClusterConfig, public: Mapping[int, bytes]) -> tuple[Seat, ...]:
-    """The voters' seats according to the cluster file and keys.toml."""
+    """The id, key and address of each voter, according to the cluster file and keys.toml."""
     return tuple(
         Seat(
             each.id,

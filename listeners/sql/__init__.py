@@ -1,4 +1,4 @@
-"""Users' SELECT queries on the store, with limits on time and memory, and the socket for them.
+"""Users' SELECT queries on a listener's DuckDB file: their limits, and the socket for them.
 
 Start reading at ``queries.py``. ``allowed.py`` checks each query, and ``unix_socket.py`` has the
 server and the clients.

@@ -165,7 +165,7 @@ write that was acknowledged to any client before the query."""
 
 class QueryResult(msgspec.Struct, frozen=True):
     """The ``rows`` of a SELECT as of the stored ``slot``, which is ``lag`` slots behind the newest
-    known tip. ``types`` are DuckDB's names for the column types."""
+    known committed slot. ``types`` are DuckDB's names for the column types."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -304,7 +304,8 @@ def _refusal(connection: duckdb.DuckDBPyConnection, unlisted: Unlisted) -> SqlEr
 
 
 def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
-    """Raise :class:`HistoryError` if the answer depends on what is not filled yet."""
+    """Raise :class:`HistoryError` if the answer to ``sql`` depends on slots that are still being
+    fetched into the tables ``commits`` and ``history``."""
     import duckdb
 
     try:
@@ -578,7 +579,8 @@ class _Running:
             self._finished.wait(_INTERRUPT_AGAIN_S)
 
     def _retire(self) -> None:
-        """Give up the query's place, unless there is no memory for another thread now."""
+        """Leave this stuck query its thread, and let another query start in a new thread. Does
+        nothing if there is no memory for another thread now."""
         with self._thread_lock, suppress(SqlMemoryError, MemoryError, RuntimeError):
             if self._thread is not None:
                 _check_headroom()

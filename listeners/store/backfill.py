@@ -141,7 +141,8 @@ class Backfill:
                 await self._archives.aclose()
 
     async def _fill(self, past: Stored) -> None:
-        """Add all slots after ``past``. Returns early if they do not continue the store."""
+        """Fetch the slots after the state ``past``, and add them to the tables ``commits`` and
+        ``history``. Returns early if they do not follow on from what is stored."""
         past = await self._nearer(past)
         begin = past.slot + 1
         since, slots, size_bytes = past, list[AppliedSlot](), 0
@@ -187,7 +188,8 @@ class Backfill:
         return STRIDE_WAITED if self._writer.hurried else 1
 
     async def _nearer(self, past: Stored) -> Stored:
-        """``past``, or the state in a later snapshot if no slot up to that snapshot is wanted."""
+        """The state from which to replay the log: that of a later snapshot if no history up to that
+        snapshot is wanted, and else ``past``."""
         if self._writer.wanted_from > past.slot + 1 and isinstance(self._archives, Newest):
             voters = self._voters()
             voter = voters[self._turn % len(voters)]

@@ -415,9 +415,9 @@ class Store:
     def _add_voters(
         self, statements: Statements, batch: StoreBatch
     ) -> tuple[Genesis | None, Eras | None]:
-        """Add the statements for the first voters and their changes in ``batch``. Returns the
-        genesis and the eras after the batch, which the caller keeps only once the transaction is
-        committed."""
+        """Add to ``statements`` those that record the first voters and their changes in ``batch``.
+        Returns the first voters (the genesis) and the sets of voters (the eras) after the batch.
+        The caller keeps them only once the transaction is committed."""
         genesis, eras = self._genesis, self._eras
         for entry in batch.slots:
             value = entry.value
@@ -487,11 +487,12 @@ class Store:
         self, begin: int, past: Stored, slots: Sequence[AppliedSlot], bridge: Bridge | None = None
     ) -> bool:
         """Add to ``commits`` and ``history`` those ``slots`` that the tables lack. ``slots`` follow
-        the state ``past``. ``begin`` is the oldest slot that is available: if the tables end before
-        that slot, they continue at ``begin`` after a gap, which ``bridge`` may cross. Returns False
-        if ``slots`` do not continue the tables.
+        the state ``past``.
 
-        Requires that ``past.slot`` is stored. Errors are those of :meth:`write`.
+        ``begin`` is the oldest slot that is available: if the tables end before that slot, they
+        continue at ``begin`` after a gap. ``bridge`` has the net changes across that gap, if they
+        are known. Returns False if ``slots`` do not continue the tables. Requires that
+        ``past.slot`` is stored. Errors are those of :meth:`write`.
         """
         if self._filled is None:
             return True
@@ -662,8 +663,9 @@ class Store:
     # --- writing
 
     def _skip_history(self, slot: int, number: int) -> Iterator[Statement]:
-        """Statements before a jump to ``slot``: mark the skipped slots for the backfill, or as a
-        gap. ``number`` is the format number of a complete file."""
+        """Statements to run before a snapshot at ``slot`` is stored. They mark the skipped slots as
+        to be fetched later, or as a gap in history. ``number`` is the format number of a file whose
+        history is complete."""
         if self.fills:
             yield from (Statement(sql, ()) for sql in BEGIN_FILLING)
             yield Statement(SET_FORMAT, (number + FILLING_FORMAT,))
@@ -676,7 +678,8 @@ class Store:
         self, begin: int, last: int, bridge: Bridge | None, level: int | None = None
     ) -> Iterator[Statement]:
         """Statements that continue ``commits`` and ``history``, which end at slot ``last``, at slot
-        ``begin``. ``level`` is the file's feature level by then, if the level changes."""
+        ``begin``. ``bridge`` has the net changes in between, if they are known. ``level`` is the
+        file's feature level by then, if the level changes."""
         if self._oldest(begin - 1) > last or self.wanted_from > last:
             yield from forget(self.held, begin, level or self._file.level)
         elif begin > last + 1:
@@ -724,7 +727,8 @@ class Store:
             self._recent_bytes = 0
 
     def _record_voters(self, eras: Eras) -> Iterator[Statement]:
-        """Statements that record the voters of ``eras``, replacing earlier rows of these eras."""
+        """Statements that record the voters of ``eras`` (ranges of slots with the same voters),
+        replacing earlier rows of these eras."""
         yield Statement(SET_ERAS, (msgspec.msgpack.encode(eras),))
         for era in (eras.now, eras.coming):
             if era is not None:
@@ -863,8 +867,9 @@ class Store:
 
 
 def _move_cursor(cursor: tuple[object, ...], metadata: MetadataState, stored: int) -> Statement:
-    """The statement that stores ``cursor`` and the revisions of ``metadata``. The file has the
-    revisions of slot ``stored``, so the deleted keys, which may be megabytes, are written once."""
+    """The statement that stores ``cursor`` (the position in the log) and the etcd revisions of
+    ``metadata``. The file has the revisions of slot ``stored``, so the list of deleted keys, which
+    may be megabytes, is written only if it is newer."""
     if metadata.level < ETCD_LEVEL:
         return Statement(MOVE_CURSOR, cursor)
     deleted = msgspec.msgpack.encode(metadata.deleted) if metadata.revision > stored else None
@@ -891,7 +896,8 @@ def _whole_state(
 def _voters_after(
     entry: AppliedSlot, genesis: Genesis | None, eras: Eras | None
 ) -> tuple[Genesis | None, Eras | None]:
-    """Genesis and eras after ``entry``, one of the rare slots that name voters."""
+    """The first voters (``genesis``) and the sets of voters (``eras``) after ``entry``, one of the
+    rare slots that name voters."""
     values = (encode_value(entry.value),)
     genesis = genesis_of(values, genesis)
     return genesis, eras_after(eras, genesis, entry.slot, values)

@@ -47,8 +47,9 @@ class Bridge(NamedTuple):
 
 
 class Held(NamedTuple):
-    """What the tables hold. They have no row before ``oldest_slot``, and no gap from
-    ``complete_from`` on. ``missing_slots`` is the number of slots in the gaps between the two."""
+    """Which slots the tables ``commits`` and ``history`` hold. They have no row before
+    ``oldest_slot``, and no gap from ``complete_from`` on. ``missing_slots`` is the number of slots
+    in the gaps between the two."""
 
     oldest_slot: int = 1
     complete_from: int = 1
@@ -56,12 +57,13 @@ class Held(NamedTuple):
 
     @property
     def has_gaps(self) -> bool:
-        """True if there is an earlier stretch."""
+        """True if the tables have older rows that a gap separates from the newer ones."""
         return self.missing_slots > 0
 
 
 def read_held(file: StoreFile) -> Held:
-    """What the tables of ``file`` hold. Raises DuckDB's errors."""
+    """Which slots the tables ``commits`` and ``history`` of ``file`` hold. Raises DuckDB's
+    errors."""
     ((complete_from,),) = file.rows("SELECT history_from_slot FROM internal.cursor")
     oldest_slot, missing_slots = None, None
     if file.has_table("earlier_history"):
@@ -72,8 +74,9 @@ def read_held(file: StoreFile) -> Held:
 
 
 def stale_gaps(file: StoreFile, held: Held) -> Iterator[Statement]:
-    """Statements that forget the earlier stretches if an older version has deleted their rows.
-    Such a version knows no gaps, and deletes all that is before ``history_from_slot``."""
+    """Statements that forget the recorded gaps in history, if an older version of TRex has deleted
+    the rows before them. Such a version knows no gaps, and deletes all that is before
+    ``history_from_slot``."""
     any_earlier = "FROM main.commits WHERE slot < $1 LIMIT 1"
     if held.has_gaps and not file.rows(any_earlier, held.complete_from):
         yield from forget(held, held.complete_from, file.level)
@@ -90,8 +93,9 @@ def forget(held: Held, oldest: int, level: int) -> Iterator[Statement]:
 
 
 def leave_gap(held: Held, last: int, begin: int, bridge: Bridge | None) -> Iterator[Statement]:
-    """Statements that continue the tables at slot ``begin``, although they end at slot ``last``.
-    ``bridge`` is used if it starts at ``last``."""
+    """Statements that continue ``commits`` and ``history`` at slot ``begin``, although they end at
+    slot ``last``. ``bridge``, the net changes across the gap, is stored if it starts at
+    ``last``."""
     yield Statement(SET_HISTORY, (begin,))
     if last < held.oldest_slot:
         return  # there are no rows to keep

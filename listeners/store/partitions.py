@@ -1,5 +1,7 @@
-"""The partitions of groups in SQL: the results of ``core.metadata.partitions.view``, as a view of
-``config``. Any writer may have put anything below ``partitions/``, so no value may fail a query."""
+"""The partitions of groups of workers in SQL: the results of ``core.metadata.partitions.view``, as
+a view of ``config``. Any writer may have put anything below ``partitions/``, so no value may fail a
+query.
+"""
 
 from __future__ import annotations
 

@@ -295,7 +295,8 @@ _HISTORY: Final = _Table(
     _column("op", "VARCHAR"),
 )
 BRIDGES: Final = _Table("internal.bridges", *_HISTORY.columns)
-"""The changes across each gap of ``history``, at the last slot of the gap."""
+"""The table of the net changes across each gap of ``history``, filed under the last slot of the
+gap."""
 VOTERS: Final = _Table(
     "main.voters",
     _column("id", "BIGINT"),
@@ -345,8 +346,8 @@ GAP_TABLES: Final = (
     gap_end BIGINT, is_reachable BOOLEAN)""",
     BRIDGES.create.replace("TABLE", "TABLE IF NOT EXISTS", 1),
 )
-"""Statements that create the tables of ``history``'s gaps. A stretch ``is_reachable`` for time
-travel if all gaps after the stretch have a bridge."""
+"""Statements that create the tables of ``history``'s gaps. A stretch of history before a gap
+``is_reachable`` for queries of past states if the net changes across all later gaps are stored."""
 ADD_VOTERS: Final = ("ALTER TABLE internal.cursor ADD COLUMN eras BLOB", VOTERS.create)
 """Statements that add what a store of the first release lacks. A new store runs them too."""
 VOTERS_CHANGED: Final = "UPDATE internal.identity SET format = format + 1 WHERE format % 65536 = 1"
@@ -368,7 +369,7 @@ ORDER_VOTERS: Final = """UPDATE main.voters SET last_slot = (
 """Run after earlier voters were added: each set of voters ends where the next set begins."""
 LEAVE_VOTERS: Final = """UPDATE main.voters SET last_slot = greatest(first_slot, $1)
     WHERE last_slot IS NULL AND first_slot < $2"""
-"""Run before a jump: the voters are known only up to the stored slot."""
+"""Run before a snapshot skips slots: the voters are known only up to the stored slot."""
 SET_ERAS: Final = "UPDATE internal.cursor SET eras = $1"
 SET_FORMAT: Final = "UPDATE internal.identity SET format = $1"
 SET_HISTORY: Final = "UPDATE internal.cursor SET history_from_slot = $1"
@@ -513,8 +514,9 @@ _RING_VIEWS: Final = (
 
 
 def _short_shares(copies: str) -> str:
-    """The columns of ``health.ShortShares``, for rows of ``internal.ring_copies`` that have as many
-    current copies as the expression ``copies`` says."""
+    """The SQL of the columns ``degraded``, ``unwritable`` and ``unreadable``: the shares of a ring
+    that have too few in-sync copies (``health.ShortShares``). The expression ``copies`` gives the
+    number of such copies for a row of ``internal.ring_copies``."""
     needs = {"degraded": "replication_factor", "unwritable": "min_current", "unreadable": "1"}
     return ", ".join(
         f"coalesce(sum(tokens) FILTER ({copies} < {need}), 0) / 2::DOUBLE ** 64 AS {name}"
@@ -565,7 +567,9 @@ _NODE_VIEWS: Final = (
 
 
 def _with_names(table: _Table, earlier: _Table, named: _Table) -> str:
-    """The view that replaces ``table``. With ``*``, DuckDB could not list a query's tables."""
+    """The SQL of the view that replaces ``table``: the rows of ``earlier``, and the rows of
+    ``named``, which also have the columns ``writer`` and ``caller``. The columns are listed
+    because, with ``*``, DuckDB could not list a query's tables."""
     columns = ", ".join(f'"{column.name}"' for column in table.columns)
     return f"""CREATE OR REPLACE VIEW {table.name} AS
     SELECT {columns}, NULL::VARCHAR AS writer, NULL::VARCHAR AS caller FROM {earlier.name}

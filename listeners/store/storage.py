@@ -63,8 +63,8 @@ class Storage:
         self._slots.append(AppliedSlot.of(replica, data, changes))
 
     def flush(self, replica: MachineReplica[MetadataMachine], tip: int) -> None:
-        """Pass the collected slots to the writer. Without slots, pass on ``tip`` if that is newer
-        than the listener's tip."""
+        """Pass the collected slots to the writer. Without slots, pass on ``tip`` (the newest
+        committed slot) if that is newer than the one that the listener knows."""
         if self._slots or tip > self._tip():
             slots, self._slots = tuple(self._slots), []
             state, name = replica.machine.state, followed_by(replica.machine)

@@ -45,7 +45,8 @@ COMMIT_SLOTS: Final = 1024
 COMMIT_BYTES: Final = 1 << 20
 """As COMMIT_SLOTS, in bytes of values."""
 NOTE_S: Final = 1.0
-"""A tip that came without slots is written after this many seconds."""
+"""A new tip (the newest committed slot) that came without slots is written after this many
+seconds."""
 REST_RATIO: Final = 5.0
 """Pause after a refused transaction, as a multiple of that transaction's duration."""
 
@@ -135,8 +136,8 @@ class StoreWriter:
         return self._pending_slots
 
     def add(self, batch: StoreBatch) -> None:
-        """Queue an applied batch. A batch without slots only carries a new tip, which is written
-        with the next slots, or within NOTE_S."""
+        """Queue an applied batch. A batch without slots only carries a new tip (the newest
+        committed slot), which is written with the next slots, or within NOTE_S."""
         if not batch.slots and batch.tip <= self._tip:
             return
         is_first = not self._pending if batch.slots else self._note is None
@@ -212,8 +213,8 @@ class StoreWriter:
             self._waiters -= 1
 
     def left(self) -> Stored | None:
-        """The stored state before the jump that left a gap in history. Only the first call after a
-        jump returns that state."""
+        """The state that was stored before a snapshot skipped slots, from which those slots can be
+        replayed; None if unknown. Only the first call after such a snapshot returns that state."""
         past, self._store.past = self._store.past, None
         return past
 

@@ -121,9 +121,9 @@ class WriteSender:
         self._driver()
 
     async def behind(self, slot: int, members: Iterable[Member], wait_s: float) -> tuple[str, ...]:
-        """The names of the ``members`` that others wait for, and that are not known to have applied
-        ``slot`` within ``wait_s``. Each call asks another voter, since a single voter may miss
-        reports."""
+        """The names of those ``members`` that a change of the ring must wait for, and that are not
+        known to have applied ``slot`` within ``wait_s``. Each call asks another voter, since a
+        single voter may miss reports."""
         asked, driver = awaited(members), self._driver()
         if not asked.names:
             return ()

@@ -27,9 +27,8 @@ from trex_paxos.voters.driver.driver import Driver, also_try, open_driver, vouch
 LOOK_S: Final = 1.0
 """Interval between checks for new credentials, in seconds."""
 CUT_OFF_LOOKS: Final = 10
-"""A driver counts as cut off after this many checks in a row at which only the follower heard a
-leader.
-"""
+"""The client that writes counts as cut off after this many checks in a row at which only the
+process's listener heard a leader."""
 
 
 class DriverUser(Protocol):
@@ -42,9 +41,9 @@ class DriverUser(Protocol):
 
 
 class FolderWriter:
-    """Keeps a driver with the newest usable credentials of ``folder`` in ``user``. The names of the
-    log events begin with ``topic``. ``clients`` says, in log messages, for whom the driver writes.
-    """
+    """Keeps a driver (a client of the voters) with the newest usable credentials of ``folder`` in
+    ``user``. The names of the log events begin with ``topic``. ``clients`` says, in log messages,
+    for whom the driver writes."""
 
     def __init__(
         self,
@@ -89,9 +88,8 @@ class FolderWriter:
             self._replaced.set()
 
     def state(self) -> EtcdState:
-        """The state that says whether the child can write. CUT_OFF means that the child's follower
-        hears a leader that the driver does not reach.
-        """
+        """Whether this child process can write. CUT_OFF means that the process hears a leader in
+        the stream, but its client does not reach that leader."""
         holder = self.holder
         if holder is None:
             return EtcdState.BAD_CREDENTIALS if self._trouble else EtcdState.ONLY_READS

@@ -1,4 +1,4 @@
-"""etcd's Auth service at an endpoint with ``--users``. ``guard`` checks the tokens."""
+"""etcd's Auth service at an endpoint with ``--users``. ``guard`` checks the login tokens."""
 
 from __future__ import annotations
 

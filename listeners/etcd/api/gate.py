@@ -48,7 +48,8 @@ _R = TypeVar("_R")
 
 
 def gated(keyspace: Keyspace, handlers: Handlers) -> Handlers:
-    """``handlers``, each behind the gate. Handlers that only say "not served" need no gate."""
+    """``handlers``, each wrapped in a check of what the caller may read. Handlers that only say
+    "not served" are not wrapped."""
     behind: Handlers = {}
     for path, handler in handlers.items():
         method, gate = METHODS.get(path), _Gate(keyspace, path)
@@ -62,7 +63,8 @@ def gated(keyspace: Keyspace, handlers: Handlers) -> Handlers:
 
 
 def gated_short_cuts(keyspace: Keyspace, short_cuts: dict[str, AtOnce]) -> dict[str, AtOnce]:
-    """``short_cuts``, each behind the gate."""
+    """``short_cuts`` (handlers that answer without waiting), each wrapped in a check of what the
+    caller may read."""
     return {path: partial(_Gate(keyspace, path).call, each) for path, each in short_cuts.items()}
 
 
@@ -77,7 +79,8 @@ class _Gate:
         return handler(request, self._limited(caller))
 
     async def stream(self, handler: Streaming, stream: RpcStream, caller: RpcCaller) -> None:
-        """Serve a stream until new credentials of the endpoint change the caller's limit."""
+        """Serve ``stream`` with ``handler``. If new credentials of the endpoint change which keys
+        the caller may read, end the stream with UNAVAILABLE."""
         keyspace, caller = self._keyspace, self._limited(caller)
 
         def check() -> None:

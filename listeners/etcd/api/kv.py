@@ -27,7 +27,8 @@ _COUNT_OF_ONE: Final[bytes] = messages.RangeResponse(count=1).SerializeToString(
 
 
 def short_cuts(keyspace: Keyspace) -> dict[str, AtOnce]:
-    """The calls that may need no waiting."""
+    """The handlers that may answer without waiting, by gRPC path. There is one, for a serializable
+    get of a single key."""
     return {"/etcdserverpb.KV/Range": _KvService(keyspace).range_at_once}
 
 
@@ -134,7 +135,7 @@ class _KvService:
         keyspace, state = self._keyspace, None
         if reads and all(each.serializable for each in reads):
             state = await keyspace.serializable()
-        # Another endpoint may have told the client a revision that this endpoint does not have yet.
+        # Another endpoint may have given the client a revision that this endpoint lacks so far.
         if state is None or any(each.revision > state.revision for each in reads):
             state = await keyspace.linearizable()
         await self._history.fetched((each.revision for each in reads), keyspace.request_s)

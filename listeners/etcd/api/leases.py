@@ -191,7 +191,8 @@ class LeaseService:
 
 
 async def _read(stream: RpcStream, asked: asyncio.Queue[int | Exception | None]) -> None:
-    """Queue the id of each request, and at last None or the stream's error."""
+    """Put the lease id of each keep-alive request on ``stream`` into ``asked``. When the stream
+    ends, put None or the stream's error."""
     end = None
     try:
         while (request := await stream.receive()) is not None:

@@ -59,7 +59,8 @@ def handlers(keyspace: Keyspace, background: BackgroundTasks) -> Handlers:
 
 
 class _QueuePlace(NamedTuple):
-    """The ``key`` of one call in the queue ``name``. The call has written the key in ``slot``."""
+    """One call's place in the queue of the lock or election ``name``: the ``key`` that the call has
+    written in ``slot``."""
 
     name: bytes
     key: bytes
@@ -221,7 +222,9 @@ class LockService:
         caller: RpcCaller,
         before: int = 1 << 63,
     ) -> _Rank | None:
-        """The ``best`` of the keys in a queue that were created ``before`` a revision."""
+        """The oldest or the newest key (``best`` is ``min`` or ``max``) in the queue of the lock or
+        election ``name``, among the keys created ``before`` a revision. Returns the revision that
+        created the key, and the key; None if there is no such key."""
         queue = entries_in(state, *_range_of(name))
         found: list[_Rank] = []
 
@@ -251,8 +254,8 @@ class LockService:
 
 
 def _leaving(place: _QueuePlace, created: int) -> KvTxn:
-    """The deletion of the key of ``place``, unless a later call has written the key, or an earlier
-    call may hold the lock by that key."""
+    """The transaction that takes a call out of a lock's queue. It deletes the key of ``place``,
+    unless a later call has written the key, or an earlier call may hold the lock by that key."""
     delete: KvDelete | KvTxn = KvDelete(place.key)
     if created < place.slot:
         is_first = KvCompare(*_range_of(place.name), "created", ">", created - 1)
@@ -295,7 +298,8 @@ def _check_key(key: bytes) -> None:
 
 
 def _if(leader: Proto, operation: KvPut | KvDelete) -> KvTxn:
-    """``operation``, if the key of ``leader`` is still the key that the leader campaigned with."""
+    """A transaction that does ``operation`` only if the key of ``leader`` is still the key that the
+    leader campaigned with."""
     return KvTxn((KvCompare(leader.key, b"", "created", "=", leader.rev),), (operation,))
 
 

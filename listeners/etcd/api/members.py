@@ -48,9 +48,9 @@ class EndpointPlace(NamedTuple):
 
 
 class Members:
-    """The endpoints that endpoint ``name`` has heard of. The endpoint's process sets :attr:`place`
-    and :attr:`group`. Without ``has_port``, as on a unix socket, the list has only this
-    endpoint."""
+    """The etcd endpoints that endpoint ``name`` has heard of. The endpoint's process sets
+    :attr:`place` (its address) and :attr:`group` (a number that interchangeable endpoints share).
+    Without ``has_port``, as on a unix socket, the list has only this endpoint."""
 
     def __init__(self, name: str, *, has_port: bool) -> None:
         self.place = EndpointPlace("", "", "")
@@ -122,16 +122,18 @@ class Members:
         raise RpcError(Code.FAILED_PRECONDITION, why)
 
     def _is_whole(self) -> bool:
-        """True if this endpoint has heard of itself, and of all listeners that the voters know,
-        each with a place."""
+        """True if the list of endpoints is complete: this endpoint has heard its own report and
+        those of all listeners that the voters know, and no starting endpoint has yet to report its
+        address."""
         reports = [report for _, report in self._heard.values()]
         starts = any(each.etcd == EtcdState.STARTS and not each.etcd_group for each in reports)
         has_own = self.group and self._name in self._heard and self._heard[self._name][1].etcd_group
         return bool(has_own) and not starts and len(reports) >= (self._known or 0)
 
     def _others(self) -> dict[str, str]:
-        """The addresses of the other endpoints of this group. Names that sort after this endpoint's
-        name come first, so that the endpoints of a large group give different lists."""
+        """The addresses, by name, of the other endpoints that a client can use in place of this
+        one. Names that sort after this endpoint's name come first, so that many such endpoints give
+        different lists."""
         since_s = time.monotonic() - KEPT_S
         found = {
             name: report.etcd_address

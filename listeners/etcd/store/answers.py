@@ -58,7 +58,9 @@ def answer_read(
 
 
 def needs_keys(request: Proto, done: KvDone) -> bool:
-    """True if the response to a write needs more than ``done``."""
+    """True if the response to the write ``request`` cannot be built from the voters' result
+    ``done`` alone, for example because the request also reads keys or asks for their previous
+    values."""
     steps = list(_steps(request, iter(done.held)))
     if any(isinstance(each, messages.RangeRequest) or each.prev_kv for each in steps):
         return True
@@ -68,7 +70,8 @@ def needs_keys(request: Proto, done: KvDone) -> bool:
 
 
 def answer_without_keys(history: KeyHistory, request: Proto, done: KvDone) -> Sliced[Parts]:
-    """The response, without the header, to a write for which :func:`needs_keys` is false."""
+    """The encoded response to a write, without the header, built from the voters' result ``done``
+    alone. Requires that :func:`needs_keys` is false."""
     answer = _Answer(history, Allowance(), done.revision, done.revision)
     answer.held, answer.deleted = iter(done.held), iter(done.deleted)
     return answer.to(request)
@@ -77,7 +80,8 @@ def answer_without_keys(history: KeyHistory, request: Proto, done: KvDone) -> Sl
 def answer_write(
     history: KeyHistory, request: Proto, command: KvOperation, done: KvDone, readable: Readable
 ) -> Sliced[Parts]:
-    """The response to a write whose slot ``history`` has taken, without the header. The write was
+    """The encoded response to a write, without the header, built by running ``command`` again on
+    the state before the write. ``history`` must have reached the write's slot. The write was
     applied, so if the history lacks what is needed, the error is "request timed out"."""
     try:
         if not history.reaches(done.slot - 1):
@@ -100,7 +104,8 @@ def answer_write(
 
 
 def _steps(request: Proto, held: Iterator[bool]) -> Iterator[Proto]:
-    """The reads, puts and deletions of ``request`` that ran."""
+    """The reads, puts and deletions of ``request`` that ran. ``held`` says for each transaction
+    whether its comparisons held."""
     if isinstance(request, messages.TxnRequest):
         for each in request.success if next(held) else request.failure:
             yield from _steps(getattr(each, each.WhichOneof("request")), held)
@@ -118,9 +123,10 @@ def _in_slices(state: MetadataState, step: KvPut | KvDelete) -> Iterator[KvPut |
 
 
 class _Answer:
-    """A response in progress. The steps report ``revision`` until a step has changed a key, and
-    then ``after``. Without :meth:`begin` the response has no keys, and ``held`` and ``deleted``
-    must be set."""
+    """The builder of the response to one etcd request. The operations report ``revision`` until one
+    of them has changed a key, and then ``after``. Without :meth:`begin` the response has no keys,
+    and the caller must set ``held`` (whether each transaction's comparisons held) and ``deleted``
+    (the number of keys of each deletion)."""
 
     def __init__(
         self, history: KeyHistory, allowance: Allowance, revision: int, after: int

@@ -98,8 +98,8 @@ class KeyHistory:
 
     @property
     def oldest(self) -> int:
-        """The oldest revision at which a new watcher may start: the ``compact_revision`` that
-        watchers are told."""
+        """The oldest revision at which a new watcher may start: the ``compact_revision`` that is
+        reported to watchers."""
         return max(self.first, self.state.compacted)
 
     def since(self, revision: int) -> Iterator[Revision]:
@@ -138,8 +138,9 @@ class KeyHistory:
     def state_at(
         self, revision: int, spend: Callable[[int], bool] | None = None, *, keep: bool = True
     ) -> Sliced[MetadataState]:
-        """The keys at ``revision``, whatever the compaction mark is. Raises "compacted". ``spend``
-        counts the work. With ``keep``, the next read at this revision needs no work."""
+        """The keys at ``revision``, found by undoing later events, even if a client has compacted
+        that revision. Raises "compacted" if the events are no longer kept. ``spend`` counts the
+        work. With ``keep``, the next read at this revision needs no work."""
         if not self.reaches(revision):
             raise compacted()
         if revision >= self.state.revision:
@@ -184,7 +185,8 @@ class KeyHistory:
 
     @property
     def missing(self) -> int:
-        """The newest slot whose changes are missing; 0 if none is of use, or there is no room."""
+        """The slot up to which older changes should be fetched from the voters' log; 0 if no older
+        change is of use, or the history is full."""
         is_wanted = not self._is_full and self.state.compacted < self.first
         return self._first_state if is_wanted else 0
 
@@ -193,7 +195,9 @@ class KeyHistory:
         return self.state.compacted <= revision < self.first and not self.refilled.is_set()
 
     async def fetched(self, revisions: Iterable[int], deadline_s: float) -> None:
-        """Wait while the state at one of ``revisions`` may come. Raises "request timed out"."""
+        """If one of ``revisions`` is older than the history but may still be fetched from the
+        voters' log, wait until the fetching has ended. Raises "request timed out" after
+        ``deadline_s``."""
         if any(each > 0 and self.may_come(each) and not self.reaches(each) for each in revisions):
             try:
                 await asyncio.wait_for(self.refilled.wait(), deadline_s)
@@ -201,7 +205,8 @@ class KeyHistory:
                 raise timed_out() from None
 
     def has_room(self, events: int, size_bytes: int) -> bool:
-        """True if so many more counted events of this size are within the limits."""
+        """True if the history stays within its limits with older events added: ``events`` of them
+        count against the limit on their number, and all have ``size_bytes`` in total."""
         events_max, bytes_max = self._limits
         return self._counted + events <= events_max and self.size_bytes + size_bytes <= bytes_max
 
@@ -219,7 +224,7 @@ class KeyHistory:
 
     @contextmanager
     def following(self) -> Iterator[None]:
-        """A block during which each turn of the listener is taken at once."""
+        """A block during which the history is updated as soon as the listener has applied slots."""
         self._replica.join(self, counts=False)
         try:
             yield
@@ -227,15 +232,15 @@ class KeyHistory:
             self._replica.leave(self)
 
     def moved(self, *, plans_changed: bool) -> None:  # noqa: ARG002 - of ``ReplicaCallbacks``
-        """Take what the listener has applied in the last turn."""
+        """Add the slots that the listener has just applied to the history."""
         self.refresh()
 
     def ended(self, failure: Exception | None) -> None:
         """Nothing to do: when the listener stops, the block of the endpoint ends too."""
 
     def refresh(self) -> None:
-        """Take all that the listener has applied. The listener's state runs ahead of the
-        subscription."""
+        """Bring the history up to date with all slots that the listener has applied. The listener's
+        state runs ahead of the history's subscription to changes."""
         replica = self._replica
         if replica.kept.applied == self._taken:
             return
@@ -289,7 +294,8 @@ class KeyHistory:
             self._add(_revision(start, sorted(events, key=attrgetter("key")), 0))
 
     def _begin_after(self, slot: int, later: list[Revision]) -> None:
-        """Begin after ``slot``, whose state is not known."""
+        """Start the history again after ``slot``, whose state is not known. ``later`` has the
+        revisions since that slot; if there are none, the history starts at the current revision."""
         if later:
             self._clear(slot)
             self.first = slot + 1

@@ -106,7 +106,8 @@ class Keyspace:
             callback()
 
     def readable(self, grant: Grant | None) -> Readable:
-        """What a caller with ``grant`` may read here."""
+        """The prefixes of the keys that a caller with the rights ``grant`` may read at this
+        endpoint; None: all keys."""
         return readable_by(grant, None if self._driver is None else grant_held_by(self._driver))
 
     @property
@@ -117,7 +118,7 @@ class Keyspace:
 
     @property
     def revision(self) -> int:
-        """The newest revision that this endpoint has applied, or has told a client."""
+        """The newest revision that this endpoint has applied, or has reported to a client."""
         return max(self.state.revision, self._told)
 
     @property
@@ -131,8 +132,8 @@ class Keyspace:
         return self.has_leader and self._replica.commit_wait_ms > STALL_MS
 
     def may_have_leader(self) -> bool:
-        """As :attr:`has_leader`, but true while the endpoint is too new to have heard a leader. A
-        client that is told "no leader" ends its watch for good."""
+        """True if a leader was heard recently (:attr:`has_leader`), or the endpoint is too new to
+        have heard one. A client that gets the error "no leader" ends its watch for good."""
         return self.has_leader or time.monotonic() - self._started_s < LEADERLESS_S
 
     def header(self, revision: int | None = None) -> Proto:
@@ -177,7 +178,8 @@ class Keyspace:
         return self.state
 
     def _usable(self) -> MetadataState:
-        """The state, which is up to date. Raises unless the cluster can serve etcd's API."""
+        """The newest state in memory. Raises :class:`RpcError` unless the cluster can serve etcd's
+        API."""
         state = self.state
         if not self._is_usable:
             if self._replica.machine == OWN_MACHINE:
@@ -201,9 +203,9 @@ class Keyspace:
         )
 
     async def write(self, command: Level4, caller: RpcCaller) -> KvDone:
-        """Have ``command`` applied, if the caller and the endpoint are allowed to. Returns when the
-        leader has answered, so :attr:`state` may still be older. A ``KvRevoke`` gets the prefixes
-        here."""
+        """Have the voters apply ``command``, if both the caller and the endpoint have the rights.
+        Returns when the leader has answered, so :attr:`state` may still be older. A ``KvRevoke``
+        (the end of a lease) is limited here to the key prefixes that both may write."""
         driver, left_s = self.driver, self.patience_s(command)
         if driver is None:
             raise etcd_error(Code.PERMISSION_DENIED, READ_ONLY)
@@ -250,8 +252,9 @@ def error_of(error: TrexError) -> RpcError:
 
 
 def _allowed(command: Level4, *grants: Grant | None) -> Level4:
-    """``command`` in the form that may be sent for all of ``grants``. Raises "permission
-    denied"."""
+    """Return ``command`` if each of ``grants`` (the rights of a certificate) allows it, or raise
+    "permission denied". The revocation of a lease is returned limited to the key prefixes that all
+    grants share."""
     limited = [
         grant
         for grant in grants

@@ -39,15 +39,16 @@ Parts: TypeAlias = list[bytes]
 
 
 class Allowance:
-    """What one request has used of the limits, and of the present slice. ``note`` ends the text of
-    the errors."""
+    """What one request has used of its limits on keys and bytes, and how much it has worked since
+    it last yielded to other calls. ``note`` ends the text of the errors."""
 
     def __init__(self, note: str = "") -> None:
         self._note = note
         self._rows = self._bytes = self._sliced = 0
 
     def spend(self, rows: int, size_bytes: int = 0) -> bool:
-        """Count visited rows, and bytes of the response. Returns True if a slice is over."""
+        """Count ``rows`` visited keys, and ``size_bytes`` of the response. Returns True if it is
+        time to yield to other calls. Raises :class:`RpcError` if the request exceeds a limit."""
         self._rows += rows
         self._bytes += size_bytes
         if self._bytes > RESPONSE_BYTES_MAX:
@@ -145,10 +146,14 @@ def key_values(
 def _chosen(
     found: Iterator[_Found], request: Proto, bounds: tuple[int, ...], allowance: Allowance
 ) -> Sliced[tuple[Iterator[_Found], int]]:
-    """The entries of ``found`` that are within ``bounds``, in the order that ``request`` wants, as
-    far as the request's limit needs them. Also returns their number, or a number above that limit.
-    Ties are in the order of keys. Each slice is sorted separately, and the caller's slices merge
-    the sorted runs."""
+    """Filter and sort the entries of ``found`` for a range request. ``bounds`` are the lowest and
+    highest revisions of modification and of creation. Returns the matches in the order that
+    ``request`` wants, as far as the request's limit needs them. Also returns their number, or a
+    number above that limit.
+
+    Ties are in the order of keys. The entries are sorted in portions, with a yield after each, and
+    the portions are merged as the caller iterates.
+    """
     mod_min, mod_max, create_min, create_max = bounds
     target, descends = request.sort_target, request.sort_order == _DESCEND
     rank_of = attrgetter(SORT_TARGETS[target])

@@ -42,7 +42,7 @@ def check_size(request: Proto) -> None:
 
 
 def read_of(request: Proto) -> KvRead:
-    """Check a ``RangeRequest``."""
+    """Check a ``RangeRequest``, and return the operation for it. Raises :class:`RpcError`."""
     _key_of(request)
     if request.sort_order not in SORT_ORDERS or not 0 <= request.sort_target < len(SORT_TARGETS):
         raise invalid("invalid sort option")
@@ -50,7 +50,7 @@ def read_of(request: Proto) -> KvRead:
 
 
 def put_of(request: Proto) -> KvPut:
-    """Check a ``PutRequest``."""
+    """Check a ``PutRequest``, and return the command for it. Raises :class:`RpcError`."""
     put = KvPut(
         _key_of(request), request.value, request.lease, request.ignore_value, request.ignore_lease
     )
@@ -62,7 +62,7 @@ def put_of(request: Proto) -> KvPut:
 
 
 def delete_of(request: Proto) -> KvDelete:
-    """Check a ``DeleteRangeRequest``."""
+    """Check a ``DeleteRangeRequest``, and return the command for it. Raises :class:`RpcError`."""
     return KvDelete(_key_of(request), request.range_end)
 
 

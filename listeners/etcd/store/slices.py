@@ -32,7 +32,9 @@ Sliced: TypeAlias = Generator[None, None, T]
 
 
 class Slicer:
-    """Runs the slices of all calls. While the turn has time left, a slice runs without waiting."""
+    """Runs the long work of all calls in slices of a few milliseconds, so that the event loop stays
+    responsive. A slice runs at once if the loop's current iteration has time left, and else
+    waits."""
 
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
@@ -46,7 +48,8 @@ class Slicer:
         self._is_turn_open = False
 
     async def step(self, caller: RpcCaller, work: Callable[[], T]) -> T:
-        """The result of ``work``, which is one slice."""
+        """Run the short function ``work``, and return its result. If this iteration of the event
+        loop has no time left, first wait for the turn of the caller's connection."""
         if self._left_s > 0:
             return self._timed(work)
         done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -54,8 +57,10 @@ class Slicer:
         return await done
 
     async def run(self, caller: RpcCaller, begin: Callable[[], Sliced[T]]) -> T:
-        """The result of the work that ``begin`` makes; ``begin`` may be called twice. Raises
-        "request timed out" if the work needs a place, and gets none in time."""
+        """Run the generator that ``begin`` makes, one step at a time between other calls, and
+        return its result. ``begin`` may be called twice. Only LONG_AT_ONCE calls, one for each
+        connection, may go beyond their first step: a call that waits too long for that raises
+        "request timed out"."""
         work = begin()
 
         def advance() -> tuple[T] | None:

@@ -106,7 +106,7 @@ class WatchHub:
             watcher.receiver.fall_behind(watcher)
 
     def note_changes(self) -> None:
-        """Take what is new in the history."""
+        """Queue the history's new revisions for the watchers, and wake the task that sends them."""
         history = self.keyspace.history
         self._has_gap |= history.first > self._seen + 1 or self._unsent_bytes > UNSENT_BYTES_MAX
         if not self._has_gap:
@@ -117,7 +117,7 @@ class WatchHub:
         self._changed.set()
 
     async def run(self) -> None:
-        """Serve the live watchers, for ever."""
+        """Send each new event to the watchers that are up to date, for ever."""
         while True:
             await self._changed.wait()
             if self._has_gap:
@@ -134,7 +134,8 @@ class WatchHub:
                 callback()
 
     def _skip(self) -> None:
-        """Leave the revisions up to the newest to the receivers, which find out what is lost."""
+        """Drop the queue of unsent revisions. The watchers that were up to date then catch up from
+        the history, and find out there which events are lost."""
         first, self.taken = self.taken + 1, self._seen
         self._unsent.clear()
         self._unsent_bytes, self._has_gap = 0, False

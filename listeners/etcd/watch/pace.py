@@ -7,11 +7,12 @@ from collections import deque
 from typing import Final
 
 STEPS_PER_TURN: Final = 4096
-"""A step is about a microsecond."""
+"""The steps of work in one iteration of the event loop. A step is about a microsecond."""
 
 
 class TurnBudget:
-    """Lets tasks work for about STEPS_PER_TURN steps together, in the order in which they ask."""
+    """Limits the work of all tasks together to about STEPS_PER_TURN steps (of about a microsecond)
+    in each iteration of the event loop. Tasks are served in the order in which they ask."""
 
     def __init__(self) -> None:
         self._left = STEPS_PER_TURN
@@ -19,8 +20,8 @@ class TurnBudget:
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def allows(self, steps: int) -> bool:
-        """Take ``steps`` from this turn, and return True. If the turn is used up, return False:
-        then use :meth:`take`."""
+        """Take ``steps`` from the budget of this iteration of the event loop, and return True. If
+        the budget is used up, return False: then wait with :meth:`take`."""
         if self._left <= 0:
             return False
         self._left -= steps
@@ -30,7 +31,7 @@ class TurnBudget:
         return True
 
     async def take(self, steps: int) -> None:
-        """Wait for a turn that allows ``steps``."""
+        """Wait until an iteration of the event loop has budget left, and take ``steps``."""
         if not self.allows(steps):
             allowed = asyncio.get_running_loop().create_future()
             self._waiting.append((steps, allowed))

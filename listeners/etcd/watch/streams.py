@@ -139,9 +139,9 @@ class _WatchStream(Receiver):
             self._wind_timer()
 
     def _is_compacted(self, start: int) -> bool:
-        """True if an event from ``start`` on is dropped, or is below the compaction mark. A start
-        below the mark may be in the hole just before the mark, and then the watcher misses
-        nothing."""
+        """True if an event from the revision ``start`` on is no longer kept, or is older than the
+        revision to which a client has compacted. A ``start`` before that revision is fine if no
+        event lies between the two, because the watcher then misses nothing."""
         history = self._keyspace.history
         if start >= history.oldest:
             return False

@@ -60,7 +60,8 @@ WRITES: Final = re.compile(
 BEFORE_LOGIN: Final = frozenset(
     {"/version", "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Auth/Authenticate"}
 )
-"""The calls that a client with a password makes before having a token. Patroni makes all three."""
+"""The calls that a client with a password makes before having a login token. Patroni makes all
+three."""
 _OK: Final = RpcError(Code.OK, "")
 _CANCELLED: Final = RpcError(Code.CANCELLED, "context canceled")
 _LATE: Final = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
@@ -83,7 +84,7 @@ class CallerInfo(NamedTuple):
     is_grpc: bool
     is_page: bool = False
     token: str = ""
-    """What the caller has sent as the token from ``Authenticate``."""
+    """What the caller has sent as the login token from ``Authenticate``."""
     is_probe: bool = False
     """True if the call needs no credentials. :meth:`at` sets this field and the following
     fields."""
@@ -226,7 +227,9 @@ class Switchboard:
         *,
         needs_leader: bool,
     ) -> bytes | None:
-        """The response of a short cut. None if the call must be opened, also for any error."""
+        """Answer ``request`` without starting a task, if ``method`` has a handler that needs no
+        waiting. Returns the encoded response; None if the call must be handled in the normal way,
+        also after any error."""
         short_cut = self.short_cuts.get(method.path)
         if short_cut is None or self.is_stopping or (needs_leader and not self.has_leader()):
             return None
@@ -443,7 +446,8 @@ class OpenCall(abc.ABC):
             self._conclude(status)
 
     def _conclude(self, status: RpcError) -> None:
-        """As :meth:`finish`, but the refusal of a stream waits for the first request."""
+        """End the call with ``status``, as :meth:`finish` does. But an error on a gRPC stream is
+        held back until the client has sent something, for REFUSAL_S at most."""
         if self._may_refuse or status.code is Code.OK or self.status is not None:
             self.finish(status)
         else:
@@ -530,7 +534,7 @@ class OpenCall(abc.ABC):
             text = f"the write may have been done, but its call was ended: {error.text}"
             error = RpcError(Code.UNAVAILABLE, text)
         if self.outbox:
-            self.status = None  # the client has not got all responses, so must not be told "OK"
+            self.status = None  # the client has not got all responses, so must not get "OK"
             self.outbox.clear()
             self._board.queued.hold(self, 0)
         self.finish(error)

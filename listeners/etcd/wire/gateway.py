@@ -61,8 +61,8 @@ class GatewayConnection(Connection):
 
     @property
     def connections_max(self) -> int:
-        """More connections than calls, so that a call beyond the limit can be told the reason for
-        the refusal."""
+        """The limit on connections. It is above the limit on calls, so that a refused call can get
+        an answer with the reason."""
         return JSON_CALLS_MAX + JSON_CALLS_MAX // 4 + 256
 
 

@@ -328,7 +328,8 @@ class GrpcConnection(asyncio.Protocol):
                 self.frames.spend(len(self._ready) // 256)
 
     def _read(self) -> None:
-        """Handle one turn's frames. No more is taken from the socket until all frames are
+        """Handle about FRAMES_PER_TURN of the received frames, and leave the rest for a later
+        iteration of the event loop. No more is taken from the socket until all frames are
         handled."""
         self._reading = None
         if self._is_closed:
