@@ -25,7 +25,7 @@ from trex_paxos.service.values.defaults import (
 from trex_paxos.service.values.objects import blank_struct
 
 LEAVES: Final = frozenset((type(None), bool, int, float, str, bytes))
-"""The classes whose values are written directly into a row of a snapshot."""
+"""The classes whose values a snapshot writes directly, and not as objects of their own."""
 BASES: Final[dict[str, Any]] = {
     base.__name__: base
     for base in (OrderedDict, defaultdict, dict, list, tuple, deque, set, frozenset)
@@ -34,7 +34,7 @@ BASES: Final[dict[str, Any]] = {
 OPTIONS: Final = {"defaultdict": "default_factory", "deque": "maxlen"}
 """The attribute that each of these containers has besides the items.
 
-The attribute's value is the first item in the container's row.
+A snapshot stores the attribute's value before the container's first item.
 """
 CACHED_HASH: Final = "_attrs_cached_hash"
 
@@ -91,7 +91,11 @@ class ClassInfo:
 
     @property
     def is_copied_by_hooks(self) -> bool:
-        """True if the class has copy hooks, or ``__new__`` needs arguments (as for interning)."""
+        """True if the objects are normally copied by ``__reduce_ex__``, and not from memory.
+
+        That is so if the class has hooks such as ``__getstate__``, or if ``__new__`` needs
+        arguments (as for interning).
+        """
         return self.has_copy_hooks or self._has_new_arguments
 
     @cached_property
@@ -241,10 +245,11 @@ def _is_native(cls: type) -> bool:
 
 
 def _is_own_hook(hook: object) -> bool:
-    """True if ``hook`` is a copy hook that comes neither from Python nor from a dataclass library.
+    """True if the method ``hook`` comes neither from Python nor from a dataclass library.
 
-    The hooks of those libraries only repeat the attributes. Some would also lose the attributes of
-    a subclass, or run the subclass's ``__init__`` again.
+    ``hook`` is a copy hook, such as ``__getstate__``. The hooks of those libraries only repeat the
+    attributes. Some would also lose the attributes of a subclass, or run the subclass's
+    ``__init__`` again.
     """
     module = getattr(getattr(hook, "__objclass__", hook), "__module__", None) or ""
     return hook is not None and module.partition(".")[0] not in (*_STANDARD_HOOKS, "pydantic")

@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 
 class CommandMoment:
-    """The place of one command in the log."""
+    """The slot, the service's level and the leader's time for one command in the log."""
 
     def __init__(self, slot: int, level: int, time_ms: int) -> None:
         self.slot = slot
@@ -54,7 +54,7 @@ class Current:
 
     @property
     def level(self) -> int:
-        """The level that the service has been raised to."""
+        """The service's level, which decides whether a ``@command(level=N)`` may run."""
         return _moment("level").level
 
     @property

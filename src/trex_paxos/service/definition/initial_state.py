@@ -118,7 +118,10 @@ class InitialState:
             self._find_holders(cls(), not_state)
 
     def given_in(self, instance: object) -> dict[str, object]:
-        """The values of the ``ignored`` attributes that the state may refer to, by ``.name``."""
+        """The attributes of ``instance`` that are not state, but that the state may refer to.
+
+        Returns their values by ``.name``, with the leading dot.
+        """
         found = ((name, cls, getattr(instance, name, None)) for name, cls in self._given.items())
         return {f".{name}": value for name, cls, value in found if type(value) is cls}
 

@@ -57,7 +57,11 @@ class InnerFunctions:
         self._names = {id(code): name for name, code in self._by_name.items()}
 
     def names_of(self, code: types.CodeType) -> tuple[str, str] | None:
-        """The code name and the source checksum, which is "" if the source is unknown."""
+        """The two names under which a snapshot stores the function ``code``, or None if not found.
+
+        The first is the qualified name with a checksum of the bytecode. The second is a checksum of
+        the source, or "" if the source is unknown.
+        """
         name = self._names.get(id(code))
         return None if name is None else (name, self._checksums.get(id(code), ""))
 
@@ -212,7 +216,10 @@ def _source_checksum(node: Function) -> str:
 
 
 def _named(codes: Iterable[tuple[str, int, types.CodeType]]) -> _Codes:
-    """Code objects by their code names. Each item of ``codes`` is (path, checksum, code)."""
+    """Code objects by unique names, which are made of the qualified name and the checksum.
+
+    Each item of ``codes`` is (qualified name, checksum of the bytecode, code).
+    """
     alike: dict[str, list[tuple[int, types.CodeType]]] = {}
     for path, checksum, code in codes:
         alike.setdefault(path, []).append((checksum, code))

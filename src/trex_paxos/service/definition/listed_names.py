@@ -104,7 +104,11 @@ class Names:
         self._sources: dict[str, bytes] = {}
 
     def is_listed(self, module: str) -> bool:
-        """True if ``module`` is in a listed package, or in a package of the service or a base."""
+        """True if a state may name the classes and functions of ``module``.
+
+        The module must be in a package that the service lists, or in the package of the service or
+        of a base class.
+        """
         names = (module, *(stored for home, stored, _ in _MOVED if home == module))
         return any(f"{name}.".startswith(f"{each}.") for name in names for each in self._packages)
 
@@ -263,7 +267,7 @@ def is_pythons(cls: type | None) -> bool:
 
 
 def usual_name(thing: Any) -> str:  # noqa: ANN401
-    """The name that ``thing`` would have in USUAL.
+    """The name of a class or function as ``PACKAGE:QUALNAME``, for a lookup among Python's types.
 
     Submodules and leading underscores are dropped, because they differ between versions of Python.
     """

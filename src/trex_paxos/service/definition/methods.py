@@ -259,7 +259,10 @@ class Method:
         return self._split(values) if self._unnamed else ([], values)
 
     def masked(self, result: CallResult) -> CallResult:
-        """Convert ``result`` for a masked call, which gets only the fields that pydantic writes."""
+        """Convert ``result`` for a caller without the class: hide what pydantic would hide.
+
+        That is secrets and excluded fields. Returns ``Lost`` if the value cannot be converted.
+        """
         if not isinstance(result, Returned):
             return result
         try:

@@ -18,7 +18,7 @@ class StoredObject:
     name: str
     """The qualified name of the object's class, without the module."""
     module: str = ""
-    """The module of the object's class. The typed form does not store the module."""
+    """The module of the object's class. Not stored for a state that is encoded by annotations."""
     attributes: dict[str, Any] = field(default_factory=dict)
     """The object's attributes or fields. Remove each one that you convert or drop."""
     items: Any = None

@@ -1,4 +1,4 @@
-"""What the object form needs to know of a service."""
+"""What the code that stores a state as a graph of objects needs to know of a service."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from trex_paxos.service.definition.listed_names import Names
 class Rules(NamedTuple):
     """What the snapshot writer and reader know about a service.
 
-    The copy hooks of the ``plain`` classes are not called. The ``declared`` attributes are the
-    state of a new instance, and the ``ignored`` attributes are not state.
+    Objects of the ``plain`` classes are copied from memory, without hooks such as ``__getstate__``.
+    The ``declared`` attributes are the state of a new instance, and the ``ignored`` attributes are
+    not state.
     """
 
     names: Names

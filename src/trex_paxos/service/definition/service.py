@@ -30,7 +30,7 @@ from trex_paxos.service.values.reading import AnnotationReader
 
 NAME_CHARS_MAX: Final = 100
 AS_OBJECTS: Final = 'state_form = "objects"'
-"""The line by which a class asks for the object form."""
+"""The line by which a class asks that its state be stored as objects, without annotations."""
 _SETTINGS: Final = (
     *("service_name", "raises", "level_known", "harmless_uses"),
     *("state_form", "state_packages", "not_state"),
@@ -110,7 +110,7 @@ class Service:
 
     @functools.cached_property
     def shape_below_7(self) -> bytes:
-        """The :attr:`shape` as voters below feature level 7 compute and log that value."""
+        """The hash of the state's types (:attr:`shape`), as voters below feature level 7 log it."""
         kinds = {
             name: AnnotationReader(codec.annotation, as_written=True).kind if codec else None
             for name, codec in self.attributes.items()
@@ -119,7 +119,10 @@ class Service:
 
     @functools.cached_property
     def initial(self) -> InitialState:
-        """What a new instance reveals. Only a replica reads this, since an instance is created."""
+        """What a new instance shows about the state, such as which attributes are databases.
+
+        Only a replica reads this, since an instance is created.
+        """
         cls = object if self.has_own_snapshot else self.cls  # such a state is opaque to TRex
         with making(self.cls):
             return InitialState(cls, self.attributes, self.not_state)
@@ -154,7 +157,10 @@ class Service:
 
     @functools.cached_property
     def listed_modules(self) -> list[str]:
-        """The listed modules whose objects the state may hold."""
+        """The names of the modules whose objects the state may hold.
+
+        They are in the packages that the class lists, or in those of the class and its bases.
+        """
         rules = self.object_rules
         modules = {each.__module__ for each in (*self.cls.__mro__, *rules.plain)}
         if self.asks_for_objects:
@@ -320,7 +326,10 @@ def _attributes_of(
 
 
 def why_unannotated(instance: object, known: Collection[str]) -> list[str]:
-    """One message for each attribute of ``instance`` that the typed form would lose."""
+    """One message for each attribute of ``instance`` that has no annotation and is not ``known``.
+
+    A snapshot that is encoded by annotations would lose such an attribute.
+    """
     info = class_info_of(type(instance))
     unset = sorted(info.slots.keys() - info.attributes(instance) - {*known})
     return [
@@ -343,7 +352,11 @@ def _unannotated_in(cls: type, not_state: Collection[str]) -> list[str]:
 
 
 def refusal(cls: type, faults: list[str], *, is_of_state: bool) -> ServiceError:
-    """One error for all ``faults``. If ``is_of_state``, the message also names the alternatives."""
+    """One error for all ``faults`` of the class ``cls``.
+
+    If the faults concern the state (``is_of_state``), the message also suggests storing the state
+    as objects, or naming attributes in ``not_state``.
+    """
     error = ServiceError.of_all(cls.__name__, faults)
     if not is_of_state:
         return error

@@ -176,7 +176,11 @@ class JsonReader:
     # would lower the depth to which a recursive class can be loaded.
 
     def _wire(self, kind: ValueKind, value: Any, place: Place, *, is_key: bool = False) -> Any:  # noqa: ANN401
-        """The wire form of any JSON value, or None after recording a fault."""
+        """Check the JSON ``value`` against the type ``kind``, and convert it to its wire form.
+
+        That is the value as decoded from a snapshot, before the user's objects are built. Returns
+        None after recording a fault.
+        """
         why = ""
         try:
             if type(kind) is ScalarKind:
@@ -209,7 +213,11 @@ class JsonReader:
         return self._object
 
     def _exactly(self, kind: ScalarKind, value: Any, place: Place) -> Any:  # noqa: ANN401
-        """Restore the class of ``value``, if the path is in ``exact`` and the value still fits."""
+        """Give ``value`` back the class that JSON hid, if the dump lists ``place`` under ``exact``.
+
+        A whole float becomes an int, and a time's offset gets pydantic's class. Any other value is
+        returned unchanged.
+        """
         cls = type(value)
         may_be_int = cls is float and kind.keeps_ints and value.is_integer()
         has_offset = cls in (dt.datetime, dt.time) and type(value.tzinfo) is dt.timezone
@@ -220,7 +228,7 @@ class JsonReader:
         return value
 
     def _union(self, kind: ValueKind, value: Any, place: Place) -> Any:  # noqa: ANN401
-        """The wire form according to the one member of the union that takes JSON of this shape."""
+        """As :meth:`_wire`, for a union. The shape of the JSON decides which member reads it."""
         members = _members_of(kind)
         member = _member_for(value, members)
         wire = self._wire(member, value, place)
@@ -230,7 +238,7 @@ class JsonReader:
         return wire
 
     def _array(self, kind: ValueKind, items: list[Any], place: Place) -> Any:  # noqa: ANN401
-        """The wire form of a list, a set or a tuple."""
+        """Check and convert the JSON ``items`` of a list, a set or a tuple."""
         faults_before = len(self.faults)
         parts = kind.parts
         if isinstance(kind, ItemsKind):
@@ -256,7 +264,7 @@ class JsonReader:
             seen.add(value)
 
     def _deque(self, kind: DequeKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
-        """The wire form of a deque.
+        """Check and convert the JSON of a deque, which has ``$items`` and ``$maxlen``.
 
         Too many items are a fault: a deque would drop them silently.
         """
@@ -271,7 +279,7 @@ class JsonReader:
         return kind.wire(wires, limit)
 
     def _dict(self, kind: DictKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
-        """The wire form of a dict, which is a plain JSON object or a list under ``$pairs``."""
+        """Check and convert the JSON of a dict: a plain JSON object, or a list under ``$pairs``."""
         faults_before = len(self.faults)
         key_forms = kind.key.forms()
         if "$pairs" in value or (value and not has_text_keys(key_forms)):
@@ -313,7 +321,7 @@ class JsonReader:
         return places, keys, items
 
     def _object(self, kind: ValueKind, value: dict[str, Any], place: Place) -> Any:  # noqa: ANN401
-        """The wire form of an object with fields, or of a ``TypedDict``."""
+        """Check and convert the JSON of an object with fields, or of a ``TypedDict``."""
         fields = self._fields.get(kind) or self._learn(kind)
         given = self.entries(value, place, fields, self._required[kind])
         wires = {}
@@ -335,7 +343,10 @@ class JsonReader:
         return kind.wire(*row)
 
     def _learn(self, kind: Any) -> dict[str, ValueKind]:  # noqa: ANN401
-        """The kind of each field of an object, by key. Each mark maps to the object's own kind."""
+        """Cache and return the type of each field of the class ``kind``, by the field's JSON key.
+
+        The dump's own keys, such as ``$type``, map to ``kind`` itself.
+        """
         if isinstance(kind, ObjectKind):
             keys = [field.key for field in kind.fields]
             required = [field.key for field in kind.fields if field.default is None]
@@ -353,7 +364,10 @@ class JsonReader:
     # --- what an object holds beside its fields
 
     def _hidden(self, kind: ObjectKind, given: dict[str, Any], place: Place) -> bytes:
-        """The bytes that a snapshot has for the marks of :data:`OF_MODEL` in ``given``."""
+        """Encode what an object holds besides its fields, as a snapshot does.
+
+        ``given`` has that data under ``$unset``, ``$extra``, ``$private`` and ``$other``.
+        """
         unset = given.get("$unset", [])
         field_names = [field.name for field in kind.fields]
         if type(unset) is not list or any(name not in field_names for name in unset):

@@ -37,7 +37,7 @@ EXACT: Final = "exact"
 """The key that lists the paths of values whose JSON hides their class. Usually absent."""
 
 _MISFITS: Final = (ValueError, LookupError, TypeError, AttributeError, RuntimeError, OverflowError)
-"""What the views raise for bytes that are damaged, or that do not fit their layout."""
+"""The errors from showing stored bytes that are damaged, or that do not fit their types."""
 _piece: Final = msgspec.msgpack.Decoder(tuple[str, memoryview, msgspec.Raw])
 """Decodes a piece of a state, which begins with an attribute's name and one part of the value."""
 _json: Final = msgspec.json.Encoder().encode
@@ -50,14 +50,17 @@ class DumpError(ValueError):
 
 
 def seed_with(seed: Seed, state: Iterable[bytes]) -> Iterator[bytes]:
-    """The bytes of ``seed`` with another state."""
+    """The bytes of the backup ``seed``, with ``state`` in place of its snapshot's state."""
     old = seed.snapshot
     chunks = encode_snapshot(old.slot, old.chain, old.genesis, old.sessions, state, old.eras)
     return encode_seed(chunks, seed.tail)
 
 
 def _checked_head(seed: Seed, head: StateHead | None) -> StateHead:
-    """Return ``head`` if the state can be shown without the class; else raise ``DumpError``."""
+    """Return ``head``, the header of the service's state in the backup ``seed``.
+
+    Raises ``DumpError`` unless the state can be shown without the class.
+    """
     restore = "`trex init DIR --seed FILE --service MODULE:CLASS`, and dump DIR/life.seed"
     if commands_in(merge([seed]).values):
         raise DumpError(f"{seed.name} has commands that no snapshot holds yet. Run {restore}")
@@ -285,8 +288,8 @@ def _are_one_service(sources: Sequence[SavedService]) -> bool:
 def _holder_of(bucket: int, sources: Sequence[SavedService]) -> SavedService | None:
     """The backup with the newest copy of a bucket, or None if these backups cannot tell.
 
-    The groups were saved at different moments, so their tables may disagree about a bucket that
-    was moving. The table that knows of the latest move decides.
+    The groups of a sharded service were saved at different moments, so they may disagree about
+    where a moving bucket is. The group that knows of the latest move decides.
     """
 
     def recency(source: SavedService) -> tuple[bool, int, bool]:

@@ -1,4 +1,4 @@
-"""A load: builds a seed from a dump that fits a class.
+"""A load: from a dump that fits a class, builds a seed (a backup from which a cluster starts).
 
 The JSON is checked against the class, and the values are put into new instances. A machine of that
 class then writes a snapshot as any voter does, so the state in a seed is always encoded by the
@@ -59,14 +59,14 @@ class _Carried(NamedTuple):
     metadata: bytes
     feature_level: int
     tables: list[GroupTable]
-    """The table of each group; empty if the service was not sharded."""
+    """Each dumped group's table of where the buckets are; empty if the service was not sharded."""
 
 
 def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iterator[bytes]:
-    """The seed with the state in ``document``. The document is emptied on the way.
+    """The bytes of a seed (a backup from which a cluster starts) with the state of a dump.
 
-    ``metadata_of`` chooses the cluster whose metadata is kept, counted from 1. Raises
-    :class:`DumpError` and ``ServiceError``.
+    ``document`` is the dump's parsed JSON, and is emptied on the way. ``metadata_of`` chooses the
+    cluster whose metadata is kept, counted from 1. Raises :class:`DumpError` and ``ServiceError``.
     """
     machine = machine_for(cls)
     service = machine.service
@@ -119,7 +119,7 @@ def _top_entries(reader: JsonReader, document: object) -> dict[str, Any]:
 
 
 def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> dict[str, Any]:
-    """The values for :data:`_HEAD`, checked against the class.
+    """A dump's entries beside the state, such as the service's name, checked against the class.
 
     Also gives ``reader`` the paths of the values whose JSON hides their class.
     """
@@ -145,7 +145,10 @@ def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> d
 
 
 def _carried(texts: list[str], chosen: int | None) -> _Carried:
-    """Read the ``clusters`` of a dump. ``chosen`` is the user's choice among them, from 1."""
+    """Decode the backups under a dump's ``clusters``, and return what the new cluster takes over.
+
+    ``chosen`` is the cluster whose metadata the user wants to keep, counted from 1.
+    """
     try:
         seeds = [decode_seed("", base64.b64decode(text, validate=True)) for text in texts]
         last_slot = max(max(seed.slot, seed.tail.last_slot) for seed in seeds)
@@ -310,7 +313,7 @@ def _check_database(database: Any) -> None:  # noqa: ANN401 - of sqlite3
 
 
 def _table_for_all_buckets(carried: _Carried) -> GroupTable:
-    """The table of the one group that a seed starts.
+    """The table of buckets for a loaded sharded service, in which one group serves all buckets.
 
     If a single dumped group served all buckets, that group's table is kept.
     """
@@ -335,7 +338,10 @@ def _written_state(machine: ServiceMachine, feature_level: int) -> bytes:
 
 
 def _with_new_chain(seed: Seed, own: bytes, machine_name: str) -> Seed:
-    """Give the seed a new chain, so that `trex init` cannot mistake the seed for the backup."""
+    """``seed`` with a new chain (the hash of the log), computed from the service's state ``own``.
+
+    So `trex init` cannot mistake the result for the backup that was dumped.
+    """
     chain = hashlib.blake2b(own, digest_size=CHAIN_BYTES).digest()
     snapshot = replace(seed.snapshot, chain=chain)
     tail = replace(seed.tail, chains=(), machine=machine_name)

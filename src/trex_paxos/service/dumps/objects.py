@@ -22,7 +22,7 @@ DEPTH_MAX: Final = 40
 
 
 class ObjectView:
-    """Shows the table in ``pieces``.
+    """Shows a stored graph of objects as JSON. ``pieces`` are the bytes of its table of objects.
 
     Raises ``ValueError``, ``LookupError`` or ``TypeError`` if the table is damaged.
     """
@@ -78,7 +78,7 @@ class ObjectView:
                 yield from _keys_in(row)
 
     def _part(self, part: Any, depth: int) -> object:  # noqa: ANN401
-        """A part as JSON: a single value, a whole row, or a ``$ref`` to a row elsewhere."""
+        """A value within a stored object as JSON: a scalar, a nested object, or a ``$ref``."""
         if type(part) is str:  # JSON cannot hold a lone surrogate
             return part.encode(errors="backslashreplace").decode()
         if type(part) is not list:
@@ -109,7 +109,10 @@ class ObjectView:
         return {"$id": label, "$items": shown}
 
     def _row(self, row: list[Any], depth: int) -> Any:  # noqa: ANN401
-        """A row as JSON. The recipe of the row's shape says what the parts mean."""
+        """The stored object ``row`` as JSON.
+
+        The row's first item is the number of a ``Shape``, which says what the other items mean.
+        """
         shape = self._shapes[row[0]]
         parts = [self._part(part, depth + 1) for part in row[1:]]
         class_name = shape.name.rpartition(":")[2]
@@ -126,7 +129,7 @@ class ObjectView:
 
 
 def _keys_in(row: list[Any]) -> Iterator[tuple[int, int]]:
-    """The keys of the rows that ``row`` refers to, directly or from inline rows."""
+    """The references to other objects in the stored object ``row``, also in its nested rows."""
     for part in row:
         if type(part) is not list:
             continue

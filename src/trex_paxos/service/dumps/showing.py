@@ -36,7 +36,10 @@ from trex_paxos.service.values.zones import ZONED_CODE
 EXACT_MAX: Final = 1 << 53
 """A float represents every integer up to this one exactly."""
 OF_MODEL: Final = ("$unset", "$extra", "$private", "$other")
-"""The marks for what a pydantic model holds besides fields. Other objects have only ``$other``."""
+"""The JSON keys for what a pydantic model holds besides fields.
+
+Other objects have only ``$other``.
+"""
 Place: TypeAlias = "tuple[Place, str | int] | None"
 """The path to a value: the parent's path, and the value's key or index.
 
@@ -47,9 +50,12 @@ STATE_PLACE: Final[Place] = (None, "state")
 _SEQUENCES: Final = ("list", "set", "frozenset", "tuple")
 _OBJECTS: Final = ("object", "array", "as_")
 _MAPS: Final = ("dict", "typed dict", "deque")
-"""Prefixes of the ``sort`` of stored forms. A tag or a length may follow: ``tuple of 2``."""
+"""The stored types, besides objects, that are written as MessagePack maps.
+
+Each is a prefix of a ``StoredForm.sort``, in which a tag or a length may follow: ``tuple of 2``.
+"""
 _BYTES_KIND: Final = 1
-"""The number that a layout has for a database, which is stored as plain bytes."""
+"""The number of a database's type in a snapshot's table of types. It is stored as plain bytes."""
 
 
 def path_of(place: Place) -> str:
@@ -74,18 +80,21 @@ def escaped(key: str) -> str:
 
 
 def has_text_keys(key: Sequence[StoredForm]) -> bool:
-    """True if a dict whose keys have these forms is a plain JSON object."""
+    """True if a dict whose keys have the stored types ``key`` is shown as a plain JSON object."""
     others = (*_SEQUENCES, *_OBJECTS, "float", "bool", "NoneType")
     return len(key) == 1 and not key[0].sort.startswith(others)
 
 
 def is_spread(key: Sequence[StoredForm]) -> bool:
-    """True if keys with these forms can be hashed to buckets."""
+    """True if dict keys of the stored types ``key`` can be hashed to a service's buckets."""
     return len(key) == 1 and key[0].sort in ("str", "bytes", "int", "UUID")
 
 
 def single(value: Any) -> Any:  # noqa: ANN401
-    """Show a scalar value. The value gets a mark only if plain JSON would lose something."""
+    """A scalar value as JSON.
+
+    The value is wrapped, as in ``{"$int": "..."}``, only if plain JSON would lose something.
+    """
     cls = type(value)
     if cls is int and abs(value) > EXACT_MAX:
         return {"$int": str(Decimal(value))}  # str() alone refuses more than 4,300 digits
@@ -114,9 +123,9 @@ def _folded(text: str, fold: int) -> object:
 
 
 class _Listed:
-    """A value that is shown ``plain``, and whose path is listed.
+    """A value whose JSON, ``plain``, hides its class, so that the dump lists the value's path.
 
-    As a dict's key, the value has no path, and is shown ``whole``.
+    As a dict's key, the value has no path, and is shown as ``whole``, which includes the class.
     """
 
     def __init__(self, plain: object, whole: object = None) -> None:
@@ -125,7 +134,7 @@ class _Listed:
 
 
 def _has_listed(shown: object) -> bool:
-    """True if ``shown`` holds a :class:`_Listed`.
+    """True if ``shown`` holds a value whose path the dump must list (a :class:`_Listed`).
 
     The encoder calls ``enc_hook`` for nothing else, and is much quicker than a walk in Python.
     """
@@ -167,7 +176,7 @@ def decode_stored(data: bytes) -> object:
 
 
 class _Choice:
-    """The forms of one kind, indexed by how a stored value selects a form."""
+    """The stored types that the values at one place may have, indexed for a quick lookup."""
 
     def __init__(self, forms: list[StoredForm]) -> None:
         self.forms = forms
@@ -233,7 +242,7 @@ def _with_all_entries(data: bytes) -> object:
 
 
 class JsonView:
-    """Shows the values that were stored with ``layout``.
+    """Shows stored values as JSON, by ``layout``, the snapshot's table of types.
 
     The methods raise ``ValueError``, ``LookupError``, ``TypeError`` or ``AttributeError`` for bytes
     that do not fit the layout.
@@ -283,7 +292,7 @@ class JsonView:
         return self._shown(number, decode(data))
 
     def _shown(self, number: int, value: Any) -> Any:  # noqa: ANN401
-        """A decoded value of the kind ``number``, in the form for JSON.
+        """A decoded value, converted for JSON. ``number`` is the index of its stored type.
 
         This runs for every value of a state, so the most common classes come first.
         """
@@ -373,7 +382,10 @@ def _length_of_list(shown: Any) -> int:  # noqa: ANN401
 
 
 def _text_of(key: object) -> str:
-    """A shown value as the key of a JSON object. A mark becomes a prefix: ``$base64:AAE=``."""
+    """A dict's key, already converted for JSON, as a string.
+
+    A wrapper such as ``{"$base64": "AAE="}`` becomes a prefix: ``$base64:AAE=``.
+    """
     if isinstance(key, _Listed):
         key = key.whole
     if isinstance(key, dict):
@@ -387,7 +399,7 @@ def _text_of(key: object) -> str:
 
 
 def _hidden(stored: Any) -> dict[str, object]:  # noqa: ANN401
-    """What an object holds besides the fields, under the marks of :data:`OF_MODEL`."""
+    """What an object holds besides its fields, as JSON under keys such as ``$other``."""
     if isinstance(stored, dict):  # not a pydantic model, so there is only "$other"
         stored = ((), {}, {}, stored)
     unset, *groups = stored

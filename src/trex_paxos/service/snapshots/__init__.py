@@ -1,5 +1,6 @@
-"""A service's state as bytes: captured in the typed or the object form, verified, and restored.
+"""A service's state as bytes: captured, verified, and restored.
 
-Start with ``state``. The two forms are in ``typed`` and ``objects``, and ``trial`` verifies a
-snapshot by restoring it.
+A state is encoded by its annotations (the *typed form*, in ``typed``), or as a graph of objects
+(the *object form*, in ``objects``). Start with ``state``. ``trial`` verifies a snapshot by
+restoring it.
 """

@@ -18,8 +18,10 @@ _LOSSES_MAX: Final = 6
 class Losses:
     """Gives ``notices`` a warning for each attribute that the user's own copy hooks lose.
 
-    A library's hooks often build an index or a cache anew, and TRex cannot tell that from a loss.
-    So a whole library gets one warning, which claims no loss and crowds out no other warning."""
+    Copy hooks are methods such as ``__getstate__``. A library's hooks often rebuild an index or a
+    cache, and TRex cannot tell that from a loss. So a whole library gets one warning, which claims
+    no loss and crowds out no other warning.
+    """
 
     def __init__(self, service: Service, notices: Notices) -> None:
         self._service, self._notices = service, notices

@@ -1,4 +1,4 @@
-"""What both forms of a state have in common: the pieces, and the SQLite databases.
+"""What both encodings of a state have in common: the pieces, and the SQLite databases.
 
 The bytes of a state are pieces (``metadata.encoding``), each a MessagePack array of a name, some
 data, and the names of the fields within that data's type. The name is an attribute's name, or one
@@ -34,12 +34,18 @@ _piece: Final = msgspec.msgpack.Decoder(NamedPiece)
 
 
 def piece(name: str, data: bytes, fields: Iterable[str] = ()) -> bytes:
-    """The bytes of one piece."""
+    """Encode one piece of a stored state: a name (usually an attribute's), and ``data``.
+
+    ``fields`` are the names of the fields within the data's type.
+    """
     return piece_of(encode_unsorted((name, data, fields)))
 
 
 def named_pieces(data: bytes) -> Iterator[NamedPiece]:
-    """The inverse of :func:`piece`, for a whole state. Raises ``StateError`` or ``ValueError``."""
+    """Split a stored state into its pieces, each as (name, data, names of fields).
+
+    Raises ``StateError`` or ``ValueError``.
+    """
     return map(_piece.decode, pieces_in(data))
 
 

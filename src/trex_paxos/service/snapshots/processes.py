@@ -88,7 +88,7 @@ _is_worker = False
 
 
 class TrialAborted(StateUnwritable):
-    """A process of the verification has failed, which says nothing about the state or the form."""
+    """A process that verifies a snapshot has failed, which says nothing about the state itself."""
 
     @classmethod
     def is_cause_of(cls, error: BaseException | None) -> bool:
@@ -429,10 +429,16 @@ def _confine(channel: Channel, since_s: float) -> None:
 
 
 class Worker(Child):
-    """A fork of a :class:`Template`."""
+    """A process that runs functions on request, forked from a :class:`Template`.
+
+    So it has the replica's code, and its variables are as they were before any command.
+    """
 
     def call(self, function: Callable[..., _T], *args: object) -> _T:
-        """Run ``function(subject, *args)`` in the worker. Everything but the subject is pickled."""
+        """Run ``function(subject, *args)`` in the worker's process, and return the result.
+
+        The subject is the object that the :class:`Template` was given. Everything else is pickled.
+        """
         try:
             deque(self._starting(), 0)  # sending to a worker that never starts would block
             self.send((function, args))
@@ -486,10 +492,10 @@ class Template:
         return child
 
     def fork_replica(self, work: Callable[[Child, Channel], None]) -> Child:
-        """Fork this process.
+        """Fork this process, with its current state, to run ``work``. Returns the child.
 
-        The fork runs ``work``, which gets a template's process, only after a first message arrives.
-        So queued snapshots do not work at the same time.
+        ``work`` gets a process that can fork workers, and the channel to the parent. It runs only
+        after a first message arrives, so that queued snapshots do not work at the same time.
         """
         process = self.process()
 
@@ -533,7 +539,7 @@ class Template:
 
 
 def worker_of(template: Child) -> Worker:
-    """A new worker of a template's process.
+    """Ask ``template``, an idle fork from before any command, to fork a new worker process.
 
     A fork that has kept the template's socket may call this too.
     """
@@ -558,7 +564,7 @@ def _fork_workers(subject: object, since_s: float, channel: Channel) -> None:
 
 
 def is_in_worker() -> bool:
-    """True if this process is a :class:`Worker`, whose objects are only copies."""
+    """True if this process is a :class:`Worker`, a fork whose objects are only copies."""
     return _is_worker
 
 

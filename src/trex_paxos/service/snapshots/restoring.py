@@ -1,6 +1,6 @@
-"""Decoding the bytes of a state, in either form, and restoring them into an instance.
+"""Decoding the bytes of a state, typed or stored as objects, and restoring them into an instance.
 
-The functions that return generators work in steps. Each item is a chance for the thread to pause.
+The functions that return generators work in steps. The thread may pause at each item.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ Steps: TypeAlias = Generator[None, None, _T]
 
 
 class StoredObjects:
-    """A state in the object form.
+    """A decoded state that was stored as a graph of objects, and not by annotations.
 
     ``is_newer`` means that the writer knew a higher service level.
     """

@@ -20,7 +20,7 @@ _PAUSE_BYTES: Final = 1 << 18
 def scrubbing(image: bytes) -> Iterator[bytes | None]:
     """Yield the same database, with the same bytes at every replica that ran the same statements.
 
-    Each None before the result is only a chance for the reader to pause.
+    Each None before the result only lets the reader pause.
     """
     return _Pages(image).scrubbing() if image else iter([image])
 

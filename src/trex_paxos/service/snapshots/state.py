@@ -86,8 +86,8 @@ class StateWriter:
         """The chunks of each instance's current state, at the feature level ``level``.
 
         Any thread may read the iterators, in the order of the list. Reading raises
-        ``StateUnwritable`` unless the chunks restore the same state. An empty chunk is a chance for
-        the reader to pause.
+        ``StateUnwritable`` unless the chunks restore the same state. An empty chunk lets the reader
+        pause.
         """
         if not instances:
             return []
@@ -103,17 +103,17 @@ class StateWriter:
         return _in_turn(self._template, child, [self._received(child) for _ in instances])
 
     def of_bucket(self, instance: object, level: int) -> Iterator[bytes]:
-        """As :meth:`captured`, for a frozen bucket."""
+        """As :meth:`captured`, for a sharded service's bucket that is frozen in order to move."""
         if self._service.has_own_snapshot:
             yield _own_snapshot(self._service, instance)  # the receiving group tries to restore it
         else:
             yield from self.captured([instance], level, is_bucket=True)[0]
 
     def run_apart(self, function: Callable[..., _T], *args: object) -> _T:
-        """Run ``function(service, *args)`` in a worker of the template.
+        """Run ``function(service, *args)`` in a new process, and return the result.
 
-        That process is as at a start, so a restore there cannot reach live objects. Raises
-        ``TrialAborted``.
+        That process is as the replica was before any command, so a restore there cannot reach live
+        objects. Raises ``TrialAborted``.
         """
         worker = worker_of(self._template.process())
         try:
@@ -311,7 +311,7 @@ def why_not_restorable(
 
 
 def faults_of(service: Service, instance: object, names: list[str]) -> list[str]:
-    """A message for each attribute in ``names`` whose typed form cannot be written."""
+    """A message for each attribute in ``names`` that cannot be encoded by its annotation."""
 
     def why(some: list[str]) -> str:
         return _why_not(lambda: _typed_parts(service, instance, some))

@@ -113,12 +113,18 @@ class LiveState:
 
     @cached_property
     def given(self) -> dict[str, object]:
-        """The objects that the state may refer to, by name."""
+        """The objects that a snapshot names and does not copy, because each replica has its own.
+
+        These are unchanged constants of modules, and attributes that are not state, by name.
+        """
         return self.service.initial.given_in(self.instance) | constants_of(self.service).unchanged()
 
     @cached_property
     def held(self) -> Held:
-        """What the objects with copy hooks hold. Read this before any copy hook runs."""
+        """The attributes of the state's objects that have copy hooks, such as ``__getstate__``.
+
+        Read this before any copy hook runs.
+        """
         return held_in(self.instance, Views(self.service.object_rules.plain, {}))
 
 
@@ -233,7 +239,7 @@ def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
 
 
 class _Form(ABC):
-    """One form of one state."""
+    """One way to encode a live state: by its annotations, or as a graph of objects."""
 
     def __init__(self, live: LiveState) -> None:
         self._live = live
@@ -330,10 +336,11 @@ class Trial:
         self._worker: Worker | None = None
 
     def run(self, live: LiveState, *, may_fall_back: bool) -> tuple[list[bytes], Passed]:
-        """The chunks of the first form that passes.
+        """Encode and verify ``live``. Returns the chunks of the first form that passes.
 
-        Raises ``StateUnwritable`` if no form passes. Without ``may_fall_back``, a typed class gets
-        only the typed form.
+        The findings are returned too. The typed form goes by annotations, and the object form
+        stores a graph of objects. Without ``may_fall_back``, a typed class gets only the typed
+        form. Raises ``StateUnwritable`` if no form passes.
         """
         why_not_typed = fault = ""
         for form in _forms_for(live, may_fall_back=may_fall_back):
@@ -375,7 +382,10 @@ class Trial:
         return self._ask(_verify, data, list(live.given), record, live.level)
 
     def _ask(self, function: Callable[..., _T], *args: object) -> _T | None:
-        """The answer of a worker; None if no worker can give one."""
+        """Run ``function(service, *args)``, usually in a worker process, and return the result.
+
+        Returns None if no worker can run it.
+        """
         if self._why_untried:
             return None
         if isinstance(self._template, Service):

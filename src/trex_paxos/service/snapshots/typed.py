@@ -132,7 +132,7 @@ def _told(service: Service, instance: object, name: str, fault: Unfaithful, fail
 def pieces_of(
     service: Service, parts: Iterable[TypedPart], *, is_below_6: bool = False
 ) -> Iterator[bytes]:
-    """The piece for each part.
+    """Encode each part of an attribute as a piece of the stored state.
 
     ``is_below_6`` is for a bucket that moves below feature level 6. Raises ``StateUnwritable``.
     """
@@ -146,7 +146,7 @@ def pieces_of(
 
 
 def in_order(parts: Iterable[TypedPart]) -> Iterator[tuple[str, bytes]]:
-    """``parts``, with the runs of each large set merged."""
+    """The attribute's name and the bytes of each part. A large set is sorted across its parts."""
     for name, group in groupby(parts, key=lambda part: part.name):
         runs = []
         for _, data in group:

@@ -35,7 +35,7 @@ def memory_left() -> float:
         for line in (ROOT / "proc/self/cgroup").read_text().splitlines():
             _, controller, path = line.split(":", 2)
             if controller in _CGROUPS:
-                # A container sees its own group at the top, whatever the path says.
+                # A container sees its own cgroup at the top, whatever the path says.
                 group = Path(path.lstrip("/"))
                 left += [_left_in(each, controller) for each in (group, *group.parents)]
     return min(left)

@@ -108,7 +108,7 @@ class Codec:
         return wire if self.is_flat else self.kind.unpack([wire])[0]
 
     def decode_state(self, data: bytes | memoryview) -> Any:  # noqa: ANN401
-        """Decode a part of a state, with or without the extra data that a state's walk can pack."""
+        """Decode a part of a state. It may hold more than an argument, such as named zones."""
         wire = decode_state_as(self._state_decoder, data)
         with unpacking_state():
             return self.kind.unpack([wire])[0]
@@ -149,7 +149,10 @@ class Codec:
             self.kind.pack([value], _ALONE)
 
     def check_cost(self, data: bytes) -> None:
-        """Spend the steps for decoding a caller's ``data``, and :meth:`check_keys`."""
+        """Charge the work of decoding a caller's ``data`` to the call's budget of steps.
+
+        Raises if the budget is used up, or if too many keys have the same hash.
+        """
         if len(data) > _UNCOUNTED_BYTES:
             counts = PackedCounts(data, len(data))
             spend(counts.containers * (2 if self.fields else 1))

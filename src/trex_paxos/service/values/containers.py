@@ -42,7 +42,10 @@ def _regrouped(items: Iterable[Any], groups: Column) -> Iterator[Iterator[Any]]:
 def _packed(
     kind: ValueKind, items: Column, walk: Walk, groups: Column, step: Callable[[Any, int], str]
 ) -> Column:
-    """Pack the ``items`` of ``groups``. ``step`` names the item at an index of a group."""
+    """Convert ``items``, which are the items of all the containers ``groups``, for encoding.
+
+    For an error's path, ``step`` names the item at an index of a container.
+    """
     try:
         return kind.pack(items, walk)
     except Unfaithful as fault:
@@ -101,7 +104,7 @@ class ItemsKind(ValueKind):
 
     @property
     def is_plain(self) -> bool:
-        """True for a list or tuple of plain values."""
+        """True for a list or tuple whose items need no conversion after decoding."""
         return self.classes == self.wire_classes and self.item.is_plain
 
     def pack(self, column: Column, walk: Walk) -> Column:
@@ -134,7 +137,7 @@ class ItemsKind(ValueKind):
         return self.classes[0](items)
 
     def forms(self) -> list[StoredForm]:
-        """One form, named after the container's class."""
+        """Describe this type for a snapshot: one entry, named after the container's class."""
         return [StoredForm(self.classes[0].__name__, self.name, {"[]": self.item})]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
@@ -192,7 +195,7 @@ class TupleKind(ValueKind):
 
     @property
     def is_plain(self) -> bool:
-        """True if the kinds of all positions are plain."""
+        """True if no position of the tuple needs a conversion after decoding."""
         return all(part.is_plain for part in self.parts)
 
     def pack(self, column: Column, walk: Walk) -> Column:
@@ -226,7 +229,7 @@ class TupleKind(ValueKind):
         return tuple([made_at(at, part, loose[at], is_json=is_json) for at, part in parts])
 
     def forms(self) -> list[StoredForm]:
-        """One form, named after the tuple's length."""
+        """Describe this type for a snapshot: one entry, named after the tuple's length."""
         parts = {f"[{index}]": part for index, part in enumerate(self.parts)}
         return [StoredForm(f"tuple of {len(parts)}", self.name, parts)]
 
@@ -257,7 +260,7 @@ class DictKind(ValueKind):
 
     @property
     def is_plain(self) -> bool:
-        """True for a plain ``dict`` of plain keys and values."""
+        """True for a built-in ``dict`` whose keys and values need no conversion after decoding."""
         return self.classes == (dict,) and self.key.is_plain and self.value.is_plain
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
@@ -282,7 +285,7 @@ class DictKind(ValueKind):
         return cls(dict(pairs))  # a Counter would count the pairs
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Pack the dictionaries as dicts of wire forms."""
+        """Check the dictionaries, and convert them to dicts that msgspec can write."""
         self.check(column, walk)
         if self.classes == (defaultdict,):
             self._check_factories(column)
@@ -347,7 +350,10 @@ class DictKind(ValueKind):
         return made_at(key, self.key, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
-        """One form for all four classes, so that a new version may switch between them."""
+        """Describe this type for a snapshot.
+
+        All four classes of dicts get the same entry, so that a new version may switch between them.
+        """
         return [StoredForm("dict", self.name, {"{key}": self.key, "[]": self.value})]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
@@ -423,7 +429,7 @@ class TypedDictKind(ValueKind):
         }
 
     def forms(self) -> list[StoredForm]:
-        """One form, with a part for each key."""
+        """Describe this type for a snapshot: one entry, with the type of each key's value."""
         parts = {f".{key}": part for key, part in zip(self.keys, self.parts, strict=True)}
         return [StoredForm("typed dict", self.name, parts)]
 

@@ -53,7 +53,7 @@ def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -
                 f"more than {EQUAL_HASHES_MAX} keys of one set or dict have the same hash, which "
                 f"makes it very slow. {_AS_LIST}"
             )
-    # At worst, each repeated key is compared with all others of the largest group.
+    # At worst, each repeated key is compared with all others of the most frequent hash.
     largest = max(map(len, by_hash.values()))
     spend(repeats * steps * (largest - 1), _MANY)
 

@@ -99,7 +99,10 @@ class Walk:
 
 
 class StoredForm(msgspec.Struct, frozen=True, array_like=True):
-    """What the bytes of one type mean (see ``layout``). ``parts`` has kinds, or their numbers."""
+    """A snapshot's description of one type, which says what the type's bytes mean (see ``layout``).
+
+    ``parts`` has the nested types, each as a :class:`ValueKind` or as its number in the layout.
+    """
 
     sort: str
     name: str = ""
@@ -114,7 +117,7 @@ class ValueKind(ABC):
     classes: tuple[type, ...]
     """The exact classes that the values may have."""
     wire: Any
-    """The annotation of the wire form."""
+    """The annotation by which msgspec decodes the packed values (their wire form)."""
     wire_classes: tuple[type, ...] = ()
     """The classes of the decoded wire form. May be empty for a single value."""
     parts: Sequence[ValueKind] = ()
@@ -124,19 +127,20 @@ class ValueKind(ABC):
 
     @property
     def is_plain(self) -> bool:
-        """True if a decoded wire form is already the value, and needs no unpacking."""
+        """True if what msgspec decodes is already the value, and needs no :meth:`unpack`."""
         return False
 
     @abstractmethod
     def pack(self, column: Column, walk: Walk) -> Column:
-        """The wire forms of ``column``.
+        """Check the values in ``column``, and return what msgspec writes (their wire forms).
 
-        May return ``column`` itself. Raises :class:`Unfaithful`.
+        May return ``column`` itself. Raises :class:`Unfaithful` if a value would not be decoded
+        unchanged.
         """
 
     @abstractmethod
     def unpack(self, column: Column) -> Column:
-        """The values for decoded wire forms. Raises ``ValueError``."""
+        """Build the values from what msgspec has decoded. Raises ``ValueError``."""
 
     @abstractmethod
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
@@ -148,10 +152,10 @@ class ValueKind(ABC):
 
     @abstractmethod
     def forms(self) -> list[StoredForm]:
-        """The forms that a value may have."""
+        """Describe this type for a snapshot: one entry for each way of storing a value."""
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:  # noqa: ARG002
-        """The kind of each part, with the values that ``column`` has in that part."""
+        """Each type directly within this type, with the values of that type inside ``column``."""
         return ()
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
@@ -328,7 +332,7 @@ class ScalarKind(ValueKind):
         return msgspec.msgpack.Decoder(self.wire)
 
     def forms(self) -> list[StoredForm]:
-        """One form for each class. The form of an enum lists the members."""
+        """Describe this type for a snapshot: one entry for each class, with an enum's members."""
         return [_form_of(cls) for cls in self.classes]
 
 

@@ -24,7 +24,7 @@ Number 0 is the service, and 1 a SQLite connection.
 """
 
 _NUMBERS: Final = ("int", "float")
-"""The sorts whose stored values some other types would accept too."""
+"""The stored types whose values some other types would accept too."""
 _WITH_FIELDS: Final = ("object", "array", "as_", "typed dict")
 
 
@@ -176,7 +176,10 @@ def is_read_alike(old: StoredForm, new: StoredForm, value: object) -> bool:
 
 
 def _common_parts(old: StoredForm, new: StoredForm) -> Iterator[tuple[str, tuple[int, int]]]:
-    """Each step that both forms have, with the numbers of the kinds to which the step leads."""
+    """Each nested place, such as ``.field`` or ``[]``, that the old and the new type both have.
+
+    Each comes with the numbers of the old and the new type at that place.
+    """
     for step, old_number in old.parts.items():
         if step in new.parts:
             yield step, (old_number, new.parts[step])
@@ -185,10 +188,11 @@ def _common_parts(old: StoredForm, new: StoredForm) -> Iterator[tuple[str, tuple
 def _dropped_form(
     path: str, old: StoredForm, olds: list[StoredForm], news: Mapping[str, StoredForm]
 ) -> Iterator[str]:
-    """The fault, if any, of a form that was among ``olds``, and is not among ``news``.
+    """Yield a message if values at ``path`` of the stored type ``old`` could now be misread.
 
-    A union may lose a member: if the state still has such a value, decoding finds a misfit. But a
-    new member might take the value as its own, and so might any member if the value is a number.
+    ``old`` was among the types ``olds``, and is not among ``news``. A union may lose a member: if
+    the state still has such a value, decoding fails. But a new member might take the value as its
+    own, and so might any member if the value is a number.
     """
     is_narrowed = news.keys() <= {form.sort for form in olds}
     if old.sort != "NoneType" and (old.sort in _NUMBERS or not is_narrowed):
@@ -200,7 +204,10 @@ def _dropped_form(
 
 
 def _changes(path: str, old: StoredForm, new: StoredForm) -> Iterator[str]:
-    """The faults of two forms of the same sort, without the faults of their parts."""
+    """A message for each way in which the type ``new`` would misread values stored as ``old``.
+
+    Both are of the same sort, such as two enums. Their nested types are not compared here.
+    """
     if old.sort.startswith("enum"):
         yield from _changed_members(old, new)
         return

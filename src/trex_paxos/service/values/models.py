@@ -33,7 +33,7 @@ the class. The value is an empty dict if the model takes extra fields, and else 
 
 
 def pydantic_kind(cls: type[Any]) -> ObjectKind:
-    """The incomplete kind of a model or dataclass of pydantic."""
+    """The :class:`ObjectKind` of a pydantic model or dataclass, which still needs ``complete``."""
     is_model = hasattr(cls, "model_rebuild")
     if is_model:
         cls.model_rebuild()  # the annotations may name classes that were defined later
@@ -127,7 +127,10 @@ class ModelKind(ValidatedKind):
         return False
 
     def _hidden_of(self, value: Any, walk: Walk) -> object:  # noqa: ANN401
-        """The bytes for :data:`_of_model`, or UNSET if all four parts are empty."""
+        """Encode what a model holds besides its fields, or return UNSET if there is nothing.
+
+        That is the names of the unset fields, and the extra, private and other attributes.
+        """
         unset = self._names - value.__pydantic_fields_set__
         extra = value.__pydantic_extra__
         private = value.__pydantic_private__
@@ -150,7 +153,7 @@ class ModelKind(ValidatedKind):
         return encode_unsorted(hidden) if any(hidden) else UNSET
 
     def unpack(self, column: Column) -> Column:
-        """Build the models from shadows. A field that is missing counts as not set."""
+        """Build the models from decoded structs. A field that is missing counts as not set."""
         models = super().unpack(column)
         for field, getter in zip(self.fields, self._getters, strict=True):
             if any(map(is_, map(getter, column), repeat(UNSET))):

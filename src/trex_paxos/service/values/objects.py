@@ -130,15 +130,17 @@ class ObjectKind(ValueKind):
         self.wire_classes = (self.wire,)
 
     def complete(self, parts: Sequence[ValueKind]) -> None:
-        """Set the kinds of the fields. msgspec reads the shadow's annotations only at first use."""
+        """Set the types of the fields. msgspec reads them only when the class is first used."""
         self.parts = parts
         for at, part in enumerate(parts):
             self.wire.__annotations__[f"f{at}"] = part.wire
 
     @cached_property
     def row(self) -> type:
-        """Another wire form for an array. msgspec refuses a union of structs of which only some
-        are arrays."""
+        """A named tuple to decode into, in place of a struct, if the fields are stored by position.
+
+        msgspec refuses a union of structs of which only some are arrays.
+        """
         names = list(self.wire.__struct_fields__)
         if self.tag is not None:
             names.insert(0, "tag")
@@ -156,7 +158,7 @@ class ObjectKind(ValueKind):
                     part.adopt(field.default(None))
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Pack the objects as shadows."""
+        """Check the objects, and convert each to a msgspec struct with the same fields."""
         is_one_argument = len(column) == 1 and not walk.is_state
         if is_one_argument and (shadow := self._packed_alone(column[0])):
             return [shadow]
@@ -185,7 +187,7 @@ class ObjectKind(ValueKind):
         return [self.wire() for _ in column]
 
     def unpack(self, column: Column) -> Column:
-        """Build the objects from shadows. A field that is missing gets the default.
+        """Build the objects from decoded structs. A field that is missing gets the default.
 
         ``deque(calls, 0)`` runs the calls of a ``map`` in C, and keeps none of their results.
         """
@@ -241,7 +243,11 @@ class ObjectKind(ValueKind):
         return new
 
     def forms(self) -> list[StoredForm]:
-        """One form, named by the tag and by whether the fields have names or positions."""
+        """Describe this class for a snapshot: one entry, with the type of each field.
+
+        The entry has the class's tag, and says whether the fields are stored by name or by
+        position.
+        """
         sort = "array" if self.is_array else "object"
         if self.tag is not None:
             sort = f"{sort} {self.tag}"
@@ -302,7 +308,7 @@ class ObjectKind(ValueKind):
         return self._names.issuperset(attributes)
 
     def _hidden_of(self, value: object, walk: Walk) -> object:
-        """The value to write under ``HIDDEN`` for one object."""
+        """Encode the attributes of ``value`` that are not fields, for the key ``HIDDEN``."""
         others = self._encoded_others(value, walk)
         if not others:
             return self._no_others
@@ -355,7 +361,7 @@ class ObjectKind(ValueKind):
         return values
 
     def _packed_alone(self, value: object) -> object:
-        """The shadow of ``value`` if all field values are their own wire forms, else None."""
+        """The struct to encode for ``value`` if no field needs a conversion, else None."""
         if type(value) is not self.cls or not self._as_is:
             return None
         # A missing field reads as this kind itself, whose class no field takes.
@@ -625,7 +631,10 @@ class NamedTupleKind(ObjectKind):
     """A named tuple."""
 
     def unpack(self, column: Column) -> Column:
-        """Build the tuples from shadows. A tuple is immutable, so all values are unpacked first."""
+        """Build the tuples from decoded structs.
+
+        A tuple is immutable, so all values are unpacked first.
+        """
         if not column or not self.fields:
             return [tuple.__new__(self.cls) for _ in column]
         rows = zip(*self._unpacked_fields(column, column), strict=True)

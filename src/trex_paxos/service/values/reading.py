@@ -314,9 +314,9 @@ def _overlap(groups: list[tuple[type, ...]]) -> bool:
 
 
 def _any_wire(kinds: list[ValueKind]) -> object:
-    """The union of the wire forms of ``kinds``.
+    """The annotation by which msgspec decodes a union of the types ``kinds``.
 
-    If one struct is a map, the structs that are arrays must use their ``row`` form.
+    If one struct is a map, the structs that are arrays are replaced by named tuples.
     """
     union: Any = Union
     arrays = [kind for kind in kinds if isinstance(kind, ObjectKind) and kind.is_array]
@@ -333,7 +333,7 @@ def _merged(scalars: list[ValueKind], name: str) -> ValueKind:
 
 
 def _limited(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
-    """Add each ``msgspec.Meta`` in ``metadata`` to the wire form of ``kind``. Returns ``kind``."""
+    """Make decoding of ``kind`` check each ``msgspec.Meta`` in ``metadata``. Returns ``kind``."""
     limits = [each for each in metadata if isinstance(each, msgspec.Meta)]
     is_shared = isinstance(kind, ObjectKind | TypedDictKind)  # by all uses of the class
     if limits and not is_shared:
@@ -347,9 +347,9 @@ def _limited(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
 def _described(
     cls: type[Any], args: tuple[Any, ...]
 ) -> tuple[ObjectKind | TypedDictKind, dict[str, Any]] | None:
-    """The incomplete kind of a class with fields, and the fields' annotations.
+    """The :class:`ValueKind` for a class with fields, and the fields' annotations.
 
-    None for another class.
+    The caller must still ``complete`` it with the fields' types. None for another class.
     """
     if hasattr(cls, "__pydantic_validator__"):  # first: such a class may be a dataclass, too
         kind = pydantic_kind(cls)

@@ -76,7 +76,10 @@ def steps_for(loose: object) -> int:
 
 
 def made_at(step: object, kind: ValueKind, loose: object, *, is_json: bool) -> object:
-    """``kind.made`` for the field, key or index ``step`` of a larger value."""
+    """Convert ``loose``, the field, key or index ``step`` of a larger value, to the type ``kind``.
+
+    ``step`` is added to the path of any error.
+    """
     if is_json:
         spend(steps_for(loose))
     try:

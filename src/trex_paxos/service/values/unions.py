@@ -42,7 +42,7 @@ class UnionKind(ValueKind):
 
     @property
     def is_plain(self) -> bool:
-        """True if all members are plain."""
+        """True if no member of the union needs a conversion after decoding."""
         return all(member.is_plain for member in self.parts)
 
     def pack(self, column: Column, walk: Walk) -> Column:
@@ -72,11 +72,11 @@ class UnionKind(ValueKind):
         return made_by_first(members, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
-        """The forms of all members."""
+        """Describe this union for a snapshot, by the entries of all members."""
         return [form for member in self.parts for form in member.forms()]
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """Each member, with the whole ``column``."""
+        """Each member of the union, paired with all values in ``column``, whatever their class."""
         return [(member, column) for member in self.parts]
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
@@ -128,7 +128,7 @@ class ClassUnionKind(ValueKind):
         return _by_member(column, chosen, packed)
 
     def wrapped(self, member: ValueKind, shadow: msgspec.Struct) -> object:
-        """The decoded wire form of the union, given the ``shadow`` of one ``member``."""
+        """What msgspec would decode for this union, given the struct ``shadow`` of a member."""
         for later, place in self._places.items():
             if later is member:
                 return self.wire(**{place: shadow})
@@ -161,7 +161,11 @@ class ClassUnionKind(ValueKind):
         return made_by_first(fitting or self.parts, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
-        """The form of the first class, whose name matters in a union, and a form for each key."""
+        """Describe this union for a snapshot, with one entry for each class.
+
+        The first class's entry says that its name matters. The others are named by their wrapping
+        keys.
+        """
         (first,) = self._first.forms()
         forms = [StoredForm(first.sort, first.name, first.parts, {"is_named": True})]
         for member, key in self.keys.items():
@@ -170,7 +174,7 @@ class ClassUnionKind(ValueKind):
         return forms
 
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
-        """The kind of each class, with the whole ``column``."""
+        """Each class of the union, paired with all values in ``column``, whatever their class."""
         return [(member, column) for member in self.parts]
 
 

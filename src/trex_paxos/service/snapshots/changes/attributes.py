@@ -93,7 +93,10 @@ def why_hidden(info: ClassInfo, name: str) -> str:
 
 
 def taken_by_setstate(cls: type) -> tuple[str, ...]:
-    """The names in the ``__setstate__`` of ``cls``. If that method ran, these count as handled."""
+    """The strings and names in the code of the ``__setstate__`` of ``cls``.
+
+    If that method ran, it is taken to have handled the stored attributes with these names.
+    """
     code = getattr(getattr(cls, "__setstate__", None), "__code__", None)
     return (*_texts_in(code), *code.co_names) if code else ()
 

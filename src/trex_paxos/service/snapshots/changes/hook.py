@@ -25,7 +25,7 @@ _SAME_INPUT: Final = "Each replica runs it by itself, so let it use nothing but 
 
 
 class Migrator:
-    """The hook of ``service`` during one restore, and the changes of that restore."""
+    """Calls the ``@migration`` function of ``service`` in one restore, and counts the changes."""
 
     def __init__(self, service: Service) -> None:
         self.service: Final = service
@@ -36,7 +36,10 @@ class Migrator:
         """The number of calls of the hook, by the name of the stored class."""
 
     def asked(self, old: StoredObject, fault: MisreadError) -> Any:  # noqa: ANN401
-        """What the hook returns for ``old``, which has ``fault``. Raises :class:`MisreadError`."""
+        """Pass ``old`` to the ``@migration`` function, and return the result.
+
+        ``fault`` says why ``old`` cannot be loaded as it is. Raises :class:`MisreadError`.
+        """
         if not self.has_hook:
             raise fault
         before = dict(old.attributes)
@@ -51,8 +54,11 @@ class Migrator:
         return new
 
     def ask_for_service(self, old: StoredObject, misfit: MisreadError | None) -> MisreadError:
-        """Let the hook edit ``old``, the service itself. Without a ``misfit``, the hook may
-        decline. Returns the fault to name if ``old`` does not fit afterwards."""
+        """Let the ``@migration`` function edit ``old``, the stored instance of the service itself.
+
+        ``misfit`` says why ``old`` cannot be loaded. If there is none, the function may return
+        None. Returns the error to report if ``old`` does not fit the class afterwards.
+        """
         fault = misfit or MisreadError(f"{old.name} is always given to its hook", old.name)
         try:
             if self.asked(old, fault) is not old:
@@ -72,7 +78,7 @@ class Migrator:
             )
 
     def report(self) -> None:
-        """Add the changes to the record, if one is kept."""
+        """Add this restore's changes to the counts of an enclosing ``recording()``, if any."""
         if (record := RECORD.get()) is not None:
             record.update(self.changes)
 

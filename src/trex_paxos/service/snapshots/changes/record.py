@@ -57,11 +57,14 @@ class MisreadError(Exception):
 
 
 class DeclinedError(MisreadError):
-    """The hook has returned None."""
+    """The ``@migration`` function has returned None for an object."""
 
 
 def way_on(name: str, example: str) -> str:
-    """The advice that ends a refusal."""
+    """The last sentence of the error for data that cannot be loaded: how to write a migration.
+
+    ``name`` is the stored class, and ``example`` is a line of code that converts its objects.
+    """
     return (
         "Convert the stored data in a function of the service that is marked @migration, as in "
         f'`if old.name == "{name}": {example}`'

@@ -1,4 +1,4 @@
-"""Decoding a state of the typed form that other code may have written."""
+"""Decoding a state that another version of the class may have encoded by its annotations."""
 
 from __future__ import annotations
 
@@ -53,9 +53,12 @@ def retyped_in(service: Service, layout: bytes) -> set[tuple[str, str]]:
 def typed_values(
     state: TypedState, pieces: list[NamedPiece], layout: bytes, *, may_always_ask: bool
 ) -> Generator[None, None, dict[str, Any]]:
-    """The value of each attribute in ``pieces``, which were written with ``layout``. A hook that
-    is marked ``always`` gets a state that fits only if ``may_always_ask``. Raises ``StateError`` or
-    :class:`MisreadError`."""
+    """Decode ``pieces``, migrating where needed, and return the value of each attribute.
+
+    ``layout`` describes the types with which the pieces were written. A function marked
+    ``@migration(always=True)`` gets a state that already fits the class only if ``may_always_ask``.
+    Raises ``StateError`` or :class:`MisreadError`.
+    """
     service, is_newer = state.service, state.is_newer
     migrator, names = Migrator(service), dict.fromkeys(name for name, _, _ in pieces)
     title = service.cls.__qualname__

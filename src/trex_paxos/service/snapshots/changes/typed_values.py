@@ -1,4 +1,4 @@
-"""Migrating a state of the typed form.
+"""Migrating a state that is encoded by its annotations (the typed form).
 
 The stored bytes are read by their own layout, as plain data with a :class:`StoredObject` for each
 object and member. That data is encoded again by the current annotations, and the hook is called for
@@ -73,7 +73,7 @@ class _Stored(StoredObject):
 
     form: StoredForm
     hidden: bytes | None = None
-    """The object's data under ``HIDDEN``, unless that data was moved into ``attributes``."""
+    """The encoded data that the object holds besides its fields, unless moved to ``attributes``."""
     value: object = None
     """The stored value, if this is an enum's member."""
 
@@ -83,7 +83,10 @@ class _Misfit(MisreadError):  # noqa: N818
 
 
 class TypedMigration:
-    """One run over a state that was written with ``layout``. Raises :class:`MisreadError`."""
+    """One migration of a state to the current annotations. Raises :class:`MisreadError`.
+
+    ``layout`` describes the types with which the state was written.
+    """
 
     def __init__(self, migrator: Migrator, layout: StoredLayout) -> None:
         self._migrator, self._service, self._layout = migrator, migrator.service, layout
@@ -98,7 +101,7 @@ class TypedMigration:
         return data if self._layout.table[number][0].sort == "sqlite" else self.plain(number, data)
 
     def plain(self, number: int, data: bytes) -> Any:  # noqa: ANN401
-        """A stored value of the kind ``number``, as plain data."""
+        """Decode ``data`` without the user's classes. ``number`` is its stored type's index."""
         forms = {form.sort: form for form in self._layout.table[number]}
         if (found := split(data)) is None:
             return _plain_single(forms, _single.decode(data))
@@ -151,7 +154,11 @@ class TypedMigration:
     # --- writing by today's annotations -----------------------------------------------------
 
     def of_service(self, ready: dict[str, Any], plain: dict[str, Any]) -> dict[str, Any]:
-        """The values of the service's attributes. The ``plain`` ones are yet to be converted."""
+        """The migrated values of all the service's attributes.
+
+        The ``ready`` attributes fit the current class already. The ``plain`` ones were decoded
+        without the user's classes, and are yet to be converted.
+        """
         service = self._service
         old = _Stored(service.cls.__qualname__, attributes=ready | plain, cls=service.cls)
         old.form = self._layout.table[0][0]
@@ -174,8 +181,9 @@ class TypedMigration:
     def _fields(
         self, old: _Stored, kinds: Mapping[str, ValueKind], names: Iterable[str]
     ) -> tuple[dict[str, bytes], MisreadError | None]:
-        """The bytes of the attributes that fit their kinds, and the fault of the first that does
-        not.
+        """Encode the attributes ``names`` of ``old`` by their current types, ``kinds``.
+
+        Returns the bytes of those that fit, and the error for the first that does not, if any.
         """
         done, fault = {}, None
         numbers = {_name_of(step[1:]): number for step, number in old.form.parts.items()}
@@ -288,10 +296,10 @@ class TypedMigration:
     def _replaced(
         self, kind: ValueKind, stored: _Stored, fault: MisreadError, *, is_alone: bool
     ) -> bytes:
-        """The bytes of what the hook returns for ``stored``.
+        """Let the ``@migration`` function convert ``stored``, and encode the result as ``kind``.
 
-        ``is_alone`` means that ``kind`` has nothing like the stored object any more. The hook may
-        then convert the enclosing object instead.
+        ``is_alone`` means that the type ``kind`` has nothing like the stored object any more. The
+        function may then convert the enclosing object instead.
         """
         old = _Stored(stored.name)
         vars(old).update(vars(stored), attributes=dict(stored.attributes), _renamed={})
@@ -322,7 +330,7 @@ class TypedMigration:
         return self._written(kind, wrapper, old, done)
 
     def _fault_of(self, kind: ValueKind, old: _Stored) -> MisreadError | None:
-        """Why ``kind`` cannot take an object with these attributes, whatever their values."""
+        """Why the class ``kind`` cannot take the attribute names of ``old``, or None if it can."""
         kinds = _kinds_of(kind)
         new = [name for name in kinds if name not in old.attributes]
         others = [name for name in old.attributes if name not in kinds]
@@ -374,9 +382,10 @@ def check_others(migrator: Migrator, cls: type, names: Iterable[str]) -> None:
 
 
 def _with_new_names(old: _Stored, fields: Collection[str]) -> bytes:
-    """The hidden bytes of a pydantic model, with the unset fields renamed as the hook did.
+    """Encode what a pydantic model holds besides its fields, after a migration renamed fields.
 
-    The hidden data begins with the list of unset fields. Only names among ``fields`` are kept.
+    That data begins with the list of unset fields, which get their new names. Only names among
+    ``fields`` are kept.
     """
     if not old.hidden:
         return b""
@@ -420,7 +429,10 @@ def _name_of(key: str) -> str:
 
 
 def _members_of(kind: ValueKind) -> Iterator[tuple[ValueKind, str]]:
-    """Each kind that a value of ``kind`` may have, and the wrapping key, if any."""
+    """Each member of the union ``kind``, or ``kind`` itself if it is no union.
+
+    Each comes with the key under which its values are wrapped when stored, or with "".
+    """
     if isinstance(kind, ClassUnionKind):
         keys: dict[Any, str] = kind.keys
         yield from ((member, keys.get(member, "")) for member in kind.parts)
@@ -431,7 +443,10 @@ def _members_of(kind: ValueKind) -> Iterator[tuple[ValueKind, str]]:
 
 
 def _successor(old: _Stored, members: list[tuple[ValueKind, str]]) -> tuple[ValueKind, str] | None:
-    """The member that stands for the stored class, or None. Class names matter only in a union."""
+    """The one of the current types ``members`` that takes the place of the class of ``old``.
+
+    None if there is none. Class names matter only in a union.
+    """
     for member, wrapper in members:
         is_tagged = getattr(member, "tag", None) is not None
         if member.name == old.name or (is_tagged and member.forms()[0].sort == old.form.sort):

@@ -41,10 +41,10 @@ _WITHOUT_DATA: Final = (
 
 
 def own_chunks(cls: type, data: bytes, basis: Callable[[], BasisChunk]) -> tuple[bytes, ...]:
-    """``data`` between the empty chunks by which replicas compare the state.
+    """The chunks of a snapshot for ``data``, the result of the ``snapshot`` method of ``cls``.
 
-    ``data`` is the result of the ``snapshot`` method of ``cls``. ``basis`` runs :func:`basis_of` in
-    another process.
+    The chunks before and after ``data`` add no bytes. They tell replicas what to compare in place
+    of ``data``. ``basis`` runs :func:`basis_of` in another process.
     """
 
     def compute(earlier_bytes: int) -> list[BasisChunk]:
@@ -57,7 +57,10 @@ def own_chunks(cls: type, data: bytes, basis: Callable[[], BasisChunk]) -> tuple
 
 
 def basis_of(cls: type, data: bytes) -> BasisChunk:
-    """The chunk with the hash of the objects that ``data`` stands for. Restores ``data`` twice."""
+    """What replicas compare in place of ``data``: a hash of the objects restored from it.
+
+    ``data`` is the result of the ``snapshot`` method of ``cls``, and is restored twice.
+    """
     try:
         first, second = _RestoredObjects(cls, data), _RestoredObjects(cls, data)
     except Exception:  # noqa: BLE001 - an object without a copy protocol, or too deep
@@ -69,7 +72,10 @@ def basis_of(cls: type, data: bytes) -> BasisChunk:
 
 
 def _only_bytes(cls: type, data: bytes) -> BasisChunk:
-    """The chunk for objects that are not hashed. Only equal bytes then prove anything."""
+    """What replicas compare if the restored objects are not hashed: ``data`` itself.
+
+    Equal bytes then prove that the states are equal, but different bytes prove nothing.
+    """
     return BasisChunk(object_versions(cls), content=data, is_loose=True)
 
 

@@ -24,8 +24,10 @@ _BATCH_ROWS: Final = 200
 
 
 def database_chunks(image: bytes, piece: bytes) -> tuple[bytes, ...]:
-    """``piece``, which holds the serialised database ``image``, between the empty chunks by which
-    replicas compare the database. The chunks can be pickled, and use SQLite only in the process
+    """The chunks of a snapshot for ``piece``, which holds the serialised database ``image``.
+
+    The chunks before and after ``piece`` add no bytes. They make replicas compare the schema and
+    the rows in place of the pages. The chunks can be pickled, and use SQLite only in the process
     that evaluates them.
     """
     return LazyChunks(partial(_basis, image)), piece, BasisChunk()

@@ -33,7 +33,7 @@ class StoredNames(NamedTuple):
     taken: tuple[str, ...] = ()
 
     def after_hook(self, attributes: Collection[str]) -> StoredNames:
-        """The names for such an object after the hook has left the object with ``attributes``."""
+        """These names, updated for an object that has ``attributes`` after its migration."""
         removed = set(self.attributes).difference(attributes)
         declared = tuple(name for name in self.declared if name not in removed)
         migrated = tuple(name for name in attributes if name not in self.attributes)

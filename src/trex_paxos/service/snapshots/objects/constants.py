@@ -23,7 +23,10 @@ from trex_paxos.service.definition.service import Service
 from trex_paxos.service.snapshots.objects.writing import ObjectWriter, UnwritableError
 
 _PIECES_MAX: Final = 2
-"""An object that takes more pieces than this is data, and a state holds a copy."""
+"""A module's object whose encoding takes more pieces than this is data, and no constant.
+
+A state holds a copy of such an object, and does not refer to it by name.
+"""
 
 
 def is_constant(value: object, names: Names) -> bool:

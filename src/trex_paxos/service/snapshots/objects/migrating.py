@@ -64,7 +64,10 @@ class ObjectMigration:
         """
 
     def change_of(self, info: ClassInfo, stored: StoredNames) -> ClassChange:
-        """The change for such objects. Raises :class:`MisreadError` if they need the hook."""
+        """How to load objects with the ``stored`` attributes into the current class, ``info``.
+
+        Raises :class:`MisreadError` if the objects need the ``@migration`` function.
+        """
         title = info.cls.__name__
         for name in stored.attributes if self._retyped else ():
             if (title, name) in self._retyped:
@@ -127,7 +130,11 @@ class ObjectMigration:
     def of_row(
         self, shape: Shape, cls: type | None, parts: list[Any], fault: MisreadError
     ) -> object:
-        """The new object for a row of the recipe "memory". ``cls`` is the current class, if any."""
+        """Pass a stored object to the ``@migration`` function, and return the new object.
+
+        The object was copied from memory: ``parts`` are its attributes and then its items. ``cls``
+        is the current class, if any.
+        """
         stored = names_of(shape)
         count = len(stored.attributes)
         module, path = self._parts(shape.name)
@@ -200,9 +207,10 @@ class ObjectMigration:
     def of_service(
         self, shape: Shape, parts: list[Any], misfit: MisreadError | None
     ) -> tuple[dict[str, Any], list[Any]]:
-        """The attributes and the items that the hook gives the service's own instance.
+        """Pass the service's stored instance to the ``@migration`` function.
 
-        Without a ``misfit``, the hook may decline.
+        Returns the resulting attributes and items. ``misfit`` says why the instance cannot be
+        loaded. If there is none, the function may return None.
         """
         cls, stored = self._service.cls, StoredNames(shape.attributes, shape.declared)
         attributes = dict(zip(shape.attributes, parts, strict=False))
@@ -230,9 +238,9 @@ class ObjectMigration:
     def _checked(
         self, info: ClassInfo, stored: StoredNames, old: StoredObject, fault: MisreadError
     ) -> ClassChange:
-        """The change for ``old`` after the hook.
+        """How to load ``old`` into the current class, after the ``@migration`` function has run.
 
-        Raises :class:`MisreadError` if ``old`` still misfits.
+        Raises :class:`MisreadError` if ``old`` still does not fit.
         """
         try:
             return self._change_of(info, stored.after_hook(old.attributes))
@@ -275,9 +283,9 @@ class ObjectMigration:
 
 
 def names_of(shape: Shape) -> StoredNames:
-    """The stored names of ``shape``.
+    """The attribute names of the stored objects that ``shape`` describes.
 
-    The fields of a named tuple count as attributes, and follow the other attributes in a row.
+    The fields of a named tuple count as attributes, and are stored after the other attributes.
     """
     fields = shape.declared if shape.base == "tuple" else ()
     if set(fields).isdisjoint(shape.attributes):
@@ -286,7 +294,7 @@ def names_of(shape: Shape) -> StoredNames:
 
 
 def separate(table: ObjectTable, shapes: Collection[Shape]) -> None:
-    """Give each use of a value of these ``shapes`` a separate row.
+    """Store a separate copy in ``table`` for each use of an immutable value of these ``shapes``.
 
     Equal values are stored only once, and that sharing would show now that their class is no longer
     frozen.
@@ -345,7 +353,10 @@ def fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
 
 
 def _items_of(base: str, parts: list[Any]) -> tuple[object, Any]:
-    """A container's option (see OPTIONS), and the items as a :class:`StoredObject` has them."""
+    """Split a stored container into its ``maxlen`` or ``default_factory``, if any, and its items.
+
+    The items are a list, or a dict if the built-in class ``base`` is one.
+    """
     if not base:
         return None, None
     option = parts.pop(0) if base in OPTIONS else None

@@ -33,7 +33,7 @@ from trex_paxos.service.snapshots.objects.recipes import Recipes, complete
 from trex_paxos.service.snapshots.objects.table import OBJECT, VALUE, ObjectTable, Shape
 
 STEP_ROWS: Final = 500
-"""After this many rows, the thread gets a chance to pause."""
+"""A restore lets its thread pause each time it has read this many stored objects."""
 
 _Key: TypeAlias = tuple[int, int]
 """The key of a row: OBJECT or VALUE, and the row's number."""
@@ -58,10 +58,11 @@ class _Step:
 
 
 class _Reading(NamedTuple):
-    """How the rows of one shape are read.
+    """How the stored objects that share a class and attribute names are loaded.
 
-    With a ``fault``, the rows go to the hook, and their class may be gone. With neither a ``fault``
-    nor a ``change``, the rows go to a ``__setstate__`` that the class has gained since.
+    With a ``fault``, they go to the ``@migration`` function, and their class may be gone. With
+    neither a ``fault`` nor a ``change``, they go to a ``__setstate__`` that the class has gained
+    since.
     """
 
     info: ClassInfo | None
@@ -284,7 +285,7 @@ class ObjectReader:
         return self._classes[shape]
 
     def _is_thawed(self, shape: Shape) -> bool:
-        """True if the rows of ``shape`` are values whose class is gone or is no longer frozen."""
+        """True if ``shape`` was stored as immutable, and its class is now mutable or gone."""
         if (shape.recipe, shape.place) != ("memory", "value") or shape.name.startswith("builtins:"):
             return False
         info = self._class_of(shape).info

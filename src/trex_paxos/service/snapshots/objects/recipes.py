@@ -1,4 +1,4 @@
-"""Building one object from the parts and the recipe of a row, using only listed names."""
+"""Building one object from its row in a snapshot's table, using only names that are allowed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _NATIVE: Final = (
     types.WrapperDescriptorType,
 )
 _BY_TEXT: Final = ("text", "time", "name", "given", "function")
-"""The recipes whose first part is a text."""
+"""The ways of storing an object (see ``table.Recipe``) whose first stored value is a text."""
 
 
 class Recipes:
@@ -61,12 +61,15 @@ class Recipes:
             return None
 
     def called(self, make: Any, arguments: list[Any]) -> object:  # noqa: ANN401
-        """The object of a row of the recipe "call"."""
+        """Build an object by ``make(*arguments)``. Raises unless a snapshot may make that call."""
         rights.check_call(make, arguments, self._rules.names)
         return make(*arguments)
 
     def built(self, shape: Shape, parts: list[Any]) -> object:
-        """The object of a row that is made at once, and not by a hook."""
+        """Build an object that takes one step and no copy hook, such as a time or an enum's member.
+
+        ``shape`` says how the object is stored, and ``parts`` are the stored values.
+        """
         if shape.recipe in _BY_TEXT:
             rights.check_types((parts[0], str))
         match shape.recipe:

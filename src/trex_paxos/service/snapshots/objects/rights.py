@@ -56,7 +56,7 @@ class MisplacedError(Exception):
 
 
 def check_call(make: Any, arguments: list[Any], names: Names) -> None:  # noqa: ANN401
-    """Raise unless a row may call ``make(*arguments)``."""
+    """Raise unless a restore may call ``make(*arguments)`` to rebuild a stored object."""
     if make is _NEW:
         _check_new(arguments[0], arguments[1:])
     elif make is _NEW_EX:
@@ -158,9 +158,7 @@ def _misplaced(value: object) -> MisplacedError:
 
 
 def check_changeable(new: object) -> None:
-    """Raise if ``new`` is shared by the whole program, so that a row may not give it a state or
-    items.
-    """
+    """Raise if ``new`` is shared by the whole program, so that a restore may not change it."""
     shared = type | types.ModuleType | types.FunctionType | enum.Enum | logging.Logger
     if isinstance(new, shared):
         raise UnlistedError("a state may not change a class, module, function, enum or logger")
@@ -186,7 +184,7 @@ def check_state(new: Any, state: Any) -> None:  # noqa: ANN401
 
 
 def check_attributes(cls: type, names: Collection[str]) -> None:
-    """Raise unless a row may set these attributes.
+    """Raise unless a restore may set the attributes ``names`` on an object of ``cls``.
 
     The hash of a path or a fraction calls methods of the object's attributes, so only the
     constructor may set those attributes.

@@ -34,7 +34,7 @@ TEXTS: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], object]]]] =
     complex: (repr, complex),
     dt.date: (dt.date.isoformat, dt.date.fromisoformat),
 }
-"""The classes of the recipe "text", each with the functions to and from text."""
+"""The classes whose objects are stored as one text, each with the functions to and from text."""
 
 _NAMED: Final = (type, types.MethodDescriptorType, types.WrapperDescriptorType)
 _CONSTANT_MODULES: Final = ("datetime", "fractions", "ipaddress", "pathlib", "re", "zoneinfo")
@@ -88,10 +88,10 @@ class Forms(dict[type, Form]):
         return self._shape(shape), [*(found[name] for name in names), *_items(info, instance)]
 
     def of_alike(self, objects: list[Any]) -> tuple[Shape, list[Any]] | None:
-        """The common shape of ``objects``, and the parts of all of them in one list.
+        """Describe ``objects`` at once: their common ``Shape``, and one list of all their values.
 
-        None unless the objects have one class and the same attributes, in the order of a row. This
-        makes no Python call per object.
+        None unless the objects have one class and the same attributes, in the order in which these
+        are stored. This makes no Python call per object.
         """
         cls = type(objects[0])
         if cls not in self._layouts or len(set(map(type, objects))) > 1:
@@ -113,7 +113,10 @@ class Forms(dict[type, Form]):
         return Form(shape.place, lambda value: (shape, parts_of(value)))
 
     def _special(self, cls: type[Any]) -> Form | None:
-        """The form for what the copy protocol does not show, or not well."""
+        """How to write the objects of a class that the copy protocol does not show, or not well.
+
+        Examples are times, enums and functions. None for any other class.
+        """
         name_of = self._names.name_of
         if cls in TEXTS:
             text_of = TEXTS[cls][0]
@@ -172,9 +175,9 @@ class Forms(dict[type, Form]):
         return Form(place, partial(self._from_memory, info, bare, layouts))
 
     def _call_parts(self, place: Place, value: Any) -> list[Any]:  # noqa: ANN401
-        """The parts of a row of the recipe "call".
+        """What a snapshot stores for an object that is rebuilt by a call, as with ``__reduce__``.
 
-        They are a function, the number of arguments, the arguments, a state, the number of items,
+        That is a function, the number of arguments, the arguments, a state, the number of items,
         the items, and the alternating keys and values of entries.
         """
         given = standard.reduced(value, keeps_all=self._keeps_all)

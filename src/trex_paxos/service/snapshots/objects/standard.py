@@ -195,8 +195,11 @@ def set_attributes(new: Any, attributes: dict[str, Any]) -> None:  # noqa: ANN40
 
 
 def translate(table: ObjectTable, number: int, cls: type) -> None:
-    """Give the rows of a shape with the recipe "memory" what this Python's constructor would add.
-    Subclasses have such rows, and 0.3.0 wrote them for Python's classes too."""
+    """Add to stored objects the attributes that this Python's constructor sets and they lack.
+
+    The objects are those of the shape ``number`` in ``table``, which were copied from memory.
+    Subclasses of Python's classes are stored that way, and 0.3.0 stored Python's classes so too.
+    """
     base = next(filter(is_constructed, cls.__mro__), None)
     if base is None:
         return
@@ -221,7 +224,10 @@ def translate(table: ObjectTable, number: int, cls: type) -> None:
 
 
 def _can_be_added(default: object, shape: Shape) -> bool:
-    """True if a missing attribute can be added: a leaf, or a method of a condition's lock."""
+    """True if stored objects can be given a missing attribute whose value is ``default``.
+
+    That value must be a scalar, or a method of a condition's lock.
+    """
     is_of_lock = type(default) is types.BuiltinMethodType and "_lock" in shape.attributes
     return is_of_lock or type(default) in LEAVES
 

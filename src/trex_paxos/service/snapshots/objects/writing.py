@@ -34,7 +34,7 @@ from trex_paxos.service.snapshots.objects.table import (
 from trex_paxos.service.values.kinds import shown, with_article
 
 PIECE_PARTS: Final = 2000
-"""A piece ends at this many parts, and a longer row is continued in the next piece."""
+"""A piece of a snapshot ends at this many values. A longer object goes on in the next piece."""
 _AT_ONCE: Final = 100
 """Up to this many similar objects are handled together, which saves calls and changes no byte."""
 _SETS: Final = ("set", "frozenset")
@@ -144,7 +144,10 @@ class ObjectWriter:
             self._parts += 1 + len(parts)
 
     def _begin_alike(self) -> bool:
-        """As :meth:`_begin_objects`, for the next objects if they are alike."""
+        """Write the next objects together, if they have one class and the same attributes.
+
+        Returns False if nothing was written.
+        """
         start = self._begun
         found = self.forms.of_alike(self._objects[start : start + _AT_ONCE])
         if (
@@ -208,14 +211,17 @@ class ObjectWriter:
         return number
 
     def _written(self, parts: list[Any]) -> list[Any]:
-        """Replace each part that is not a leaf by a reference or an inline row."""
+        """Replace each of ``parts`` that is not a scalar by what a snapshot stores in its place.
+
+        That is a reference, or a nested row for something small. Returns ``parts``.
+        """
         for at, part in enumerate(parts):
             if type(part) not in LEAVES:
                 parts[at] = self._reference(part) or self._value(part)
         return parts
 
     def _written_run(self, parts: list[Any]) -> list[Any]:
-        """As :meth:`_written`, but quicker if all parts are leaves or new objects."""
+        """As :meth:`_written`, but quicker if ``parts`` has only scalars and new objects."""
         is_other = list(map(not_, map(LEAVES.__contains__, map(type, parts))))
         others = list(compress(parts, is_other))
         forms = map(self.forms.get, set(map(type, others)))
@@ -234,7 +240,10 @@ class ObjectWriter:
         return parts
 
     def _reference(self, part: object) -> Row | None:
-        """What stands for ``part`` in a row. None for a value that is met for the first time."""
+        """The reference or nested row that a snapshot stores in place of the object ``part``.
+
+        None for an immutable value that is met for the first time.
+        """
         key = id(part)
         if key in self.numbers:
             return OBJECT, self.numbers[key]
@@ -250,7 +259,10 @@ class ObjectWriter:
         return (VALUE, self._known_values[key]) if key in self._known_values else None
 
     def _value(self, outermost: object) -> Row:
-        """Write a value after the values nested in it, unless an equal value has been written."""
+        """Write an immutable value, unless an equal one has been written, and return its reference.
+
+        The values nested in it are written first.
+        """
         stack = [self._begin_value(outermost)]
         begun = {id(outermost)}
         while True:
@@ -335,7 +347,7 @@ class ObjectWriter:
         return title + ("..." if number else "") + "".join(reversed(steps))
 
     def _step(self, holder: object, wanted: object, depth: int = 4) -> str:
-        """The path from ``holder`` to ``wanted`` through values alone, or "" if there is none."""
+        """The path from ``holder`` to ``wanted`` through immutable values alone, or "" if none."""
         try:
             shape, parts = self._described(holder)
         except _PartError:

@@ -100,9 +100,9 @@ def _before(value: object, views: Views) -> Before:
 
 
 class AttributeHashes:
-    """Hashes the attributes on one side, after that side's walk.
+    """Hashes the attributes of objects with copy hooks, in the live or the restored instance.
 
-    ``numbers`` has the walk's objects, by id.
+    Use this after the verifier has walked that instance. ``numbers`` has the walk's objects, by id.
     """
 
     def __init__(self, views: Views, numbers: Mapping[int, int], held: Held) -> None:

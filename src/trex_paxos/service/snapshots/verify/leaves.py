@@ -57,7 +57,7 @@ _EPOCH: Final = dt.datetime(2000, 1, 1)  # noqa: DTZ001 - offsets are taken off 
 
 
 def is_leaf(cls: type) -> bool:
-    """True if the values of ``cls`` are leaves."""
+    """True if the values of ``cls`` are leaves: they never change, and hold no other objects."""
     return cls in PLAIN or cls in _BY_REPR or cls in _TIMES or issubclass(cls, _NAMED)
 
 
@@ -70,10 +70,11 @@ name_of: Final[Callable[[type], str]] = lru_cache(maxsize=4096)(_qualified)
 
 
 def portable(leaf: Any) -> Any:  # noqa: ANN401
-    """The portable form of ``leaf``: a plain value, or three texts.
+    """The immutable value ``leaf`` in a form that another process can compare.
 
-    The texts are the class, all that a method could see, and the meaning. Only a time with a zone
-    and a factory have a meaning, which other values of their class can share.
+    That is a plain value, or three texts: the class, all that a method could see, and the meaning.
+    Only a time with a zone and a defaultdict's factory have a meaning, which other values of their
+    class can share.
     """
     cls = type(leaf)
     if cls in PLAIN:
@@ -148,12 +149,15 @@ def _product_text(make: Any, depth: int = _FACTORY_DEPTH) -> str:  # noqa: ANN40
 
 
 def class_of(leaf: Any) -> str:  # noqa: ANN401
-    """The qualified name of the class of a portable leaf."""
+    """The qualified name of the class of the value that :func:`portable` turned into ``leaf``."""
     return str(leaf[0]) if type(leaf) is tuple else name_of(type(leaf))
 
 
 def is_same(live: Any, back: Any) -> bool:  # noqa: ANN401
-    """True if no method could tell two portable leaves apart."""
+    """True if no method could tell a live value from the restored one, ``back``.
+
+    Both are results of :func:`portable`.
+    """
     if class_of(live) != class_of(back):
         return False
     if type(live) is float:

@@ -68,14 +68,14 @@ class Difference(Exception):  # noqa: N818 - a verdict, and no failure of the ve
 
 
 class _Values(NamedTuple):
-    """A run of a column's values, as recorded from the live instance."""
+    """Some consecutive values at one place, such as an attribute, of many live objects."""
 
     leaves: bytes
-    """The leaves of the run, as a marshalled list in portable form."""
+    """The values that hold no other objects, converted by ``portable``, as a marshalled list."""
     classes: list[str]
     """The qualified class names of the other values, which are the objects."""
     is_object: list[bool] | None
-    """For each value, whether it is an object. None unless the run has both leaves and objects."""
+    """For each value, whether it is an object. None unless there are both objects and scalars."""
     earlier: dict[int, int]
     """The first number of each object that was met before, by the object's index in this run."""
 
@@ -102,13 +102,19 @@ class Findings(NamedTuple):
     """The differences that a comparison has tolerated."""
 
     converted: str
-    """A message for the first value that ``is_converted``, if the comparison was not strict."""
+    """A message for the first value that came back converted, such as an int as a float.
+
+    Only a comparison that is not strict tolerates that.
+    """
     lost: list[Attribute]
     """The attributes that copy hooks have lost or changed, and ``NATIVE_DATA``."""
 
 
 class _Walk:
-    """The walk that both sides share. Each encounter of an object gets the next number."""
+    """A walk over all objects of an instance, in the same order for the live and the restored one.
+
+    Each encounter of an object gets the next number.
+    """
 
     def __init__(self, subject: TrialSide) -> None:
         self.objects: Final = [subject.instance, *subject.given]
@@ -139,7 +145,11 @@ class _Walk:
                 yield self._views.of(cls), array("q", compress(numbers, own)), alike
 
     def meet(self, objects: list[Any]) -> tuple[int, dict[int, int]]:
-        """Number ``objects``. Returns the first number, and a dict as for ``_Values.earlier``."""
+        """Give ``objects`` the next numbers.
+
+        Returns the first of these numbers, and the earlier number of each object that was met
+        before, by its index in ``objects``.
+        """
         start, known = len(self.objects), len(self.numbers)
         self.objects.extend(objects)
         firsts = list(map(self.numbers.setdefault, map(id, objects), count(start)))
@@ -148,7 +158,10 @@ class _Walk:
         return start, {at: first for at, first in enumerate(firsts) if first != start + at}
 
     def follow(self, start: int, run: _Values) -> None:
-        """Let the objects of ``run`` wait for their turn, unless the live ones were met before."""
+        """Queue the objects of ``run``, numbered from ``start``, to be read later.
+
+        An object is left out if its live counterpart was met before.
+        """
         if not run.earlier and len(set(run.classes)) == 1:
             numbers = range(start, start + len(run.classes))
             self._last_batch(run.classes[0]).extend(numbers)
@@ -180,7 +193,10 @@ def _runs(column: ValueColumn) -> Iterator[tuple[int, list[Any]]]:
 
 
 def _split(values: list[Any]) -> tuple[list[Any], list[Any], list[bool] | None]:
-    """Split ``values`` into the leaves, the objects, and a list as for ``_Values.is_object``."""
+    """Split ``values`` into the leaves (which hold no other objects) and the objects.
+
+    The third result says for each value whether it is an object, and is None unless both occur.
+    """
     classes = set(map(type, values))
     of_objects = {cls for cls in classes if not is_leaf(cls)}
     if not of_objects:
@@ -207,7 +223,11 @@ def _class_names(objects: list[Any]) -> list[str]:
 
 
 def record_of(live: TrialSide, held: Held) -> Record:
-    """Record the live instance, which runs the copy hooks. ``held`` is from before any hook ran."""
+    """Record what the live instance holds, for a comparison with the restored instance.
+
+    This runs copy hooks such as ``__getstate__``. ``held`` has the attributes from before any hook
+    ran.
+    """
     walk, batches = _Walk(live), deque[_Batch]()
     for view, _, objects in walk.batches():
         batch = _Batch(len(objects), view.plan(objects), deque())
@@ -223,9 +243,10 @@ def record_of(live: TrialSide, held: Held) -> Record:
 
 
 def compare(record: Record, restored: TrialSide, *, is_strict: bool = True) -> Findings:
-    """Raise :class:`Difference` unless ``restored`` matches ``record``.
+    """Raise :class:`Difference` unless ``restored`` matches ``record``, the live instance's record.
 
-    Without ``is_strict``, the differences that ``is_converted`` accepts are tolerated.
+    Without ``is_strict``, a float for an int and the same instant in another zone are tolerated.
+    Returns the differences that were tolerated.
     """
     walk = _Walk(restored)
     comparison = _RestoredWalk(walk, is_strict=is_strict)
@@ -246,7 +267,7 @@ class _Place(NamedTuple):
     is_object: list[bool] | None
 
     def index_of(self, nth: int, *, is_object: bool) -> int:
-        """The index in the run of the ``nth`` object, or of the ``nth`` leaf."""
+        """The index among these values of the ``nth`` object, or else of the ``nth`` scalar."""
         if self.is_object is None:
             return nth
         return [at for at, each in enumerate(self.is_object) if each == is_object][nth]

@@ -85,16 +85,19 @@ class View(ABC):
     """A way to see what the objects of a class hold."""
 
     def plan(self, live: list[Any]) -> Any:  # noqa: ANN401, ARG002
-        """The data that decides the columns of the ``live`` objects and their restored copies."""
+        """Decide from the ``live`` objects what :meth:`columns` reads, such as which attributes.
+
+        The same plan is used for their restored copies.
+        """
         return None
 
     @abstractmethod
     def columns(self, objects: list[Any], plan: Any) -> Iterator[ValueColumn]:  # noqa: ANN401
-        """The values in ``objects``."""
+        """The values in ``objects``, with one column for each place, such as an attribute."""
 
 
 class _ByFunctions(View):
-    """A view that has one function for each column."""
+    """Reads objects by ``getters``: one function for each value that an object holds."""
 
     def __init__(self, getters: Mapping[str, Callable[[Any], object]]) -> None:
         self._getters = getters
@@ -364,7 +367,7 @@ class Views:
         return self._by_memory[cls].attributes(value)
 
     def parts(self, value: object) -> list[Any]:
-        """The values in all columns of one object."""
+        """All values that the verifier reads directly within the object ``value``."""
         view = self.of(type(value))
         columns = view.columns([value], view.plan([value]))
         return [part for column in columns if not column.is_derived for part in column.values]

@@ -44,7 +44,7 @@ def is_serialized(kind: ValueKind) -> bool:
 
 
 def field_rules(kind: ValueKind) -> dict[str, FieldRule]:
-    """The rule for each field of a class that is not shown unchanged, by the field's key."""
+    """How each excluded or serialized field of a class is shown to callers, by the field's key."""
     if isinstance(kind, ValidatedKind):
         rules = {it.key: _rule_in_model(kind.cls, it.name) for it in kind.fields}
         return {key: rule for key, rule in rules.items() if rule}
