@@ -80,7 +80,7 @@ def use_pool():
 
 
 def warnings_of(live):
-    return [each for each in live.machine.notices.texts if "without a trial" in each]
+    return [each for each in live.machine.notices.texts if "without verification" in each]
 
 
 def test_init_does_not_run_for_a_trial(tmp_path, use_pool):

@@ -233,7 +233,7 @@ def test_an_own_restore_that_uses_a_module_s_connection_is_warned_of_and_the_adv
             each.close()
 
     warning = with_own_snapshot(lambda: connection.send(b"a"))
-    assert "without a trial" in warning and "Open a connection in the method" in warning
+    assert "without verification" in warning and "Open a connection in the method" in warning
     assert not with_own_snapshot(connect_anew)
 
 

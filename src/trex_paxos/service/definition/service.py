@@ -185,7 +185,7 @@ def making(cls: type) -> Iterator[None]:
     except Exception as error:
         raise ServiceError(
             f"{cls.__name__}() raised {type(error).__name__}: {error}. A replica makes its "
-            "instance without arguments, and another for the trial of each snapshot"
+            "instance without arguments, and another for the verification of each snapshot"
         ) from error
 
 

@@ -101,13 +101,15 @@ class TrialAborted(StateUnwritable):
     def of(cls, error: BaseException) -> Self:
         """Wrap an ``error`` that says nothing about the state."""
         if isinstance(error, MemoryError):
-            return cls(f"the trial of the snapshot ran out of memory. {_MORE_MEMORY}")
+            return cls(f"the verification of the snapshot ran out of memory. {_MORE_MEMORY}")
         if isinstance(error, OSError):
             return cls(
-                f"no process could be started for the trial of the snapshot: {error}. "
+                f"no process could be started for the verification of the snapshot: {error}. "
                 f"{_MORE_MEMORY}, or raise its limits of processes and open files"
             )
-        return cls(f"the trial of the snapshot raised {type(error).__name__}: {message_of(error)}")
+        return cls(
+            f"the verification of the snapshot raised {type(error).__name__}: {message_of(error)}"
+        )
 
 
 class UnfitForFork(TrialAborted, CaptureAgain):
@@ -121,8 +123,9 @@ def check_memory(needed_bytes: int = 0) -> None:
     """
     if (left := vitals.memory_left()) < (needed := needed_bytes + RESERVE_BYTES):
         raise TrialAborted(
-            f"the trial of the snapshot does not fit into memory: it needs at least {needed >> 20} "
-            f"MiB more, and {max(0, left) / (1 << 20):.0f} MiB are left. {_MORE_MEMORY}"
+            "the verification of the snapshot does not fit into memory: it needs at least "
+            f"{needed >> 20} MiB more, and {max(0, left) / (1 << 20):.0f} MiB are left. "
+            f"{_MORE_MEMORY}"
         )
 
 
@@ -131,7 +134,7 @@ def _log_slow_trial() -> None:
     logger = logging.getLogger("trex.service.trial")
     logger.addFilter(spell_out)
     why = (
-        f"The trial of a snapshot has given no answer for {SLOW_S:g} s, and is ended after "
+        f"The verification of a snapshot has given no answer for {SLOW_S:g} s, and is ended after "
         f"{_limit_s():.0f} s. Unless the state is large, __init__, restore or a copy hook waits"
     )
     log_event(logger, logging.WARNING, "service.trial.slow", {"why": why})
@@ -139,8 +142,8 @@ def _log_slow_trial() -> None:
 
 def _ended() -> TrialAborted:
     return TrialAborted(
-        "a process of the snapshot's trial ended without an answer. It was killed, as for lack of "
-        "memory, or code of the class crashed it. The kernel's log says which"
+        "a process of the snapshot's verification ended without an answer. It was killed, as for "
+        "lack of memory, or code of the class crashed it. The kernel's log says which"
     )
 
 
@@ -290,8 +293,8 @@ class Child(Channel):
             )
         if is_late:
             raise TrialAborted(
-                f"the trial of the snapshot gave no answer for {waited_s:.0f} s, and was ended. "
-                "Check whether __init__, restore or a copy hook waits for something"
+                f"the verification of the snapshot gave no answer for {waited_s:.0f} s, and was "
+                "ended. Check whether __init__, restore or a copy hook waits for something"
             )
 
 
@@ -421,8 +424,8 @@ def _confine(channel: Channel, since_s: float) -> None:
         on_write=lambda file: end(UnfitForFork(f"code of the class changes the file {file}")),
         on_import=lambda file: end(
             TrialAborted(
-                f"the trial of the snapshot would import {file}, which has changed since this "
-                "replica started. Restart the replica"
+                f"the verification of the snapshot would import {file}, which has changed since "
+                "this replica started. Restart the replica"
             )
         ),
     )

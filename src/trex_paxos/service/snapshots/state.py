@@ -182,8 +182,8 @@ class StateWriter:
         self._warn(
             _UNTRIED,
             passed.why_untried,
-            "Snapshots are written without a trial: {}. Nothing checks that a restart brings the "
-            "state back, so test that yourself.",
+            "Snapshots are written without verification: {}. Nothing checks that a restart brings "
+            "the state back, so test that yourself.",
         )
         self._losses.warn_of(passed.findings.lost)
 

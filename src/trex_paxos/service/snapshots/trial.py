@@ -65,8 +65,8 @@ _RAISE_LEVEL: Final = (
     "raise`"
 )
 _APART: Final = (
-    "The trial runs in another process, which lacks the program's connections and threads. Open a "
-    "connection in the method that uses it, and not once for the module"
+    "The verification runs in another process, which lacks the program's connections and threads. "
+    "Open a connection in the method that uses it, and not once for the module"
 )
 _ALONE: Final = 2
 """What ``sys.getrefcount`` gives for an attribute's value that nothing else holds."""
