@@ -1,4 +1,6 @@
-"""Runs of committed slots, and the hash chain over them that every replica computes."""
+"""Runs (consecutive slots) of the committed log, and the hash chain over them that every replica
+computes.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +26,11 @@ def chain_start(cluster_id: bytes) -> bytes:
 
 
 def chain_run(before: bytes, first: int, values: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """The chain at each slot of a run that starts at ``first``.
+    """The hash chain at each of the consecutive slots from ``first`` that hold ``values``.
+    ``before`` is the chain at ``first - 1``.
 
-    ``chain[n] = BLAKE2b-256(chain[n-1], n as 8 bytes, kind as 1 byte, value)``."""
+    ``chain[n] = BLAKE2b-256(chain[n-1], n as 8 bytes, kind as 1 byte, value)``.
+    """
     chains = []
     for slot, value in enumerate(values, first):
         digest = _EMPTY_DIGEST.copy()  # faster than creating a new one
@@ -37,7 +41,9 @@ def chain_run(before: bytes, first: int, values: tuple[bytes, ...]) -> tuple[byt
 
 
 class FixedRun(msgspec.Struct, frozen=True, gc=False):
-    """Newly committed slots from ``first``, with the chain at each; to be applied in this order."""
+    """Newly committed, consecutive slots from ``first``, with the hash chain at each; to be applied
+    in this order.
+    """
 
     first: int
     chain_before: bytes
@@ -54,10 +60,10 @@ class FixedRun(msgspec.Struct, frozen=True, gc=False):
 
 
 def genesis_of(values: tuple[bytes, ...], known: Genesis | None) -> Genesis | None:
-    """The genesis after ``values`` are committed.
+    """The genesis (the record of the cluster's initial voters) after ``values`` are committed.
 
     That is ``known``, or else the content of the first value if that value is the cluster's first
-    (in slot 1, or right after the seed of a restored cluster).
+    (in slot 1, or right after the initial data of a restored cluster).
     """
     if known is None and values and value_kind(values[0]) == Kind.GENESIS:
         return msgspec.msgpack.decode(decode_value(values[0]).command, type=Genesis)

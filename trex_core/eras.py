@@ -49,7 +49,9 @@ _decoder: Final = msgspec.msgpack.Decoder(EraChange)
 
 
 def first_eras(genesis: Genesis) -> Eras:
-    """Era 0: the voters that formed the cluster."""
+    """The first era (a range of slots with one set of voters), which has the voters that formed the
+    cluster.
+    """
     pairs = zip(genesis.voters, genesis.incarnations, strict=True)
     return Eras(Era(0, 1, 0, tuple(Seat(voter, incarnation) for voter, incarnation in pairs)))
 
@@ -63,8 +65,9 @@ def era_value(change: EraChange, value: Value) -> bytes:
 def eras_after(
     eras: Eras | None, genesis: Genesis | None, first: int, values: tuple[bytes, ...]
 ) -> Eras | None:
-    """The eras after ``values`` are committed from slot ``first`` (E1, E2). None until Genesis is
-    committed."""
+    """The current and the coming era (a range of slots with one set of voters) after ``values`` are
+    committed from slot ``first`` (E1, E2). None until Genesis is committed.
+    """
     if genesis is None:
         return None
     if eras is None:
@@ -76,7 +79,9 @@ def eras_after(
 
 
 def _entered(eras: Eras, slot: int) -> Eras:
-    """The eras when ``slot`` is the next to be committed."""
+    """``eras`` as of ``slot``, the next slot to be committed: the coming set of voters becomes the
+    current one once its first slot is reached.
+    """
     if eras.coming is None or slot < eras.coming.first:
         return eras
     return Eras(eras.coming)
@@ -96,7 +101,9 @@ def _changed(eras: Eras, slot: int, value: bytes) -> Eras:
 
 
 def why_no_effect(eras: Eras, change: EraChange) -> str:
-    """Why ``change`` would be committed without effect (E2); "" if the change takes effect."""
+    """Why this ``change`` of the voters would be committed without effect (E2); "" if the change
+    takes effect.
+    """
     ids = [seat.id for seat in change.seats]
     if eras.coming is not None:
         return f"Another change of the voters is under way, up to slot {eras.coming.first}"

@@ -48,7 +48,7 @@ after a command that raises, and an exception carries the listed base classes an
 """
 
 NODES_LEVEL: Final = 7
-"""Nodes of a store, their settings of a ring, and the spread ``balanced``."""
+"""Nodes of a data store, their settings of a ring, and the ring's spread ``balanced``."""
 MASKED_LEVEL: Final = 7
 """A service's command may be ``is_masked``.
 
@@ -57,35 +57,42 @@ An older voter would ignore the flag, and so keep a different result.
 OBJECTS_LEVEL: Final = 7
 """A service's state may be kept as objects.
 
-The typed form of a state keeps time zones, and keeps an ``int`` that is stored in a ``float``
-field.
+A state that is encoded by its type annotations keeps time zones, and keeps an ``int`` that is
+stored in a ``float`` field.
 """
 STORED_FIELDS_LEVEL: Final = 7
 """The descriptor of an argument's field does not run at the voters."""
 KEPT_LEVEL: Final = 7
 """A service's state that cannot be written is kept as an earlier state plus the later commands."""
 STABLE_SHAPE_LEVEL: Final = 7
-"""The parts of a bucket need no longer have the shape that older voters compute."""
+"""When a sharded service moves a bucket, the bucket's *shape* (a hash of the state's layout) need
+no longer be the one that older voters compute.
+"""
 BEGINS_AGAIN_LEVEL: Final = 7
 """A service's SQLite connection gets a new transaction if SQL has ended the transaction that Python
 assumes to be open. Below this level, such a command fails.
 """
 
 STAMPS_LEVEL: Final = 8
-"""Nodes of a store that carry stamps, and the ring setting ``report_after_ms``."""
+"""Nodes of a data store whose requests carry stamps (which say how new the sender's view of the
+ring is), and the ring setting ``report_after_ms``.
+"""
 PARTITIONS_LEVEL: Final = 8
-"""A lease holds more keys, so that one worker can own all partitions of a group."""
+"""A lease holds more keys, so that one worker can own all partitions of a group of workers."""
 ORIGIN_LEVEL: Final = 8
 """A service's snapshot names the versions and the commands of the program that wrote
 the snapshot.
 """
 
 QUIET_LEVEL: Final = 9
-"""At rest, most listeners get about one tip a second. An older listener would take that silence for
-a missing leader."""
+"""At rest, most listeners get about one tip (heartbeat of the stream) a second. An older listener
+would take that silence for a missing leader.
+"""
 GROUP_GUARD_LEVEL: Final = 9
 """The voters refuse to delete a group of partitions by accident."""
 CODE_PRINTS_LEVEL: Final = 9
 """A service's snapshot has fingerprints of the code that wrote the snapshot."""
 ALWAYS_ASKED_LEVEL: Final = 9
-"""A hook that is marked ``@migration(always=True)`` is also asked for a state of the typed form."""
+"""A hook that is marked ``@migration(always=True)`` is also called for a service's state that is
+encoded by its type annotations.
+"""

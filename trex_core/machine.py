@@ -16,9 +16,11 @@ from trex_paxos.core.wire.messages import OutcomeStatus
 RESULT_BYTES_MAX: Final = 1 << 20
 """Largest result of one command, in bytes. A larger result fails the command (ResultTooLarge)."""
 UNDO_BYTES_MIN: Final = 1 << 20
-"""Minimum bytes of commands before their size makes a guard take a new base snapshot."""
+""":class:`GuardedMachine` takes a new snapshot for rollbacks once the commands since the last one
+have twice that snapshot's size, and at least this many bytes.
+"""
 UNDO_COMMANDS_MAX: Final = 16_384
-"""Maximum number of commands that a guard keeps after the base snapshot, to replay
+"""Maximum number of commands that :class:`GuardedMachine` keeps after its last snapshot, to replay
 after a failure.
 """
 MESSAGE_CHARS_MAX: Final = 4096
@@ -125,7 +127,7 @@ class GuardedMachine:
     After an exception, the guard returns (FAILED, class name) and rolls the state back to before
     the command. For the rollback, the guard keeps a *base* snapshot and the commands applied since,
     restores the base and replays the commands. A new base is taken after a failure, and when the
-    commands become larger than the base, so the cost stays proportional to the work done.
+    commands reach twice the size of the base, so the cost stays proportional to the work done.
 
     ``total=True`` declares that ``apply`` raises only :class:`TooOld`, as in the built-in machine.
     The guard then keeps nothing. With ``undo=False`` the guard keeps nothing either: the state

@@ -235,7 +235,7 @@ class MachineReplica(Generic[_M]):
     def apply(
         self, run: FixedRun, values: Iterable[Value] | None = None
     ) -> Iterator[tuple[int, bytes, Delivered | None]]:
-        """Apply the slots of ``run`` in order.
+        """Apply the committed slots in ``run`` in order.
 
         After each slot, yield the slot, the encoded value, and the outcome for the client (None if
         no client waits). :attr:`value` is then the decoded value. Pass the run's decoded values as

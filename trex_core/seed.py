@@ -71,7 +71,9 @@ _tail: Final = msgspec.msgpack.Decoder(SeedTail)
 
 
 class Seed(msgspec.Struct, frozen=True):
-    """A decoded seed. ``name`` identifies the seed in messages."""
+    """A decoded seed: a snapshot and the values after it, from which a cluster is restored.
+    ``name`` identifies the seed in messages.
+    """
 
     name: str
     snapshot: Snapshot
@@ -84,7 +86,8 @@ class Seed(msgspec.Struct, frozen=True):
 
 
 class Merged(msgspec.Struct, frozen=True):
-    """The result of merging seeds: the snapshot of ``newest`` and the values after that snapshot.
+    """The result of merging seeds (backups, or data salvaged from voters): the snapshot of
+    ``newest`` and the values after that snapshot.
 
     ``last_slot`` is the highest slot that any seed knew of. ``is_backup`` is True if no seed was
     salvaged from a voter. ``salvaged`` are the voters that seeds were salvaged from, out of
@@ -108,17 +111,22 @@ class Merged(msgspec.Struct, frozen=True):
         return ((self.last_slot + LIFE_SLOTS // 2) // LIFE_SLOTS + 1) * LIFE_SLOTS
 
     def after(self, slot: int) -> Merged:
-        """The same data, for a cluster that must also start above ``slot``. The seeds cannot know
-        the slots of a cluster that was restored from them before."""
+        """The same data, for a cluster that must also start above ``slot``. A backup cannot know
+        the slots of a cluster that was restored from it before.
+        """
         return msgspec.structs.replace(self, last_slot=max(self.last_slot, slot))
 
 
 class SeedError(ValueError, BaseTrexError):
-    """The seeds do not belong together. The message names the seeds."""
+    """The seeds (the files to restore a cluster from) do not belong together. The message names the
+    seeds.
+    """
 
 
 def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
-    """The bytes of a seed, in pieces. ``snapshot`` gives the bytes of the seed's snapshot."""
+    """The bytes of a seed (a file to restore a cluster from), in pieces. ``snapshot`` gives the
+    bytes of the seed's snapshot.
+    """
     fields = msgspec.structs.astuple(tail)
     if not tail.results:
         fields = fields[:-1]
@@ -127,8 +135,9 @@ def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
 
 
 def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
-    """Split a seed into the snapshot bytes (unverified) and the tail (verified). Raises
-    :class:`SnapshotError`."""
+    """Split a seed (a file to restore a cluster from) into the snapshot bytes, unverified, and the
+    verified tail, which has the values after the snapshot. Raises :class:`SnapshotError`.
+    """
     snapshot, tail = unframed(data)
     try:
         return snapshot, SeedTail() if tail is None else _tail.decode(tail)
@@ -137,7 +146,9 @@ def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
 
 
 def decode_seed(name: str, data: bytes) -> Seed:
-    """Decode a seed or a snapshot. Raises only :class:`SnapshotError`, which names the problem."""
+    """Decode a seed (a file to restore a cluster from) or a plain snapshot. Raises only
+    :class:`SnapshotError`, which names the problem.
+    """
     snapshot, tail = split_seed(data)
     return Seed(name, decode_snapshot(snapshot), tail)
 
@@ -162,7 +173,7 @@ def machine_in(snapshot: Snapshot) -> str:
 
 
 def name_to_record(machine: str, snapshot: Snapshot) -> str:
-    """The value of ``SeedTail.machine`` for a backup.
+    """The name of the state machine to record in a backup (``SeedTail.machine``).
 
     A backup of a user's ``Machine`` records "", and so has the bytes that older versions write,
     unless the snapshot would be mistaken for another machine's.
@@ -203,7 +214,7 @@ def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
 
 
 def merge(seeds: Sequence[Seed]) -> Merged:
-    """Merge one or more seeds.
+    """Merge one or more seeds (backups, or data salvaged from voters) for a restore.
 
     The result has every slot that any seed knew to be committed. After those slots, up to the first
     gap, the result has the values accepted at the highest ballot. Raises :class:`SeedError` if the
@@ -236,9 +247,10 @@ def merge(seeds: Sequence[Seed]) -> Merged:
 
 
 def _eras(newest: Snapshot, fixed: tuple[bytes, ...], values: tuple[bytes, ...]) -> tuple[Era, ...]:
-    """The eras of the slots after ``fixed``, up to the slot after ``values``; both follow
-    ``newest``. Each of these eras may have acknowledged writes. Empty if the cluster is not known
-    to have formed."""
+    """The eras (sets of voters) of the slots after the committed values ``fixed``, up to the slot
+    after ``values``. Both sequences follow the snapshot ``newest``. Each of these eras may have
+    acknowledged writes. Empty if the cluster is not known to have formed.
+    """
     genesis = genesis_of(values, newest.formed)
     before = eras_after(newest.eras, genesis, newest.slot + 1, fixed)
     after = eras_after(newest.eras, genesis, newest.slot + 1, values)

@@ -33,7 +33,9 @@ _END: Final = struct.Struct(">Q6sH32s")
 
 
 def framed(snapshot: Iterable[bytes], tail: bytes, version: int) -> Iterator[bytes]:
-    """The bytes of a seed, in pieces."""
+    """The bytes of a seed (a file to restore a cluster from), in pieces: ``snapshot``, ``tail``,
+    and an end with the format ``version`` and a digest.
+    """
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
     for piece in snapshot:
         digest.update(piece)
@@ -48,8 +50,9 @@ def _after_snapshot(digest: hashlib.blake2b, tail: bytes, version: int) -> bytes
 
 
 def unframed(data: bytes) -> tuple[bytes, bytes | None]:
-    """The snapshot of a seed (unverified), and the tail (verified; None for a snapshot alone).
-    Raises :class:`SnapshotError`."""
+    """Split a seed, a file to restore a cluster from, into the snapshot (unverified) and the
+    encoded tail after it (verified; None for a snapshot alone). Raises :class:`SnapshotError`.
+    """
     data = _without_checksum(data)
     if len(data) < _END.size:
         return data, None
@@ -90,8 +93,10 @@ class EtcdSeed:
         return data
 
     def end(self, cluster_id: bytes, cluster: str, machine: str) -> bytes:
-        """The rest of the file, whose tail has only these fields. Raises :class:`SnapshotError` if
-        the snapshot is not intact."""
+        """The last bytes of the backup file, which record only the cluster's id and name and the
+        state machine's name, and no values after the snapshot. Raises :class:`SnapshotError` if the
+        snapshot is not intact.
+        """
         if self._held != end_block(self._digest.digest()):
             raise SnapshotError("digest: the snapshot was cut or changed")
         self._digest.update(self._held)
@@ -103,7 +108,10 @@ class EtcdSeed:
 
 
 def _without_checksum(data: bytes) -> bytes:
-    """The seed in a file of :class:`EtcdSeed`. Other bytes stay as they are."""
+    """``data`` without the padding and checksum that :class:`EtcdSeed` adds for etcd's clients.
+
+    Other bytes stay as they are.
+    """
     if len(data) % SECTOR_BYTES != SHA256_BYTES:
         return data
     if hashlib.sha256(memoryview(data)[:-SHA256_BYTES]).digest() != data[-SHA256_BYTES:]:

@@ -121,7 +121,10 @@ def cut(grant: Grant, start: str, end: str) -> tuple[tuple[str, str], ...]:
 
 
 def parts_within(readable: Sequence[str], start: str, end: str) -> Iterator[tuple[str, str]]:
-    """As :func:`cut`, for ``Grant.readable``. The cost grows only with the parts that are taken."""
+    """Yield the parts of the range of names from ``start`` to before ``end`` that begin with one of
+    the prefixes ``readable``. As :func:`cut`, but the cost grows only with the parts that are
+    taken.
+    """
     for prefix in readable[max(0, bisect_right(readable, start) - 1) :]:
         if end and prefix >= end:
             return
@@ -131,8 +134,9 @@ def parts_within(readable: Sequence[str], start: str, end: str) -> Iterator[tupl
 
 
 def why_unreadable(grant: Grant, what: str) -> str:
-    """The refusal of a read outside the limit of ``grant``. ``what`` completes "may not read", as
-    in "the key 'a'" or "the stream"."""
+    """The error message for a read outside the prefixes that ``grant`` may read. ``what`` completes
+    "may not read", as in "the key 'a'" or "the stream".
+    """
     reach = ", ".join(map(repr, grant.readable or ()))
     return (
         f"{grant.name!r} may only read what begins with {reach}, and not {what}. That needs a "

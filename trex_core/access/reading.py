@@ -103,8 +103,9 @@ class OutsideLimitError(Exception):
 def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRequest:
     """``request`` restricted to ``grant``, which has read prefixes.
 
-    The ranges of a transaction are cut to the limit. ``has_rows`` is False for a custom state
-    machine. Raises :class:`OutsideLimitError`, also for an unknown kind of request.
+    The ranges of a transaction are cut to the limit. ``has_rows`` is True for TRex's own metadata,
+    and False for a custom state machine. Raises :class:`OutsideLimitError`, also for an unknown
+    kind of request.
     """
     match request:
         case Submit(kind=Kind.COMMAND):
@@ -160,7 +161,11 @@ def _check_question(grant: Grant, data: bytes) -> None:
 
 
 def _command(grant: Grant, data: bytes) -> bytes:
-    """Only transactions need a check. Any other command reads just what it changes."""
+    """The encoded command ``data``, with a transaction's ranges cut to what ``grant`` may read.
+
+    Raises :class:`OutsideLimitError` for a forbidden read. Only transactions need a check: any
+    other command reads just what it changes.
+    """
     if level_of(data) == 1:
         return data
     try:
@@ -185,7 +190,12 @@ def _command(grant: Grant, data: bytes) -> bytes:
 
 
 def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
-    """A comparison or an operation, checked or cut."""
+    """One comparison or operation of a transaction, with its range cut to the prefixes
+    ``readable``.
+
+    Raises :class:`OutsideLimitError` if ``part`` names something that ``grant`` may not read, or if
+    its range meets several prefixes.
+    """
     if isinstance(part, ConfigCompare | ConfigGet):
         _check(grant, "key", part.key)
     elif isinstance(part, MemberCompare | MemberGet):
@@ -207,7 +217,11 @@ def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
 
 
 def _check_comparisons(grant: Grant, txn: KvTxn) -> None:
-    """Etcd's transactions read at a voter only by comparing. The endpoint has cut their ranges."""
+    """Raise :class:`OutsideLimitError` if an etcd transaction compares keys that ``grant`` may not
+    read, or has too many comparisons.
+
+    Such transactions read at a voter only by comparing. The etcd endpoint has cut their ranges.
+    """
     inner = (each for each in chain.from_iterable(layers_of(txn)) if isinstance(each, KvTxn))
     compares: list[KvCompare] = [each for outer in (txn, *inner) for each in outer.compare]
     if len(compares) > 2 * TXN_COMPARES_MAX:
@@ -258,7 +272,9 @@ def may_read_ring(grant: Grant, state: MetadataState, name: str) -> bool:
 
 
 def why_not_answer(grant: Grant, state: MetadataState, data: bytes) -> str:
-    """Why a question that :func:`limited` has let pass is refused in ``state``; "" if allowed."""
+    """Why the encoded query ``data`` is refused: it asks about a ring that ``grant`` may not read
+    in ``state``. "" if allowed. The query must have passed :func:`limited`.
+    """
     asked = decode_question(data)
     if isinstance(asked, NamedOwner | RingMembers) and not may_read_ring(grant, state, asked.ring):
         return why_unreadable(grant, f"a ring named {asked.ring[:200]!r}, if there is one")
@@ -268,7 +284,10 @@ def why_not_answer(grant: Grant, state: MetadataState, data: bytes) -> str:
 def answer_within(
     grant: Grant, state: MetadataState, data: bytes, rings: queries.KeptRings | None = None
 ) -> bytes:
-    """The encoded reply to a question that :func:`why_not_answer` has let pass."""
+    """The encoded reply to the query ``data``, with only what ``grant`` may read.
+
+    The query must have passed :func:`why_not_answer`.
+    """
     readable, question = grant.readable or (), decode_question(data)
     match question:
         case ConfigList():
@@ -303,7 +322,11 @@ def _holds_any(state: MetadataState, lease: int, prefixes: tuple[str, ...]) -> b
 
 
 def version_within(grant: Grant, state: MetadataState, request: Await) -> int:
-    """The version of the row of a watch that :func:`limited` has let pass."""
+    """The slot that last wrote the entry that ``request`` watches; 0 if the entry is absent, or is
+    a claim on a lock or an election that ``grant`` may not read.
+
+    The request must have passed :func:`limited`.
+    """
     found = queries.version_of(state, request.table, request.key)
     if found and request.table == "claim" and _is_hidden(grant, state, int(request.key)):
         return 0

@@ -49,7 +49,8 @@ _ADMINS: Final = frozenset({"admin"})
 def why_denied(grant: Grant, request: object, names: Names, voters: Collection[int] = ()) -> str:
     """Why ``grant`` does not allow a client's ``request``; "" if the request is allowed.
 
-    ``voters`` are the ids of the voters that have a seat now. An unknown kind of request is denied.
+    ``voters`` are the ids of the voters that are members of the cluster now. An unknown kind of
+    request is denied.
     """
     if type(request) is Submit and grant.role == "admin":
         if level_of(request.command) < TXN_LEVEL:  # no such command has a range: skip decoding
@@ -92,8 +93,9 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
 def _no_writer(grant: Grant, voters: Collection[int]) -> str:
     """Why ``grant`` allows no write; "" if writes are allowed.
 
-    A voter with a seat may write, because as the leader that voter could propose anything. A voter
-    that was removed, or never added, has no such power, and so may not write.
+    A voter that is among the present ``voters`` may write, because as the leader that voter could
+    propose anything. A voter that was removed, or never added, has no such power, and so may not
+    write.
     """
     if voter := voter_of(grant):
         if voter in voters:
@@ -116,7 +118,7 @@ def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
 
 
 def _is_call(data: bytes, names: Names) -> bool:
-    """True if ``data`` is for a service.
+    """True if ``data`` is a call of a service (a user's replicated class).
 
     The bytes of a custom state machine may look the same, and do not count.
     """

@@ -17,7 +17,9 @@ from trex_paxos.core.wire.messages import Vouched
 
 
 def vouched(stream: KeyRing | None, writer: Grant, caller: str) -> Vouched | None:
-    """The statement that ``writer`` writes for ``caller``; None without a ``stream`` key."""
+    """The name ``caller`` with a proof, keyed with the ``stream`` key, that a listener writes for
+    that caller with the certificate of ``writer``. None without a ``stream`` key.
+    """
     return None if stream is None else Vouched(caller, _proof(stream.first, writer, caller))
 
 

@@ -80,7 +80,9 @@ class _Series:
         self.unread.clear()
 
     def restart(self) -> None:
-        """Forget all but the difference: a restart may have changed the other replica's state."""
+        """Forget the other replica's hashes, but not a difference that was found. Called after a
+        restart, which may have changed that replica's state.
+        """
         self.forget()
         self.equal = self.unequal = 0
 
@@ -212,8 +214,8 @@ class VoterComparison:
     def _states_count(self) -> bool:
         """True if different hashes prove that states differ.
 
-        A voter that has just started does not know yet that hashes are loose, but the other voters
-        already report that.
+        A voter that has just started does not know yet that equal states may have different hashes,
+        but the other voters already report that.
         """
         is_loose = self._own.basis.is_loose or any(peer.is_loose for peer in self._peers.values())
         return self._may_states_count and not is_loose
@@ -277,8 +279,8 @@ class VoterComparison:
         """This voter's findings, to send to the other voters.
 
         A voter of an older version gives way to any majority that reports equal hashes. So while
-        this voter differs from such a voter, equal hashes are reported only if this voter is a
-        witness.
+        this voter differs from such a voter, equal hashes are reported only if this voter's own
+        restore is known not to be the cause.
         """
         peers = self._peers
         is_mute = any(p.restored is None and p.since() and not p.is_witness for p in peers.values())
@@ -308,7 +310,7 @@ class VoterComparison:
 
     def outvoted_by(self) -> tuple[int, ...]:
         """A majority of voters that agree with each other, differ from this voter and include a
-        witness. Empty if there is no such majority.
+        voter whose own restore is known not to be the cause. Empty if there is no such majority.
         """
         differing = [
             disk for disk, peer in self._peers.items() if peer.since(states=self._states_count)

@@ -135,7 +135,7 @@ def keep(hashes: Hashes, slot: int, value: int) -> None:
 
 
 def newest(hashes: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
-    """The hashes for one message."""
+    """The HASHES_SENT newest of ``hashes`` as ascending (slot, hash) pairs, for one message."""
     return tuple((slot, hashes[slot]) for slot in sorted(hashes)[-HASHES_SENT:])
 
 
@@ -208,8 +208,8 @@ class OwnHashes:
     def recent(self, others_restored: Iterable[int] = ()) -> tuple[Recent, ...]:
         """Hashes of the newest results, the longest range first.
 
-        One hash covers at most a span. For each other replica that was restored within that range,
-        a further hash covers only the slots after the restore.
+        One hash covers at most ``span_slots`` slots. For each other replica that was restored
+        within that range, a further hash covers only the slots after the restore.
         """
         after = max(self.restored, self._last - self.span_slots)
         firsts = sorted({max(after, each) + 1 for each in (after, *others_restored)})
@@ -230,7 +230,9 @@ class OwnHashes:
             keep(self.states, slot, value)
 
     def is_same_state(self, one: int, other: int) -> bool:
-        """True if two hashes with this replica's ``shape`` stand for equal states."""
+        """True if two hashes of states, both computed in this replica's way, stand for equal
+        states.
+        """
         if not self.basis.has_content:
             return one == other
         return one >> _HALF_BITS == other >> _HALF_BITS or one & _HALF == other & _HALF

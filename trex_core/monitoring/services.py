@@ -1,4 +1,6 @@
-"""The state of each bucket of a sharded service at one group, packed into two bits per bucket."""
+"""The state of each bucket of a sharded service at one group of voters, packed into two bits per
+bucket.
+"""
 
 from __future__ import annotations
 

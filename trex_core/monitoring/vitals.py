@@ -29,7 +29,7 @@ SILENT_MS: Final = 1_000
 LISTENER_SILENT_MS: Final = 2_000
 """A listener that has not reported for longer than this is stopped or overloaded.
 
-At rest, a listener reports only when woken by a tip, about once a second.
+At rest, a listener reports only when woken by a heartbeat of the stream, about once a second.
 """
 DEAD_MS: Final = 30_000
 """A node that has not reported for longer than this will not recover and needs a restart."""
@@ -104,8 +104,9 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
 
     ``quorum_age_ms`` is the time since a majority answered the leader, as far as this voter knows
     (-1: never). ``listeners`` is the number of listeners that report. ``votes`` is false if the
-    voter's disk has no seat. ``lacks`` is the number of committed slots that the voter knows of but
-    does not have. ``revoked`` is true if the voter's certificate has been revoked.
+    voter's disk is not among those that vote. ``lacks`` is the number of committed slots that the
+    voter knows of but does not have. ``revoked`` is true if the voter's certificate has been
+    revoked.
     """
 
     at_s: float
@@ -225,7 +226,9 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeVitals(msgspec.Struct, frozen=True):
-    """A node of a store, which has had ``status`` since ``since_ms`` (milliseconds since 1970)."""
+    """A node of a data store, which has had ``status`` since ``since_ms`` (milliseconds since
+    1970).
+    """
 
     id: str
     status: str
@@ -248,7 +251,9 @@ class RingVitals(msgspec.Struct, frozen=True, kw_only=True):
     not_current: tuple[NodeVitals, ...]
     """Some of the nodes that are not current. The nodes that have been down longest are first."""
     waits: tuple[tuple[str, str], ...]
-    """Some pairs of a plan's member, and a node that the plan waits for."""
+    """Some pairs of a member that a plan (a change of the ring) is about, and a node that the plan
+    waits for.
+    """
 
 
 class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
@@ -273,22 +278,22 @@ class GroupVitals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreVitals(msgspec.Struct, frozen=True, kw_only=True):
-    """Figures about a listener's store and the store's disk."""
+    """Figures about a listener's store (its DuckDB file) and the disk of that file."""
 
     size_bytes: int
     free_bytes: int | None
     """The free space on the disk; None if unknown."""
     reserve_bytes: int | None
-    """How many of the free bytes the store leaves to others."""
+    """How many of the free bytes the listener's DuckDB file leaves to others."""
     oldest_slot: int
     missing_slots: int
-    """The number of slots in the gaps of the store's history."""
+    """The number of slots in the gaps of the history in the listener's DuckDB file."""
 
 
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """A listener's health report.
 
-    ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored`` is -1 without a store.
+    ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored`` is -1 without a DuckDB file.
     ``heard_ms`` is the time since the listener last heard from a voter (-1: never). ``behind_ms``
     is how long the listener has lacked slots. ``store_error`` is the reason why the listener cannot
     store now.

@@ -78,7 +78,7 @@ class AskApplied(msgspec.Struct, frozen=True):
 class SourceCopy(msgspec.Struct, frozen=True, array_like=True):
     """A request to copy ``ranges`` from the node ``source``, which must be on ``lease``.
 
-    The request carries ``stamp``, unless the stamp is empty.
+    The text ``stamp``, unless empty, is sent along for TRex at the source to check.
     """
 
     source: str
@@ -88,7 +88,10 @@ class SourceCopy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """Have the program make ``copies``. Outcome: :class:`Copied`."""
+    """Have the user's program copy token ranges from other nodes, as ``copies`` says.
+
+    Outcome: :class:`Copied`.
+    """
 
     copies: tuple[SourceCopy, ...]
 
@@ -96,9 +99,9 @@ class Copy(msgspec.Struct, frozen=True):
 class Copied(msgspec.Struct, frozen=True):
     """The outcome of :class:`Copy`, by the name of each source.
 
-    ``answers`` has the stamp of the answer for each copy that is stored ("" if the answer had no
-    stamp). ``errors`` has the error of each copy that has failed. A copy that was given up is in
-    neither.
+    For each copy that is stored, ``answers`` has the stamp: the text that the source sent back for
+    TRex ("" if there was none). ``errors`` has the error of each copy that has failed. A copy that
+    was given up is in neither.
     """
 
     answers: dict[str, str]
@@ -106,9 +109,11 @@ class Copied(msgspec.Struct, frozen=True):
 
 
 class AskPeer(msgspec.Struct, frozen=True):
-    """Have the program make the copy ``question``, in order to learn a peer's stamp.
+    """Have the program send the copy request ``question``, only to learn how new a peer's view of
+    the ring is.
 
-    Outcome, only after the program's call has really ended: the stamp of the answer.
+    Outcome, only after the program's call has really ended: the answer's stamp, a text that says
+    so.
     """
 
     question: SourceCopy
@@ -124,11 +129,14 @@ class Delete(msgspec.Struct, frozen=True):
 
 
 class LoadLabel(msgspec.Struct, frozen=True):
-    """Have the program read the label stored with the data. Outcome: the label; "" if missing."""
+    """Have the program read the label, the text stored with the data that identifies the disk.
+
+    Outcome: the label; "" if missing.
+    """
 
 
 class SaveLabel(msgspec.Struct, frozen=True):
-    """Have the program store the label ``text`` with the data. Outcome: None."""
+    """Have the program store ``text``, which identifies the disk, with the data. Outcome: None."""
 
     text: str
 

@@ -1,4 +1,4 @@
-"""An idle node without the stream asks a peer for the peer's stamp (rule 16).
+"""An idle node without the stream asks a peer how new the peer's view of the ring is (rule 16).
 
 Only the user's program can reach a peer, and ``copy`` is the only such function of the program that
 TRex may call at any time. So the question is a request to copy a single token, which in practice no
@@ -17,7 +17,7 @@ from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.stamps import StampedRequest, StampError, answer_in, request_text
 
 ONE_TOKEN: Final[Pairs] = ((0, 0),)
-"""The range of a question.
+"""The ring tokens of a copy request that only serves to learn how new a peer's view is.
 
 With no range, a program that sends a request for each range would send nothing.
 """
@@ -25,8 +25,10 @@ IDLE_MS_MIN: Final = 5000
 
 
 class Asking(Part):
-    """The part that asks a peer whenever the node has been idle for one lease time (``ttl_ms``),
-    but at least for ``IDLE_MS_MIN``.
+    """The background task that asks a peer how new the peer's view of the ring is.
+
+    The task asks whenever the node has heard neither the stream nor a peer for one lease time
+    (``ttl_ms``), but at least for ``IDLE_MS_MIN``.
     """
 
     ttl_ms: int
@@ -54,10 +56,11 @@ class Asking(Part):
 
 
 def question_to_peer(me: NodeProcess, view: NodeRing, turn: int) -> SourceCopy | None:
-    """The copy request for question number ``turn``; None if no peer can answer.
+    """A request to copy a single ring token, whose answer shows how new a peer's view of the ring
+    is; None if no peer can answer.
 
-    The peers take turns. Other zones come first, since a whole zone may be cut off. Each node asks
-    the peers in a different order.
+    ``turn`` counts the requests, and the peers take turns. Other zones come first, since a whole
+    zone may be cut off. Each node asks the peers in a different order.
     """
     zone = view.members[me.name].zone
     peers = [each for each in view.nodes if each.id != me.name and view.carries_stamps(each)]
@@ -70,7 +73,9 @@ def question_to_peer(me: NodeProcess, view: NodeRing, turn: int) -> SourceCopy |
 
 
 def stamp_in(answer: str, question: SourceCopy) -> int:
-    """The stamp in the text ``answer``; 0 if that text is no answer to ``question``."""
+    """The slot of the newest change of the nodes that a peer knows, decoded from its ``answer``; 0
+    if that text is no answer to ``question``.
+    """
     try:
         return answer_in(answer, question.stamp).stamp
     except StampError:

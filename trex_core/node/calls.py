@@ -28,11 +28,14 @@ Each further pause is twice as long.
 RETRY_MS_MAX: Final = 1000
 
 Mark: TypeAlias = tuple[int, ...]
-"""What must stay the same in the view for an owner's answer to count."""
+"""Numbers from the view of the ring, such as an owner's lease, that must stay the same for that
+owner's answer to count.
+"""
 
 
 class Call(msgspec.Struct, frozen=True):
-    """Have the program send a request of ``kind`` to ``member``, with ``stamp`` if not empty.
+    """Have the program send a request of ``kind`` to ``member``, and send the text ``stamp`` along,
+    unless that text is empty.
 
     The outcome must be reported under the number ``id``.
     """
@@ -89,13 +92,17 @@ CallAction: TypeAlias = Call | Barrier | Abandon | Sleep | Succeeded | TimedOut
 
 
 class Attempt(msgspec.Struct, omit_defaults=True):
-    """The calls to one owner, or to the voters, under one ``mark``."""
+    """The state of the calls, with retries, that one write or read makes to one owner or to the
+    voters.
+
+    ``mark`` has numbers such as the owner's lease. When they change, a new attempt begins.
+    """
 
     mark: Mark = ()
     id: int = 0
     """The number of the last call."""
     stamp: str = ""
-    """The stamp that the last call carries."""
+    """The text that was sent along with the last call, to which the answer must belong."""
     called_ms: int = 0
     took_ms: int = 0
     is_running: bool = False
@@ -127,12 +134,16 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
     count: int = 0
     """How many calls this write or read has made."""
     heard: int = 0
-    """The newest stamp in any answer."""
+    """The newest slot with a change of the nodes that any answer has reported."""
     version: str = ""
     """The version of a write. Once set, the version never changes: an owner may have stored it."""
 
     def answered(self, call: int, stamp: str, now_ms: int, version: str = "") -> None:
-        """Record the answer to a call: the answer's ``stamp``, and the owner's ``version``."""
+        """Record the answer to call number ``call``, and the ``version`` that the owner has stored.
+
+        ``stamp`` is the text that came back for TRex. If that text does not belong to the request,
+        the call counts as failed.
+        """
         attempt = self._running(call)
         if attempt is None:
             return
@@ -162,9 +173,10 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         return next((each for each in attempts if each.is_running and each.id == call), None)
 
     def _align(self, marks: Mapping[str, Mark]) -> list[CallAction]:
-        """Keep the attempts of the owners whose mark is unchanged in ``marks``.
+        """Begin a new attempt for each owner whose entry in ``marks`` (numbers such as the owner's
+        lease) is new or has changed, and forget the owners without an entry.
 
-        Abandon the running calls to all other owners.
+        Returns an ``Abandon`` for each running call of the attempts that were dropped.
         """
         before, self.owners = self.owners, {}
         for name, mark in marks.items():
@@ -179,7 +191,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         return not attempt.failures or attempt.again_ms <= now_ms < self.ends_ms
 
     def _call(self, view: NodeRing, member: Member, kind: Kind, now_ms: int) -> Call:
-        """The next call of the attempt at ``member``."""
+        """Build the next call to the owner ``member``, and record that the call is running."""
         attempt, call = self.owners[member.id], self._request(view, member, kind)
         attempt.id, attempt.stamp, attempt.is_running = call.id, call.stamp, True
         attempt.called_ms = now_ms
@@ -225,7 +237,10 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         return [*actions, Sleep(sleep_ms, self.heard if self.heard > view.slot else 0)]
 
     def _why_behind(self, view: NodeRing) -> str:
-        """Why ``view`` is too old to judge the answers (rule 11); "" if the view is new enough."""
+        """Why ``view`` is too old to judge the answers; "" if the view is new enough.
+
+        No answer may report a change of the nodes that ``view`` lacks (rule 11).
+        """
         if self.heard <= view.slot:
             return ""
         return (

@@ -1,4 +1,6 @@
-"""A node steps down from the writes if it is reported, gives up, or is stuck (rule 14)."""
+"""When a node takes itself out of the writes (rule 14): if writers have reported it as failing, if
+the process gives up its lease, or if its listener no longer follows the log.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,8 @@ _EVENT: Final = "node.stepped.down"
 
 
 class Fitness(Part):
-    """The part that makes the node step down, and ends the probation that follows.
+    """The background task that takes a failing node out of the writes. Once the node has returned
+    and worked for long enough, the task deletes the report of the fault.
 
     ``ttl_ms`` is the time to live of the node's leases.
     """
@@ -42,8 +45,8 @@ class Fitness(Part):
     settled_slot: int = 0
     """A slot after which none of this part's earlier transactions can take effect any more."""
     watched: tuple[int, int] = (0, 0)
-    """The slot of the report that stands while the node is current, and the time since which this
-    part has watched that report.
+    """The slot of the fault report against this node, and the time since which this task has
+    watched that report.
     """
     read: NodeRing | None = None
     """The ring as just read from the voters."""
@@ -82,7 +85,8 @@ class Fitness(Part):
     def _while_reported(
         self, me: NodeProcess, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int
     ) -> Action:
-        """Step down only for a fault that still lasts.
+        """The next action of a node that is reported as failing. The node steps down from the
+        writes only for a fault that still lasts.
 
         Each step down causes copies, and a copy may stall the source node, which must not step down
         in turn.
@@ -107,13 +111,18 @@ class Fitness(Part):
         return self._step_down(me, faults.taking_out(view, row), faults.in_words(me.name, fault))
 
     def _watch(self, slot: int, now_ms: int) -> int:
-        """For how many milliseconds the report of ``slot`` has been watched."""
+        """The milliseconds since this task first saw the fault report of ``slot``.
+
+        A new ``slot`` starts the count at 0.
+        """
         if self.watched[0] != slot or now_ms < self.watched[1]:
             self.watched = slot, now_ms
         return now_ms - self.watched[1]
 
     def _live_row(self, me: NodeProcess, view: NodeRing) -> Member | None:
-        """The node's row, if ``view`` shows that the node has not stepped down; otherwise None."""
+        """The node's member record, if ``view`` shows that the node has not stepped down; otherwise
+        None. With a record, ``me.is_stepping_down`` is cleared.
+        """
         row = me.row_in(view) if view.slot >= self.settled_slot else None
         if row is not None:
             me.is_stepping_down = False
@@ -154,7 +163,9 @@ class Fitness(Part):
         return Send(txn, _EVENT, why)
 
     def _outlive(self, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int) -> Action:
-        """Delete a report once the node has been current for long enough without a new report."""
+        """The action that deletes the report of ``fault``, once the node has had all its data for
+        long enough without a new report. Until then, a wait.
+        """
         if status_of(row) != "current":
             return Wait()
         slot = max(fault.slot, state_of_node(row).since_slot)
@@ -175,7 +186,8 @@ def _deleting(view: NodeRing, row: Member) -> Txn:
 
 
 def _lapse(view: NodeRing, row: Member, report: faults.Fault) -> Send:
-    """Turn ``report`` into a *word*, a complaint that is only shown.
+    """The action that replaces the fault ``report`` against the node ``row`` by a *word*: a
+    complaint that is only shown, and takes no node out of the writes.
 
     So a fault that comes and goes stays visible to operators.
     """

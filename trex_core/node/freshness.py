@@ -1,7 +1,8 @@
 """How a node finds out that its view is stale (rule 16).
 
 A node without the stream cannot tell whether all voters are away, or only this node is cut off. The
-peers can tell: while the voters are away, no peer gets a newer stamp.
+peers can tell: while the voters are away, no peer gets a newer *stamp* (the slot of the newest
+change of the nodes that the peer knows).
 """
 
 from __future__ import annotations
@@ -11,24 +12,28 @@ from typing import Final
 import msgspec
 
 CATCH_UP_MS: Final = 2000
-"""A view is stale if a peer's stamp is still ahead after this long without the stream."""
+"""A node's view of the ring is stale if a peer still knows a newer one after the node has been
+without the stream for this long.
+"""
 
 
 class Freshness(msgspec.Struct):
-    """What peers have told a node about the node's view.
+    """Tracks whether peers know a newer view of the ring than this node does.
 
     In each method, ``slot`` is the slot of that view.
     """
 
     lacked: int = 0
-    """The stamp of a peer that the view lacked when the stamp arrived."""
+    """The slot of a change of the nodes that a peer has reported before this node had it."""
     behind_ms: int = 0
     """For how long the node has been without the stream since ``lacked`` arrived."""
     idle_ms: int = 0
-    """For how long the node has had neither the stream nor a stamp from a peer."""
+    """For how long the node has had neither the stream nor a request or an answer from a peer."""
 
     def hear(self, stamp: int, slot: int) -> None:
-        """Record the ``stamp`` of a peer's request or answer."""
+        """Record that a peer knows the changes of the nodes up to the slot ``stamp``, while this
+        node's view is at ``slot``.
+        """
         self.idle_ms = 0
         if self.lacked <= slot < stamp:
             self.lacked, self.behind_ms = stamp, 0

@@ -63,14 +63,17 @@ from trex_paxos.core.node.part import Part, spread
 from trex_paxos.core.node.process import DATA_GONE, OTHER_LABEL, NodeProcess
 
 LABEL_MS: Final = 2000
-"""The interval at which an idle node checks that the disk's label is still there."""
+"""The interval at which an idle node checks that the label (the text that identifies the disk) is
+still stored with the data.
+"""
 
 
 class Holding(Part):
-    """The part that keeps the node of ``hold`` on a lease.
+    """The background task that gets a lease for a node, and a new lease whenever that one is lost.
 
-    The lease in ``hold`` is not used. For a program with labels, ``hold.has_data`` is False if the
-    disk was put back from a copy.
+    ``hold`` is the template of the operation that puts the node on a lease; its own ``lease`` is
+    not used. For a program that stores a label to identify its disk, ``hold.has_data`` is False if
+    the disk was put back from a copy.
     """
 
     hold: NodeHold
@@ -78,26 +81,26 @@ class Holding(Part):
     standing: Standing = Standing.STARTING
     ownership: Ownership = Ownership.UNSEEN
     lease: int = 0
-    """The lease of the present attempt, or of the present life of the node."""
+    """The lease that the node is on, or that the process is trying to put the node on; 0: none."""
     own_leases: tuple[int, ...] = ()
     """The leases of this process that the node may be on."""
     predecessor: Member | None = None
-    """The node's row while the node is on the lease of another process.
+    """The node's member record while the node is on the lease of another process.
 
     This process waits until that lease ends.
     """
     began_ms: int = 0
     """When the process began to wait for the next lease."""
     label: str | None = None
-    """The label that the process has found in this attempt."""
+    """The text that identifies the disk, as read in this attempt to get a lease; None: not read."""
     sent: NodeHold | None = None
-    """The hold of the present attempt."""
+    """The operation last sent to put the node on a lease."""
     labelled_ms: int = 0
-    """When the process last looked at the label."""
+    """When the process last read the label, the text that identifies the disk."""
     held_slot: int = 0
     """The slot that has put the node on :attr:`lease`."""
     new_label: str = ""
-    """The label that the process has tried to store last."""
+    """The label (the text that identifies the disk) that the process has tried to store last."""
 
     @property
     def is_held(self) -> bool:
@@ -106,12 +109,14 @@ class Holding(Part):
 
     @property
     def has_started(self) -> bool:
-        """True if the process has been the node, or was only kept out of the writes."""
+        """True if the start is over: this process has held the node's lease at some time, or has
+        found that a fault or an operator keeps the node out of the writes.
+        """
         return self.standing is not Standing.STARTING
 
     @property
     def has_joined(self) -> bool:
-        """True if the process has been the node."""
+        """True if the log has put the node on a lease of this process at least once."""
         return self.standing is Standing.JOINED
 
     @property
@@ -159,7 +164,8 @@ class Holding(Part):
         return Wait(LABEL_MS - since_ms) if 0 <= since_ms < LABEL_MS else LoadLabel()
 
     def _label_disk(self, me: NodeProcess, view: NodeRing) -> Action:
-        """Read the disk's label again, and then store a new label.
+        """The next action in storing a new label (the text that identifies the disk): first read
+        the old label again, and then save the new one.
 
         Taking a lease may last long, and another disk may have been mounted meanwhile.
         """
@@ -214,7 +220,11 @@ class Holding(Part):
         return self.has_owned
 
     def _known_disk(self, me: NodeProcess, view: NodeRing) -> str | None:
-        """The id of the disk that has the node's data (rule 15); None if the node has no data."""
+        """The id of the disk that has the node's data; None if the node has no data.
+
+        Raises :class:`UnknownDataError` for data that the ring does not know, which must never be
+        served, copied or deleted (rule 15).
+        """
         if me.carries_stamps:
             disk = labelled_disk(view, me.cluster, me.name, self.label) if self.label else None
         else:
@@ -225,8 +235,8 @@ class Holding(Part):
         return disk if self.hold.has_data and not me.has_lost_data else None
 
     def _wait_after_fault(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Wait | None:
-        """The remaining pause of a node that was taken out of the writes (rule 14);
-        None if over.
+        """The wait before a node that was taken out of the writes (rule 14) may take a lease again;
+        None if there is no fault, or the pause is over.
         """
         fault = faults.fault_of(view, me.name)
         if fault is None:

@@ -54,14 +54,18 @@ class Phase(Enum):
     CATCHING_UP = auto()
     """An attempt has begun. The view may still lack what the voters have committed."""
     TRYING = auto()
-    """The process reads the label, checks the disk, grants a lease and sends the hold."""
+    """The process checks the disk and its label, grants a lease, and sends the transaction that
+    puts the node on that lease.
+    """
     WAITING = auto()
     """The attempt waits: for another process to end, after a fault, or for a deletion. A node that
     a plan has removed waits for ever."""
     HELD = auto()
     """The log has put the node on the lease."""
     MAY_LABEL = auto()
-    """The node is held, and has just seen that the disk is still the disk that the hold names."""
+    """The node is on the lease, and has just seen that the disk is still the expected one. So a new
+    label, which identifies the disk, may be stored.
+    """
 
 
 class Standing(Enum):
@@ -72,7 +76,7 @@ class Standing(Enum):
     KEPT_OUT = auto()
     """The process could be the node, but the node was taken out of the writes."""
     JOINED = auto()
-    """The process has been the node at least once."""
+    """The log has put the node on a lease of this process at least once."""
 
 
 class Ownership(Enum):
@@ -86,22 +90,24 @@ class Event(Enum):
     """What ``Holding`` has seen or decided."""
 
     STARTED = auto()
-    """The part is asked for the first action."""
+    """``Holding`` is asked for its first action."""
     CAUGHT_UP = auto()
     """The view has all that the voters had committed when the attempt began."""
     WAIT_BEGAN = auto()
     WAIT_ENDED = auto()
     HOLD_APPLIED = auto()
     HOLD_FAILED = auto()
-    """The comparisons of the hold have failed, or the hold's outcome is unknown."""
+    """The transaction that puts the node on the lease has failed its comparisons, or its outcome is
+    unknown.
+    """
     DISK_CONFIRMED = auto()
     """The disk needs a new label, and still has the old label that the process expects."""
     SAVE_BEGAN = auto()
     """The program is asked to store the new label."""
     LEASE_LOST = auto()
-    """A view from after the hold no longer shows the node on the lease."""
+    """The node was put on the lease, and a later view of the ring no longer shows it there."""
     FAULT_FOUND = auto()
-    """A report or an operator keeps the node out of the writes for now."""
+    """A fault report or an operator keeps the node out of the writes for now."""
     SEEN_AS_OWNER = auto()
 
 

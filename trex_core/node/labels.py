@@ -1,6 +1,7 @@
 """The label of a node's disk, and which data a ring accepts (rule 15).
 
-A label is written when the log has recorded the disk, and never changes while the node answers
+A *label* is a text that the user's program stores with the data, and that identifies the disk. A
+label is written when the log has recorded the disk, and never changes while the node answers
 requests. So a missing or different label always means that the data is missing or different.
 """
 
@@ -30,7 +31,9 @@ class UnknownDataError(ValueError, BaseTrexError):
 
 
 class Label(NamedTuple):
-    """The ``disk`` that ``node`` got in ``slot``. ``cluster`` is in hexadecimal."""
+    """A disk's label, stored with the data: the node ``node`` began to use the disk with the id
+    ``disk`` in ``slot``. ``cluster`` is the cluster's id in hexadecimal.
+    """
 
     cluster: str
     ring: str
@@ -57,10 +60,11 @@ def label_in(text: str) -> Label | None:
 
 
 def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
-    """The id of the disk with the label ``text``, on which the node ``name`` is to run.
+    """The id of the disk on which the node ``name`` is to run, given the label ``text`` that is
+    stored with the data.
 
-    A text that is not a label from TRex counts as the ``disk`` of a program without labels. Raises
-    :class:`UnknownDataError`.
+    A text that is not a label from TRex counts as the id itself, the ``disk`` of a program without
+    labels. Raises :class:`UnknownDataError` if the ring does not know that data as this node's.
     """
     label = label_in(text)
     disk = text if label is None else label.disk
@@ -85,7 +89,8 @@ def labelled_disk(view: NodeRing, cluster: bytes, name: str, text: str) -> str:
 
 
 def is_outdated(view: NodeRing, name: str, text: str) -> bool:
-    """True if the known label ``text`` must be written again, with the same disk.
+    """True if ``text``, the accepted label that identifies the disk of the node ``name``, must be
+    written again with the same disk id.
 
     After a renaming or a second attempt to join, the old label could later be mistaken for the
     label of a removed node.
@@ -123,8 +128,12 @@ def _why_unknown(view: NodeRing, cluster: bytes, name: str, label: Label | None)
 
 
 def check_claimed_data(view: NodeRing, name: str, disk: str) -> None:
-    """Raise :class:`UnknownDataError` unless the ring may know the data that a program without
-    labels claims to have as the node ``name``. ``disk`` is empty if the program names no disk."""
+    """Check a program's claim to still have the data of the node ``name``, on the disk with the id
+    ``disk`` (empty if the program names no disk).
+
+    Raises :class:`UnknownDataError` if the disk is another node's, or if ``name`` is no member.
+    This is for programs that store no label from TRex with their data.
+    """
     own = view.members.get(name)
     if own is not None and disk in ("", state_of_node(own).disk):
         return

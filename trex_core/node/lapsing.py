@@ -20,19 +20,28 @@ from trex_paxos.core.node.process import NodeProcess
 LOOK_MS: Final = 200
 """The interval at which an accused node checks whether it has stored a write."""
 QUIET_TIMES: Final = 3
-"""A word against a node that stores writes ends after this many times ``report_after_ms``."""
+"""An unconfirmed complaint against a node that does store writes is deleted after this many times
+``report_after_ms``.
+"""
 UNANSWERED_TIMES: Final = 30
-"""Any other word ends after this many times ``report_after_ms``."""
+"""An unconfirmed complaint against a node that has not shown that it stores writes is deleted after
+this many times ``report_after_ms``.
+"""
 
 
 class Lapsing(Part):
-    """The part that answers and deletes words.
+    """The background task that ends *words*: complaints of a single writer against a node, which
+    are only shown to operators.
 
-    A node of version 0.4.0 does neither, so each node also deletes the words that it has passed on.
+    The task notes in a word against its own node that the node has stored a write since, and
+    deletes words that nobody repeats. A node of version 0.4.0 does neither, so each node also
+    deletes the words that it has passed on.
     """
 
     watched: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """For each node with a word: the slot of that word, and when this part first saw the word."""
+    """For each node with an unconfirmed complaint against it: the slot of that complaint, and when
+    this task first saw it.
+    """
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
         row = me.row_in(view)

@@ -21,9 +21,11 @@ from trex_paxos.core.node.transfers import Transfers
 
 
 class NodeMachine:
-    """The process ``me`` as the node of ``hold``, on leases of ``ttl_ms``.
+    """The state machine of a node: the state ``me`` of the process, and the *parts*, which are the
+    node's background tasks.
 
-    With ``deletes``, the program is told to delete the ranges that belong to other nodes.
+    ``hold`` describes the node, and ``ttl_ms`` is the time to live of its leases. With ``deletes``,
+    the program is asked to delete the ranges that belong to other nodes.
 
     Any thread may call ``next`` of :attr:`reporting` and :attr:`runner`, which can take seconds in
     a large ring. ``next`` of the other parts changes ``me``, and is quick after :meth:`prepare`.
@@ -42,7 +44,7 @@ class NodeMachine:
 
     @property
     def parts(self) -> tuple[Part, ...]:
-        """All parts."""
+        """The state machines of all the node's background tasks."""
         return (
             self.holding,
             self.fitness,
@@ -55,14 +57,17 @@ class NodeMachine:
         )
 
     def is_woken(self, before: NodeRing, view: NodeRing) -> bool:
-        """True if a waiting part must look at ``view``, which follows ``before``.
+        """True if the node's waiting background tasks must look at ``view``, which follows
+        ``before``.
 
-        In a large ring, most changes concern other nodes, and a node at rest can ignore them.
+        In a large ring, most changes concern other nodes, and an idle node can ignore them.
         """
         return not self._is_at_rest(view) or self._own(view) != self._own(before)
 
     def _is_at_rest(self, view: NodeRing) -> bool:
-        """True if nothing that a part may be waiting for depends on other nodes."""
+        """True if nothing that the node's background tasks may be waiting for depends on other
+        nodes.
+        """
         me = self.me
         if me.row_in(view) is None or view.runner == me.name:
             return False
@@ -74,7 +79,9 @@ class NodeMachine:
         return not self.transfers.deletes or me.tidied is view.layout or view.started is not None
 
     def _own(self, view: NodeRing) -> object:
-        """All that the parts of a node at rest read of ``view``."""
+        """All that the background tasks of an idle node read of ``view``, as a value to compare
+        with that of another view.
+        """
         name = self.me.name
         keys = [holder_key(name), faults.fault_key(name), notes.asked_key(name)]
         keys += map(words.word_key, (name, *self.me.accused))
@@ -93,10 +100,12 @@ class NodeMachine:
         return view.layout, plan_slot, row and row.state, self._needs_own_ranges(view)
 
     def prepare(self, view: NodeRing) -> bool:
-        """Let the layout of ``view`` compute and cache the ranges that the parts will ask for.
+        """Let the layout of ``view`` compute and cache the token ranges that the node's background
+        tasks will ask for.
 
-        The work takes up to a second, and may run in any thread. Returns True if the started plan
-        waits until this node has reported its applied slot (rule 9).
+        The work takes up to a second, and may run in any thread. Returns True if the running plan
+        (a change of the ring) takes ranges from this node, and so waits until the node has reported
+        its applied slot (rule 9).
         """
         name = self.me.name
         if (row := view.members.get(name)) is not None and row.node and row.lease:

@@ -25,13 +25,15 @@ def spread(pause_ms: int, salt: str) -> int:
 
 
 def growing_pause_ms(failures: int, least_ms: int, most_ms: int, salt: str) -> int:
-    """The pause after ``failures`` in a row."""
+    """The pause after ``failures`` in a row: ``least_ms``, doubled for each further failure up to
+    ``most_ms``, with jitter from ``salt``.
+    """
     doubled_ms = least_ms << min(failures - 1, 20)
     return spread(min(doubled_ms, most_ms), f"{salt}{failures}")
 
 
 class Part(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """One part of the background work of the process ``me``.
+    """The state machine of one background task of a node, such as holding the lease or copying.
 
     Call :meth:`next`, carry out the action, give the outcome to :meth:`done`, and repeat. Times are
     in milliseconds since 1970.

@@ -38,9 +38,11 @@ class RefusalError(BaseTrexError):
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True):
-    """A ``request`` with the stamp ``text`` that is being answered.
+    """The state of a peer's ``request`` while this node answers it. ``text`` is the encoded
+    request.
 
-    ``is_sure`` and ``deletions`` record the state when the answer began.
+    ``is_sure`` is True for a read that needed no confirmation when the answer began. ``deletions``
+    is how often the node had begun to delete ranges by then.
     """
 
     request: StampedRequest
@@ -50,7 +52,8 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BegunRead(msgspec.Struct, frozen=True):
-    """A read without a stamp, with the node's ``lease`` and ``deletions`` when the read began.
+    """The state of a running read that relies on the node's lease: that ``lease``, and how many
+    ``deletions`` of ranges the node had begun before the read.
 
     With ``asks_voters``, the process must wait until the view has all that the voters have
     committed, and then begin the read once more.
@@ -62,11 +65,12 @@ class BegunRead(msgspec.Struct, frozen=True):
 
 
 class NodeProcess(msgspec.Struct):
-    """The process that is the node ``name`` in ``cluster``.
+    """The state of the process that runs as the node ``name`` in ``cluster``.
 
-    With ``carries_stamps``, the user's program carries stamps and keeps a label; otherwise the
-    program does neither. With ``confirms_reads``, no read at this node relies on a clock. ``salt``
-    is a random text. Only one thread at a time may change this object.
+    With ``carries_stamps``, the user's program sends TRex's *stamps* along with its requests, and
+    stores a *label* that identifies the disk; otherwise the program does neither. With
+    ``confirms_reads``, no read at this node relies on a clock. ``salt`` is a random text. Only one
+    thread at a time may change this object.
     """
 
     name: str
@@ -77,11 +81,13 @@ class NodeProcess(msgspec.Struct):
     lease: int = 0
     """The lease on which this process is the node, or is about to be; 0 between two leases."""
     label: str = ""
-    """The label of the node's disk; "" until the label is stored, and for a program
-    without labels.
+    """The text that identifies the node's disk; "" until that text is stored with the data, and for
+    a program that stores none.
     """
     heard: int = 0
-    """The newest stamp in any request to this process (rule 10)."""
+    """The newest slot with a change of the nodes that any request to this process has reported.
+    Answers pass this slot on (rule 10).
+    """
     fault: str = ""
     """Why the process has given up :attr:`lease`, and answers nothing more on that lease; "" if the
     lease is not given up.
@@ -100,7 +106,9 @@ class NodeProcess(msgspec.Struct):
     accused: set[str] = set()
     """The nodes of which writers have ever complained to this process."""
     stored: int = 0
-    """The newest stamp of a write that the program has stored."""
+    """The newest stamp (the slot of a change of the nodes that the writer knew) of any write that
+    the program has stored.
+    """
     giving: str = ""
     """The id of the last request for a copy, until the program has answered that request."""
     deletions: int = 0
@@ -122,19 +130,26 @@ class NodeProcess(msgspec.Struct):
         return bool(self.lease and not self.fault and (self.label or not self.carries_stamps))
 
     def row_in(self, view: NodeRing) -> Member | None:
-        """The node's row in ``view``, if the row is on :attr:`lease`; otherwise None."""
+        """The node's member record in ``view``, if the node is on :attr:`lease` there; otherwise
+        None.
+        """
         row = view.members.get(self.name)
         return row if row is not None and self.lease and row.lease == self.lease else None
 
     def is_awaited(self, view: NodeRing, sure_lease: int) -> bool:
-        """True if the log surely still lists this node as live, so that other nodes wait for it."""
+        """True if the log surely still lists this node as live, so that other nodes wait for it.
+
+        ``sure_lease`` is the lease that the process surely holds by its own clock, or 0.
+        """
         if self.is_stepping_down or not self.is_working:
             return False
         row = self.row_in(view)
         return row is not None and row.lease == sure_lease
 
     def status_in(self, view: NodeRing, sure_lease: int) -> NodeStatus | Literal["removed"]:
-        """The status that the program is told. A node whose view is stale is down (rule 16)."""
+        """The node's status, as reported to the user's program. A node that cannot catch up with a
+        peer's newer view of the ring is "down" (rule 16).
+        """
         row = self.row_in(view)
         serves = self.is_working if self.carries_stamps else self.is_awaited(view, sure_lease)
         if row is not None and serves and not self.freshness.is_stale(view.slot):
@@ -153,8 +168,10 @@ class NodeProcess(msgspec.Struct):
         self.give_up(DATA_GONE)
 
     def show_label(self, text: str, lease: int) -> None:
-        """Check the label ``text`` that the program has just found with the data, in work on
-        ``lease``. If the label has changed, the node gives up the lease.
+        """Give up the lease if the disk's label has changed or is gone.
+
+        ``text`` is the label that the program has just found with the data, while working under
+        ``lease``. A result from an earlier lease is ignored.
         """
         if lease == self.lease and self.is_working and text != self.label:
             self.give_up(OTHER_LABEL if text else DATA_GONE)
@@ -172,8 +189,11 @@ class NodeProcess(msgspec.Struct):
     # --- requests with a stamp --------------------------------------------------------------
 
     def begin(self, view: NodeRing, text: str, sure_lease: int) -> Begun:
-        """Begin to answer the request with the stamp ``text``, before the program touches the data
-        (rules 10 and 12). Raises :class:`RefusalError`.
+        """Check and record a peer's request, before the program touches the data (rules 10 and 12).
+
+        ``text`` is the request's stamp, which names the receiver and says how new the sender's view
+        of the ring is. Returns the state to pass to :meth:`end`. Raises :class:`RefusalError` if
+        the stamp is invalid or for another process, or if this node does not answer now.
         """
         try:
             request = request_in(text, self.cluster)
@@ -195,10 +215,10 @@ class NodeProcess(msgspec.Struct):
         return Begun(request, text, is_sure, self.deletions)
 
     def end(self, view: NodeRing, begun: Begun, label: str) -> str:
-        """End a request, and return the stamp of the answer.
+        """End a peer's request, and return the stamp: the text to send back with the answer.
 
-        The program has stored or read, and has then found ``label`` with the data. Raises
-        :class:`RefusalError`.
+        The program has stored or read, and has then found ``label``, which identifies the disk,
+        with the data. Raises :class:`RefusalError` if the label or the lease has changed meanwhile.
         """
         self.show_label(label, begun.request.lease)
         self._check_meant(begun.request)
@@ -220,7 +240,11 @@ class NodeProcess(msgspec.Struct):
     # --- what rests on the lease ------------------------------------------------------------
 
     def begin_reading(self, view: NodeRing, token: int, sure_lease: int) -> BegunRead:
-        """Begin a read without a stamp of the key with ``token``. Raises :class:`RefusalError`."""
+        """Begin a read, relying on the lease, of the key at the ring position ``token``.
+
+        Returns the state to pass to :meth:`end_reading`. Raises :class:`RefusalError` if this node
+        may lack a write of the key.
+        """
         if why := self._why_no_read(view, token, sure_lease):
             raise RefusalError(why)
         return BegunRead(self.lease, self.deletions, self._must_confirm(view, token))
@@ -228,7 +252,7 @@ class NodeProcess(msgspec.Struct):
     def end_reading(self, begun: BegunRead, label: str) -> None:
         """Raise :class:`RefusalError` unless the result of the program's read may be returned.
 
-        ``label`` is what the program found with the data after reading.
+        ``label`` is the text that identifies the disk, as the program found it after reading.
         """
         self.show_label(label, begun.lease)
         if begun.deletions != self.deletions:
@@ -239,8 +263,10 @@ class NodeProcess(msgspec.Struct):
             raise RefusalError(f"{self.name} has gone down during this read. Ask another owner")
 
     def _why_no_read(self, view: NodeRing, token: int, sure_lease: int) -> str:
-        """Why this node may lack a write of the key with ``token`` (rule 3); "" if none can be
-        missing.
+        """Why this node may lack a write of the key at the ring position ``token``; "" if none can
+        be missing.
+
+        A read needs an up-to-date owner that surely holds its lease (rule 3).
         """
         if not self.is_awaited(view, sure_lease):
             return f"{self.name} does not answer: {self.fault or NO_LEASE}"
@@ -251,15 +277,16 @@ class NodeProcess(msgspec.Struct):
     def _must_confirm(self, view: NodeRing, token: int) -> bool:
         """True if the lease is not enough for a read, so that the answer must be confirmed.
 
-        Writes may have stopped coming to this node unnoticed: because of a plan (rule 9), after a
-        fault (rule 14), or while the node's clock stood still.
+        Writes may have stopped coming to this node unnoticed: because a change of the ring takes
+        the key away (rule 9), after a fault (rule 14), or while the node's clock stood still.
         """
         if self.confirms_reads or view.is_losing(self.name, token):
             return True
         return is_on_probation(view, view.members[self.name])
 
     def must_ask_voters(self, view: NodeRing) -> bool:
-        """True if a write that carries no stamp needs the confirmation of the voters.
+        """True if this node must ask the voters before acknowledging a write that was sent without
+        stamps (the texts by which nodes compare their views of the ring).
 
         The lease is then not enough, because nodes that copy might not wait for this node (rules 4
         and 9).
@@ -269,9 +296,11 @@ class NodeProcess(msgspec.Struct):
     def why_no_acknowledgment(
         self, view: NodeRing, key: str | bytes, written: Iterable[Member], sure_lease: int
     ) -> str:
-        """Why a write without stamps is not safe to acknowledge yet (rule 2); "" if safe.
+        """Why a write of ``key`` that relies on this node's lease is not safe to acknowledge yet;
+        "" if safe.
 
-        ``written`` are the members that have stored the write.
+        ``written`` are the members that have stored the write. All live owners must be among them,
+        enough owners must be up to date, and this node must surely hold its lease (rule 2).
         """
         if not self.is_awaited(view, sure_lease):
             return NO_LEASE

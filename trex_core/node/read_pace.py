@@ -13,10 +13,11 @@ PATIENCE_MS_MIN: Final = 100
 """A read waits at least this long for an owner before also asking the next owner (rule 17)."""
 PATIENCE_MS_MAX: Final = 2000
 SLOWER: Final = 3
-"""An owner also gets this many times as long as answers usually take. Otherwise a store that is
-slow everywhere would get each read several times."""
+"""Before asking the next owner, a read waits this many times as long as answers usually take,
+within limits. Otherwise a store that is slow everywhere would get each read several times.
+"""
 SILENT_MS: Final = 10_000
-"""For how long a silent owner is asked last."""
+"""For how long reads ask an owner last after that owner has not answered in time."""
 
 
 class ReadPace(msgspec.Struct):

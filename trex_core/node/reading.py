@@ -1,4 +1,6 @@
-"""One read, which asks a current owner, and has the answer confirmed unless that owner is sure."""
+"""One read from a data store. The read asks an up-to-date owner, and has the answer confirmed
+unless that owner can rely on its lease.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +97,8 @@ class Read(Calls):
         late_ms: int,
         pace: ReadPace,
     ) -> list[CallAction]:
-        """Ask all owners, so that they confirm the answer (rule 11).
+        """The next actions of a read whose answer must be confirmed: all live owners must answer,
+        and none may know a newer view of the ring (rule 11).
 
         From ``late_ms`` on, the voters may confirm in place of a silent owner.
         """
@@ -116,7 +119,8 @@ class Read(Calls):
         return self._waiting(view, actions, why, now_ms, late_ms)
 
     def _why_owners_cannot_confirm(self, view: NodeRing) -> str:
-        """Why the owners' answers cannot confirm a read (rule 11); "" if they can.
+        """Why answers from all owners would not prove that ``view`` is new enough for a read (rule
+        11); "" if they would.
 
         With too few current owners, a newer view may have no owner in common with this view.
         """

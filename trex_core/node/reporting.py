@@ -13,7 +13,8 @@ from trex_paxos.core.node.stamps import Complaint
 
 
 class Reporting(Part):
-    """The part that sends each complaint to the voters once.
+    """The background task that passes writers' complaints about failing nodes on to the voters,
+    each complaint once.
 
     A writer repeats a complaint for as long as the fault lasts. So a complaint that could not be
     sent is not kept: the accused node may work again by the time that the voters are back.
@@ -28,8 +29,12 @@ class Reporting(Part):
 
 
 def step_for(view: NodeRing, complaint: Complaint, own_lease: int, now_ms: int) -> Send | None:
-    """What a node on ``own_lease`` does with ``complaint``; None if the complaint is out of date,
-    or known already."""
+    """The transaction with which a node on ``own_lease`` passes on a writer's ``complaint`` about
+    another node; None if the complaint is out of date, or known already.
+
+    The transaction takes the accused node out of the writes, reports it as failing, or only shows
+    the complaint to operators.
+    """
     member, lease = view.members.get(complaint.node), complaint.lease or complaint.lone_lease
     if member is None or member.node is None or not 0 < member.lease == lease:
         return None

@@ -1,4 +1,6 @@
-"""Taking the plans of a ring through their steps, and waiting for nodes to see a slot."""
+"""Carrying out a ring's *plans* (changes such as adding or removing a node) step by step, and
+waiting for nodes to apply a slot.
+"""
 
 from __future__ import annotations
 
@@ -48,14 +50,15 @@ class Informed(msgspec.Struct, omit_defaults=True):
         return AskApplied(slot, tuple(unknown.values())[:APPLIED_NAMES_MAX]) if unknown else None
 
     def take(self, question: AskApplied, behind: tuple[str, ...]) -> None:
-        """Record the answer to the last :meth:`question`."""
+        """Record which members in ``question`` have applied the slot: all but those ``behind``."""
         self.names |= {each.id for each in question.members}.difference(behind)
 
 
 class Runner(Part):
-    """The part that takes the steps of plans while this node is the ring's runner.
+    """The background task that carries out the steps of plans (changes of the ring), while this
+    node is the one chosen for that: the ring's *runner*.
 
-    With ``is_operator``, the part belongs to a client, and always takes the steps.
+    With ``is_operator``, the task belongs to a client, and always takes the steps.
     """
 
     is_operator: bool = False

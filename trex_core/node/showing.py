@@ -18,16 +18,20 @@ from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.transfers import Transfers
 
 LONG_MS: Final = 3000
-"""A wait is shown after lasting this long. So a usual return costs the voters no note."""
+"""A node shows operators whom it waits for only after waiting this long. So a usual return costs
+the voters no write.
+"""
 LOOK_MS: Final = 1000
 """The interval at which a node with ranges to copy checks whom it waits for."""
 
 
 class Showing(Part):
-    """The part that writes the notes of a node that has ``transfers``, and was started in ``zone``.
+    """The background task that writes keys for operators: that the node works, whom its
+    ``transfers`` wait for, and whether ``zone``, in which it was started, differs from the ring's
+    record.
 
     With ``shows_copies_at_once``, a copy is shown from the start. A node over HTTP needs that,
-    because this part does not run during that node's copy.
+    because this task does not run during that node's copy.
     """
 
     transfers: Transfers
@@ -35,11 +39,13 @@ class Showing(Part):
     shows_copies_at_once: bool = False
     lease: int = 0
     asked: int = 0
-    """The slot of the last request to show that the node works (``notes.asked_key``), for which
-    this part had the label read.
+    """The slot of the last request that this node prove that it works, for which the program was
+    asked to read the disk's label.
     """
     checked: int = 0
-    """The slot of the last such request after which the program has answered."""
+    """The slot of the last request that this node prove that it works, after which the program has
+    read the disk's label.
+    """
     is_zone_shown: bool = False
 
     def _next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:

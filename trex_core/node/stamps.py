@@ -16,14 +16,18 @@ import msgspec
 from trex_paxos.core.errors import BaseTrexError
 
 TEXT_CHARS_MAX: Final = 4096
-"""No stamp is longer. Most have about 120 characters."""
+"""The maximum length of a stamp, the text sent along with a request or an answer between nodes.
+Most have about 120 characters.
+"""
 
 Kind: TypeAlias = Literal["version", "write", "read", "copy"]
 _T = TypeVar("_T")
 
 
 class StampError(ValueError, BaseTrexError):
-    """A text is not the stamp that was expected."""
+    """The stamp (TRex's text on a request or an answer between nodes) is missing or damaged, or
+    belongs to another cluster or request.
+    """
 
 
 class Complaint(msgspec.Struct, frozen=True, array_like=True):
@@ -33,8 +37,9 @@ class Complaint(msgspec.Struct, frozen=True, array_like=True):
 
     If too few owners have answered, the lease is in ``lone_lease`` and ``lease`` is 0, so that
     nodes of 0.4.0 drop the complaint. Such a complaint, and any from a gateway, is only one
-    writer's *word* (``metadata.nodes.words``). ``word_slot`` is then the slot of the earlier word
-    that the writer has seen (0: none). For any other complaint, ``word_slot`` is None.
+    writer's *word*, which is shown to operators but takes no node out (``metadata.nodes.words``).
+    ``word_slot`` is then the slot of the earlier word that the writer has seen (0: none). For any
+    other complaint, ``word_slot`` is None.
     """
 
     node: str
@@ -48,7 +53,8 @@ class Complaint(msgspec.Struct, frozen=True, array_like=True):
 class StampedRequest(msgspec.Struct, frozen=True, array_like=True):
     """A request for the process that is the node ``to`` on ``lease``.
 
-    No two requests have the same ``id``. ``token`` is the key's token, and ``version`` is the
+    No two requests have the same ``id``. ``stamp`` is the slot of the newest change of the nodes
+    that the sender knows. ``token`` is the key's position on the ring, and ``version`` is the
     version of a write.
     """
 
@@ -63,9 +69,11 @@ class StampedRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StampedAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """An answer to a request.
+    """TRex's part of a node's answer to a peer's request.
 
-    ``is_sure`` is True for a read that needs no confirmation (rule 3).
+    ``stamp`` is the slot of the newest change of the nodes that the answering node knows.
+    ``is_sure`` is True for a read that needs no confirmation, because the node is up to date and
+    surely holds its lease (rule 3).
     """
 
     stamp: int
@@ -73,23 +81,29 @@ class StampedAnswer(msgspec.Struct, frozen=True, array_like=True):
 
 
 def request_text(request: StampedRequest, cluster: bytes) -> str:
-    """The text of a request in ``cluster``."""
+    """Encode ``request`` as the text to send along. The checksum covers the id ``cluster``."""
     return _text(request, cluster)
 
 
 def request_in(text: str, cluster: bytes) -> StampedRequest:
-    """The request that ``text`` stands for. Raises :class:`StampError`."""
+    """Decode the ``text`` sent along with a request. Raises :class:`StampError` if the text is
+    damaged or of another cluster.
+    """
     why = "The request has no stamp, a damaged one, or one of another cluster"
     return _read(text, cluster, StampedRequest, why)
 
 
 def answer_text(answer: StampedAnswer, request: str) -> str:
-    """The text of an answer to the request with the text ``request``."""
+    """Encode ``answer`` as the text to send back, with a checksum that covers the encoded
+    ``request``.
+    """
     return _text(answer, request.encode())
 
 
 def answer_in(text: str, request: str) -> StampedAnswer:
-    """The answer that ``text`` stands for. Raises :class:`StampError`."""
+    """Decode the ``text`` sent back with an answer. Raises :class:`StampError` if the text is
+    damaged, or does not answer the encoded ``request``.
+    """
     why = "The answer has no stamp, a damaged one, or one that belongs to another request"
     return _read(text, request.encode(), StampedAnswer, why)
 

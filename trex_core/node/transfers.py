@@ -41,15 +41,22 @@ from trex_paxos.core.node.stamps import StampedRequest, StampError, answer_in, r
 
 
 class Progress(msgspec.Struct, omit_defaults=True):
-    """How far a node has come with a copy task. ``task`` is that task's ``CopyTask.ticket``."""
+    """How far a node has come with copying the ranges that it lacks.
+
+    ``task`` identifies the work (``CopyTask.ticket``). When that value changes, copying starts
+    again.
+    """
 
     task: tuple[int, int] = (0, 0)
     informed: Informed = msgspec.field(default_factory=Informed)
-    """The nodes that have applied the slot at which the task's epoch began."""
+    """The nodes that have applied the slot at which the copying node began its epoch, and so send
+    that node all later writes.
+    """
     made: tuple[SourceCopy, ...] = ()
-    """Finished copies without stamps.
+    """Finished copies whose requests carried no stamp, so that the answer does not prove which
+    process gave it.
 
-    A copy counts once the source is known to have outlived it.
+    Such a copy counts once the source is known to have outlived it.
     """
     probe_slot: int = 0
     """The slot of the probe, a key written after the copies in ``made`` ended; 0 if the probe is
@@ -63,17 +70,18 @@ class Progress(msgspec.Struct, omit_defaults=True):
 
 
 class Transfers(Part):
-    """The part that copies ranges, reports finished copies to the voters, and deletes ranges.
+    """The background task that copies ranges, reports finished copies to the voters, and deletes
+    ranges.
 
-    The program is told to delete only with ``deletes``. The part also remembers whom the node waits
-    for, which ``showing`` tells operators.
+    The program is asked to delete only with ``deletes``. The task also remembers whom the node
+    waits for, which ``showing`` reports to operators.
     """
 
     deletes: bool = True
     lease: int = 0
     progress: Progress = msgspec.field(default_factory=Progress)
     plan_slot: int = 0
-    """The slot of the plan for which the node is beginning an epoch."""
+    """The slot of the plan (a change of the ring) for which the node is about to copy."""
     requests: int = 0
     deleted: bytes = b""
     """A digest of the ranges deleted last; empty if the node may have got writes for them since."""
@@ -170,11 +178,13 @@ class Transfers(Part):
         return SourceCopy(source.id, source.lease, tuple(ranges), stamp)
 
     def _prove(self, me: NodeProcess, view: NodeRing) -> Action | None:
-        """Count the copies without stamps whose sources have outlived them.
+        """Count finished copies as complete once their sources are known to have outlived them.
+        Returns the next action of that check; None when the check is over.
 
-        Without this check, a process that was just started with an empty disk could have answered
-        at a source's address. A source with a listener proves that it still runs by applying a
-        probe. Any other source has compared the lease in the request.
+        This is for copies whose answers do not identify the process. Without the check, a process
+        that was just started with an empty disk could have answered at a source's address. A source
+        with a listener proves that it still runs by applying a key that is written after the copy.
+        Any other source has compared the lease in the request.
         """
         progress, key = self.progress, probe_key(me.name)
         made = _of_live(view, progress.made)

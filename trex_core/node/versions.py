@@ -20,14 +20,20 @@ def is_version(text: str) -> bool:
 
 
 def is_ahead(version: str, stamp: int) -> bool:
-    """True if ``version`` ("": none) was given in a view that is newer than ``stamp``."""
+    """True if the writer of ``version`` ("": none) knew a change of the nodes after the slot
+    ``stamp``.
+    """
     found = _VERSION.fullmatch(version)
     return found is not None and int(found[2], 16) > stamp
 
 
 def version_after(stored: Iterable[str], stamp: int, write_id: str) -> str:
-    """The version of a write in a view with ``stamp``, whose live owners have the versions
-    ``stored`` ("": none). ``write_id`` is 16 random hexadecimal digits."""
+    """The version for a new write: a text that is greater than all versions ``stored`` at the live
+    owners ("": none).
+
+    ``stamp`` is the slot of the newest change of the nodes that the writer knows. ``write_id`` is
+    16 random hexadecimal digits.
+    """
     era, counter = 0, 0
     if newest := _VERSION.fullmatch(max(stored, default="")):
         era, their_stamp, their_counter = (int(part, 16) for part in newest.groups())

@@ -26,17 +26,23 @@ TICK_MS_MAX: Final = 500
 During a longer interval, the writer itself may have stood still.
 """
 SLOWER: Final = 3
-"""An owner also gets this many times as long as the others took, so that a store that is slow
-everywhere reports nobody."""
+"""Before complaining of an owner, a write waits at least this many times as long as the other
+owners took. So a data store that is slow everywhere reports nobody.
+"""
 PROBATION_SHARE: Final = 8
-"""An owner on probation that fails again gets only ``report_after_ms`` divided by this number."""
+"""If an owner fails again soon after returning from a fault, a write complains after only
+``report_after_ms`` divided by this number.
+"""
 NO_ANSWER: Final = "it does not answer"
 COMPLAIN_MS: Final = 500
 """The interval at which a complaint is repeated."""
 
 
 class Lag(NamedTuple):
-    """For how long, until ``at_ms``, writes have waited in vain for a node under ``mark``."""
+    """For how long, until ``at_ms``, writes have waited in vain for one node.
+
+    The wait counts only while ``mark`` (numbers such as the node's lease) stays the same.
+    """
 
     mark: Mark
     waited_ms: int
@@ -75,7 +81,12 @@ class Write(Calls):
         me: NodeProcess | None = None,
         sure_lease: int = 0,
     ) -> list[CallAction]:
-        """The next actions. Only a write without stamps needs ``me`` and ``sure_lease``."""
+        """The next actions of the write.
+
+        ``lags`` has the waits for failing nodes, which all writes of a process share. ``me`` and
+        ``sure_lease`` are needed only if the write relies on this node's lease (``carries_stamps``
+        is False).
+        """
         members = view.writers(self.key)
         actions = self._align(self._marks(view, members))
         why = view.why_too_few(self.key)
@@ -105,10 +116,11 @@ class Write(Calls):
     def _take_version(self, view: NodeRing) -> None:
         """Choose the write's version, unless all owners must be asked again.
 
-        A stored version can be newer than every stamp heard, because a copy may have brought the
-        version to an owner that has not heard of that stamp. The source of the copy knows the
-        stamp, and reports it when asked again. Only if no owner reports the stamp has the data
-        outlived the voters, whose log has then started again.
+        Versions and answers each have a *stamp*: the slot of the newest change of the nodes that
+        their author knew. A stored version can be newer than every stamp heard, because a copy may
+        have brought the version to an owner that has not heard of that stamp. The source of the
+        copy knows the stamp, and reports it when asked again. Only if no owner reports the stamp
+        has the data outlived the voters, whose log has then started again.
         """
         stored = [each.version for each in self.owners.values()]
         stamp, newest = max(view.stamp, self.heard), max(stored)
@@ -118,11 +130,12 @@ class Write(Calls):
             self.version = version_after(stored, stamp, self.id)
 
     def _marks(self, view: NodeRing, members: Sequence[Member]) -> dict[str, Mark]:
-        """For each owner, what must stay the same for the owner's answer to count.
+        """For each owner, the numbers that must stay the same for the owner's answer to count.
 
-        An owner in a new epoch may have lost the write, and so needs the write again (rule 2). For
-        a version, all owners must have been asked under the same owners and plan (rule 13): each
-        owner then knows a stamp that stops any writer who would leave out one of the other owners.
+        An owner with a new lease or epoch (the slot at which it last began a return or a copy) may
+        have lost the write, and so needs the write again (rule 2). To choose a version, all owners
+        must have been asked under the same owners and the same change of the ring (rule 13). Each
+        owner then knows a slot that stops any writer who would leave out one of the other owners.
         """
         epochs = {each.id: (each.lease, state_of_node(each).epoch) for each in members}
         if self._kind == "write":
@@ -153,7 +166,8 @@ class Write(Calls):
     def _complaints(
         self, view: NodeRing, members: Sequence[Member], now_ms: int, lags: Lags
     ) -> list[CallAction]:
-        """Tell the owners that answer about the owners that do not.
+        """The calls that carry complaints about the owners that do not answer to the owners that
+        do.
 
         If enough owners have answered, that proves that the fault is not the writer's own. Without
         that proof, a complaint is only shown to operators.
@@ -198,7 +212,12 @@ class Write(Calls):
         ]
 
     def _word_slot(self, view: NodeRing, member: Member, *, is_proven: bool) -> int | None:
-        """``Complaint.word_slot`` for a complaint about ``member``."""
+        """The value of ``Complaint.word_slot`` for a complaint about ``member``.
+
+        None if the complaint counts in full: enough other owners have answered (``is_proven``), and
+        the writer is a node. Otherwise the slot of the last unconfirmed complaint about ``member``,
+        or 0.
+        """
         is_word = not is_proven or self.sender not in view.members
         return words.slot_of(view, member.id) if is_word else None
 
@@ -212,11 +231,11 @@ class Write(Calls):
         *,
         is_proven: bool,
     ) -> int:
-        """Count the wait for ``member``.
+        """Add ``passed_ms`` to the time that this write has waited in vain for ``member``.
 
         Returns the wait of this write, or the shared wait of all writes of the process if that is
-        longer. The count begins again whenever the report or the word changes. So each complaint
-        shows that the fault has lasted since that change.
+        longer. The count begins again whenever the log's report or complaint against ``member``
+        changes. So each complaint shows that the fault has lasted since that change.
         """
         report_slot = faults.unchanged(view, member.id).slot or 0
         word_slot = self._word_slot(view, member, is_proven=is_proven) or 0
@@ -236,10 +255,11 @@ class Write(Calls):
     def _patience_ms(self, view: NodeRing, member: Member, *, is_proven: bool) -> int:
         """How long a write waits for ``member`` before complaining.
 
-        A node on probation that is only slow may be busy copying. So the node gets the whole
-        ``report_after_ms``, unless the earlier report was for slowness too. Once the node's pauses
-        are at their longest, the node gets the whole time again: otherwise a store that always
-        stalls while copying could never return.
+        A node that has just returned from a fault gets less time if it fails again. But such a node
+        that is only slow may be busy copying. So the node gets the whole ``report_after_ms``,
+        unless the earlier report was for slowness too. Once the node's pauses before a return are
+        at their longest, the node gets the whole time again: otherwise a store that always stalls
+        while copying could never return.
         """
         patience_ms = report_after_ms_of(view.config, view.name)
         word = words.word_of(view, member.id)
@@ -271,8 +291,8 @@ def _counted_ms(passed_ms: int) -> int:
 
 
 def _is_settled(view: NodeRing, member: Member) -> bool:
-    """True if ``member`` is already reported, and only that node itself or the end of the lease can
-    take the node out.
+    """True if further complaints are useless: ``member`` is already reported as failing, and only
+    that node itself or the end of its lease can take the node out of the writes.
     """
     fault = faults.fault_of(view, member.id)
     is_reported = fault is not None and fault.lease == member.lease

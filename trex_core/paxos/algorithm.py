@@ -141,14 +141,15 @@ from trex_paxos.core.wire.messages import (
 )
 
 FLIGHTS_MAX: Final = 64
-"""Maximum number of flights, which are runs that are proposed but not yet committed.
+"""Maximum number of flights, which are batches of consecutive slots that are proposed but not yet
+committed.
 
-At this limit, further proposals wait and then form larger runs.
+At this limit, further proposals wait and then form larger batches.
 """
 RESEND_FLIGHTS_MAX: Final = 8
-"""Maximum number of flights retransmitted in one tick."""
+"""Maximum number of flights (batches of proposed, uncommitted slots) resent in one tick."""
 FILL_SLOTS: Final = 128
-"""Number of no-ops proposed at a time to fill an era that is ending."""
+"""Number of no-ops proposed at a time to fill the slots that remain before new voters take over."""
 SUCCESSOR_TICKS: Final = 3
 """Ticks between the pre-votes of successive voters after the leader's process has ended. This is
 enough for the others to notice too, and for an election."""
@@ -203,7 +204,9 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
 
 def window_left(state: State) -> tuple[int, int]:
     """The number of slots and of value bytes that a Propose may carry now. (0, 0) if this voter is
-    not the leader, is handing over, or has used up its window or its era."""
+    not the leader, is handing over, or has used up its window of uncommitted slots, or the slots
+    before new voters take over.
+    """
     role = state.role
     if (
         not isinstance(role, Leader)
@@ -274,7 +277,7 @@ class _Turn:
 
     @property
     def era(self) -> int:
-        """The number of the current era (E1)."""
+        """The number of the current era, the range of slots with the present set of voters (E1)."""
         eras = self.state.eras
         return 0 if eras is None else eras.now.number
 
@@ -293,7 +296,9 @@ class _Turn:
         return voter in self.config.voters if eras is None else eras.now.has(voter, incarnation)
 
     def is_seated(self) -> bool:
-        """True if this voter's own disk has a seat (E7)."""
+        """True if this voter's own disk votes on the next slot. Otherwise the voter only learns
+        (E7).
+        """
         return self.has_seat(self.config.voter, self.config.incarnation)
 
     def send_to_peers(self, message: PeerMessage) -> None:
@@ -357,8 +362,8 @@ class _Turn:
     # --- admission (R10, E5) ----------------------------------------------------------------
 
     def admit(self, event: Receive) -> bool:
-        """True if the message may be processed: the sender's disk has a seat in this era or the
-        coming era, and the message has the newest boot number of that disk.
+        """True if the message may be processed: the sender's disk belongs to the current or the
+        coming set of voters, and the message has the newest boot number of that disk.
 
         A sender whose disk was rolled back gets ``StaleJournal``.
         """
@@ -523,8 +528,9 @@ class _Turn:
         return role
 
     def resend(self, role: Leader) -> None:
-        """Retransmit flights to voters that have not accepted them, oldest first. A lost message
-        only causes delay."""
+        """Retransmit uncommitted proposals to voters that have not accepted them, oldest first. A
+        lost message only causes delay.
+        """
         tick, due = self.state.tick, self.config.retry_ticks
         again = [f for f in role.flights if tick - f.sent_tick >= due][:RESEND_FLIGHTS_MAX]
         if not again:
@@ -677,7 +683,9 @@ class _Turn:
         self.count_promises()
 
     def count_promises(self) -> None:
-        """R3, E9: once a quorum has promised, compute the plan and fetch the missing values."""
+        """R3, E9: once a quorum has promised, work out which accepted values must be proposed
+        again, and fetch those that are missing.
+        """
         role = self.state.role
         assert isinstance(role, Candidate)
         first = max(role.first, self.state.fixed + 1)
@@ -703,8 +711,10 @@ class _Turn:
         self.try_to_lead()
 
     def lacking(self, role: Candidate) -> tuple[tuple[int, int, Ballot], ...]:
-        """The (slots, ballot) pairs of the plan, within the window, whose values are neither held
-        nor fetched."""
+        """The (first slot, last slot, ballot) of the values that the candidate must propose again,
+        but has neither accepted nor fetched. Only WINDOW_SLOTS_MAX slots above the last committed
+        slot count.
+        """
         lack: list[tuple[int, int, Ballot]] = []
         end = self.state.fixed + WINDOW_SLOTS_MAX  # E3
         for first, planned, ballot in role.plan or ():
@@ -724,7 +734,9 @@ class _Turn:
         return tuple(lack)
 
     def fetch(self, role: Candidate, done: Iterable[Part]) -> None:
-        """Request each missing pair from the first voter that reported exactly that pair."""
+        """Request the values that the candidate must propose again but lacks. Each is requested
+        from the first voter in ``done`` whose promise reported exactly that slot and ballot.
+        """
         asked: dict[int, list[Pairs]] = {}
         for first, last, ballot in self.lacking(role):
             slot = first
@@ -764,8 +776,9 @@ class _Turn:
         self.count_promises()
 
     def on_fetch(self, sender: int, message: Fetch) -> None:
-        """Reply with exactly the requested pairs. Refuse if another ballot is promised or the slots
-        are committed."""
+        """Send a candidate the values accepted at exactly the requested slots and ballots. Refuse
+        if another ballot is promised or the slots are committed.
+        """
         state = self.state
         if message.ballot.voter != sender:
             return
@@ -800,8 +813,9 @@ class _Turn:
             self.try_to_lead()
 
     def try_to_lead(self) -> None:
-        """R3: once all values of the plan are available, become leader and propose them, up to the
-        end of the window (E3)."""
+        """R3: once the candidate has all values that must be proposed again, become leader and
+        propose them, up to the limit on uncommitted slots (E3).
+        """
         role = self.state.role
         if not isinstance(role, Candidate) or role.plan is None or self.lacking(role):
             return
@@ -848,7 +862,9 @@ class _Turn:
         self.on_beat()
 
     def filler(self, slot: int, role: Candidate) -> bytes:
-        """The value for a free slot of the plan: a no-op, or ``Genesis`` in the first slot (E9)."""
+        """The value that a new leader proposes in a slot for which no voter reported one: a no-op,
+        or ``Genesis`` in the cluster's first slot (E9).
+        """
         if self.state.genesis is None and slot == self.state.fixed + 1:
             genesis = Genesis(self.config.voters, self.incarnations())
             command = msgspec.msgpack.encode(genesis)
@@ -857,7 +873,9 @@ class _Turn:
         return encode_value(Value(Kind.NOOP, role.ballot))
 
     def incarnations(self) -> tuple[int, ...]:
-        """The incarnations of all voters, in id order, as reported with their promises."""
+        """The incarnations (ids of the disks) of all voters, in id order, as reported with their
+        promises.
+        """
         role = self.state.role
         assert isinstance(role, Candidate)
         reported = {part.voter: part.incarnation for part in role.parts}
@@ -871,7 +889,9 @@ class _Turn:
             self.propose(values)
 
     def propose(self, values: Iterable[bytes]) -> None:
-        """Send Accepts for the next slots, in runs. They do not wait for the local sync (R5)."""
+        """Propose ``values`` in the next slots: send Accepts, in batches. They do not wait for the
+        local sync (R5).
+        """
         rest = tuple(values)
         while rest:
             run = clip(rest)
@@ -958,9 +978,9 @@ class _Turn:
     def restart_election(self, seated: tuple[int, ...]) -> None:
         """Announce the committed slots, and start an election with a new ballot.
 
-        This is needed at the end of an era (E6), and for the rest of a recovered plan (E3). The
-        announcement also goes to ``seated``, the voters that had a seat until now. No pre-vote is
-        needed, because there can be no other leader.
+        This is needed when the set of voters changes (E6), and for recovered values that did not
+        fit the window (E3). The announcement also goes to ``seated``, the voters that voted until
+        now. No pre-vote is needed, because there can be no other leader.
         """
         self.on_beat(seated)
         self.set(leader=NO_BALLOT)
@@ -969,7 +989,7 @@ class _Turn:
             self.start_election(self.state.promised)
 
     def fill_era(self) -> None:
-        """E6: if a new era is coming, fill the current era with no-ops.
+        """E6: if a change of the voters is coming, fill the slots until then with no-ops.
 
         Propose a few at a time, so that commands can go in between and only have to wait for the
         election.
@@ -984,7 +1004,9 @@ class _Turn:
         return Tip(self.state.fixed, self.state.chain, self.leading().counted)
 
     def fix(self, values: tuple[bytes, ...], chains: tuple[bytes, ...]) -> None:
-        """Commit the slots after ``fixed`` with the values accepted in them."""
+        """Commit the slots after ``fixed``, the last committed slot, with the ``values`` accepted
+        in them. ``chains`` is the hash chain at each.
+        """
         last = self.state.fixed + len(values)
         self.records.append(FixedRecord(last, chains[-1]))
         self.advance(values, chains)
@@ -1015,13 +1037,17 @@ class _Turn:
             self.compare_chains()
 
     def after_fixed(self) -> None:
-        """End the catch-up if ``fixed`` has reached the catch-up's goal, by whatever means."""
+        """End the catch-up if the last committed slot has reached the catch-up's goal, by whatever
+        means.
+        """
         state = self.state
         if state.chase is not None and state.fixed >= state.chase.goal:
             self.set(chase=None)
 
     def learn_tip(self, sender: int, ballot: Ballot, tip: Tip) -> None:
-        """R7: learn committed slots from the tip announced by the leader of ``ballot``."""
+        """R7: commit the accepted slots that match ``tip``, the newest committed slot and its hash
+        as announced by the leader of ``ballot``. Catch up on the others.
+        """
         state = self.state
         if tip.fixed <= state.fixed:
             return
@@ -1221,7 +1247,9 @@ class _Turn:
             self.set(chase=_replace(chase, goal=goal))
 
     def ask_for_new_slots(self) -> None:
-        """E7: ask an archive for newer slots."""
+        """E7: begin a catch-up that asks another voter's archive for newer slots, unless one is
+        running.
+        """
         if self.state.chase is None:
             self.set(chase=CatchupState(0, 0, self.state.fixed + 1, 0, self.state.tick))
 
@@ -1306,12 +1334,12 @@ class _Turn:
             self.ask_more(state.chase.asked)
 
     def jump(self) -> None:
-        """Adjust the role after ``fixed`` has advanced through catch-up.
+        """Adjust the role after the last committed slot has advanced through catch-up.
 
         A leader has not counted the votes for the learned slots (R6). A candidate whose first slot
         is now committed prepares again with the same ballot, under which nothing has been proposed.
-        A leader or candidate becomes a follower if the era has changed (E3), because another leader
-        ended the old era.
+        A leader or candidate becomes a follower if the set of voters has changed (E3), because
+        another leader completed that change.
         """
         state = self.state
         role = state.role
@@ -1381,8 +1409,9 @@ class _Turn:
 
 
 def clip(values: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """The longest prefix that fits one run: RUN_SLOTS_MAX slots, RUN_BYTES_MAX bytes; at least one
-    value if there is any."""
+    """The longest prefix of ``values`` that fits one message or record: RUN_SLOTS_MAX slots,
+    RUN_BYTES_MAX bytes; at least one value if there is any.
+    """
     values = values[:RUN_SLOTS_MAX]
     if sum(map(len, values)) <= RUN_BYTES_MAX:
         return values
@@ -1394,8 +1423,8 @@ def clip(values: tuple[bytes, ...]) -> tuple[bytes, ...]:
 
 
 def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tuple[Promise, ...]:
-    """The reply to a Prepare: the pairs held from slot ``first``, in parts of at most
-    PROMISE_PAIRS_MAX runs.
+    """The reply to a Prepare: the slots and ballots accepted from slot ``first``, in parts of at
+    most PROMISE_PAIRS_MAX slot ranges.
 
     Each part states which range of slots is covered. The last part has no upper bound.
     """
@@ -1458,7 +1487,8 @@ def first_missing(role: Candidate, voter: int) -> int | None:
 
 
 def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ballot], ...]:
-    """For each slot from ``first``, the highest ballot that any part reports, as disjoint runs.
+    """For each slot from ``first``, the highest ballot that any promise in ``parts`` reports, as
+    disjoint (first slot, last slot, ballot) ranges.
 
     Source: PMS §2.2 phase 2(a): the value of the highest-numbered proposal among the responses.
     """
@@ -1485,8 +1515,11 @@ def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ba
 def count_votes(
     flights: tuple[Flight, ...], first: int, last: int, voter: int
 ) -> tuple[Flight, ...]:
-    """Add one voter's Accepted for ``first``..``last`` to ``flights``. A partly covered flight is
-    split, so that a vote always applies to all slots of a flight."""
+    """``flights``, the ranges of proposed but uncommitted slots, with the vote of ``voter`` for
+    ``first``..``last`` added.
+
+    A partly covered range is split, so that a vote always applies to all slots of a range.
+    """
     if not flights or last < flights[0].first or first > last or first > flights[-1].last:
         return flights
     out: list[Flight] = []

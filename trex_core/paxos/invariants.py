@@ -100,7 +100,9 @@ def _era(state: State) -> int:
 def _check_eras(
     config: Config, before: State, event: Event, after: State, effects: Effects
 ) -> None:
-    """Recompute the eras and recount the votes, independently of ``algorithm``."""
+    """Recompute which voters vote on which slots, and recount the votes, independently of
+    ``algorithm``. Raises :class:`InvariantViolation` if the step disagrees.
+    """
     eras, genesis = before.eras, before.genesis
     if type(event) is Install and event.slot > before.fixed:
         eras, genesis = event.eras, event.genesis

@@ -222,7 +222,9 @@ class State(msgspec.Struct, frozen=True):
     genesis: Genesis | None
     """None until the cluster's first slot is committed here. The same holds for ``eras``."""
     eras: Eras | None = None
-    """The voters of slot ``fixed + 1``, and those of the coming era."""
+    """The voters of the next slot to be committed, and the next set of voters if a change is
+    coming.
+    """
     role: Role = Follower()
     tick: int = 0
     leader: Ballot = NO_BALLOT
@@ -448,7 +450,8 @@ class Effects(msgspec.Struct, frozen=True, gc=False):
 
 
 def overlay(runs: tuple[Run, ...], new: Run) -> tuple[Run, ...]:
-    """``runs`` with ``new`` laid over them, replacing any slots that overlap.
+    """``runs`` (ranges of slots with accepted values) with ``new`` laid over them, replacing any
+    slots that overlap.
 
     The result is still ascending and disjoint.
     """
@@ -472,7 +475,7 @@ def overlay(runs: tuple[Run, ...], new: Run) -> tuple[Run, ...]:
 
 
 def above(runs: tuple[Run, ...], slot: int) -> tuple[Run, ...]:
-    """``runs`` without the slots up to ``slot``."""
+    """``runs`` (ranges of slots with accepted values) without the slots up to ``slot``."""
     if not runs or runs[0].first > slot:
         return runs
     if runs[-1].first + len(runs[-1].values) <= slot + 1:

@@ -43,7 +43,9 @@ from trex_paxos.core.wire.messages import (
 REPAIR_ROUNDS_MAX: Final = 2
 """Rounds of multicast repair for one gap before TCP; a suppressed round counts."""
 CROWD_ROUNDS_MAX: Final = 8
-"""Rounds of repair for one gap in a crowd (``turns``). The rounds continue during the catch-up."""
+"""Rounds of repair for one gap when listeners are too many to connect at once (``turns``). The
+rounds continue during the catch-up.
+"""
 REPAIR_SLOTS_MAX: Final = 256
 """Maximum number of slots in one repair request."""
 CATCHUP_BACKOFF_DOUBLINGS_MAX: Final = 5
@@ -58,11 +60,12 @@ _replace = msgspec.structs.replace
 class LearnerConfig(msgspec.Struct, frozen=True):
     """A learner's settings. ``name`` and ``seed`` feed the hash for the back-off.
 
-    ``backoff_ms_max`` is T and ``group_size`` the assumed group size of RFC 5401 (too large is
-    safe, too small is not). ``repair_wait_ms`` is the wait for a repair, ``silence_ms`` the silence
-    after which TCP replaces the stream, and ``retry_ms`` the first pause after a failed catch-up
-    (later pauses double). ``upstream`` is the voter or listener that the learner follows by
-    unicast, or 0. A quiet stream may be silent for ``silence_ms`` plus two of the leader's pauses.
+    ``backoff_ms_max`` is T and ``group_size`` the assumed size of the multicast group of RFC 5401
+    (too large is safe, too small is not). ``repair_wait_ms`` is the wait for a repair,
+    ``silence_ms`` the silence after which TCP replaces the stream, and ``retry_ms`` the first pause
+    after a failed catch-up (later pauses double). ``upstream`` is the voter or listener that the
+    learner follows by unicast, or 0. A quiet stream may be silent for ``silence_ms`` plus two of
+    the leader's pauses.
     """
 
     name: str
@@ -80,7 +83,7 @@ class LearnerConfig(msgspec.Struct, frozen=True):
 
 
 class EarlyRun(msgspec.Struct, frozen=True, gc=False):
-    """A run that arrived out of order: slots from ``first``, and the chain before them."""
+    """Consecutive slots from ``first`` that arrived early, and the hash chain before them."""
 
     first: int
     chain_before: bytes
@@ -116,8 +119,10 @@ class CatchingUp(msgspec.Struct, frozen=True, gc=False):
 
 
 class Heard(msgspec.Struct, frozen=True, gc=False):
-    """The time and content of the latest stream message from ``voter``. ``boot`` is the boot
-    number in the voter's newest heartbeat, and ``heartbeat_tip`` is the tip in that heartbeat."""
+    """The time and content of the latest stream message from ``voter``. ``boot`` is the boot number
+    in the voter's newest heartbeat, and ``heartbeat_tip`` is the newest committed slot in that
+    heartbeat.
+    """
 
     voter: int
     at_ms: int
@@ -174,7 +179,7 @@ class LearnerState(msgspec.Struct, frozen=True):
     failures: int = 0
     """Requests that have failed since the last answer, although their voters were on the stream."""
     pause_ms: int = 0
-    """The pause that the leader has announced between its tips; 0 after a slot or a silence."""
+    """The pause between heartbeats that the leader has announced; 0 after a slot or a silence."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -379,8 +384,9 @@ class _LearnerTurn:
             self.counters.append("chain_mismatch")
 
     def take(self, first: int, chain_before: bytes, values: tuple[bytes, ...]) -> bool:
-        """Deliver a run that continues the chain, or buffer an early one. False on a chain
-        mismatch."""
+        """Deliver ``values``, the slots from ``first``, if they continue the hash chain, or buffer
+        them if they are early. False on a chain mismatch.
+        """
         if not values:
             return True
         if first < 1:  # slots start at 1, so no voter sent this
@@ -399,7 +405,7 @@ class _LearnerTurn:
         return True
 
     def take_kept(self) -> None:
-        """Deliver the buffered runs that now continue the chain."""
+        """Deliver the buffered slots that now continue the hash chain."""
         held, taken = self.state.buffer, 0
         while taken < len(held) and (piece := held[taken]).first <= self.state.slot + 1:
             taken += 1
@@ -483,7 +489,8 @@ class _LearnerTurn:
             self.voters_turn()
 
     def time_answer(self, answered: CatchingUp) -> None:
-        """Treat a slow answer as a sign of a crowd.
+        """After a slow answer to a catch-up request, spread later requests over a longer time: too
+        many listeners may be connecting at once.
 
         Without a stream there is no other sign. A single slow answer may be a coincidence, and so
         counts less.
@@ -493,7 +500,9 @@ class _LearnerTurn:
             self.set(overrun_ms=OVERRUN_TURNS_MS if again else OVERRUN_TURNS_MS // 3)
 
     def voters_turn(self) -> None:
-        """Go back to a voter after one answer from a listener, which may be slow on purpose."""
+        """Continue the catch-up with a voter after one answer from a listener, which may be slow on
+        purpose.
+        """
         catching = self.state.catching
         assert catching is not None, "a listener was asked"
         self.set(catching=CatchingUp(0, self.now, catching.attempt + 1, catching.turn_ms))
@@ -516,27 +525,32 @@ class _LearnerTurn:
     def is_on_stream(self, voter: int) -> bool:
         """True if ``voter`` was heard lately.
 
-        Failures of a silent voter are no sign of a crowd: a machine that is off lets requests time
-        out just as an overrun archive does.
+        Failures of a silent voter are no sign of too many listeners: a machine that is off lets
+        requests time out just as an overrun archive does.
         """
         since_ms = self.now - 3 * self.config.silence_ms
         return any(h.voter == voter and h.at_ms > since_ms for h in self.state.heard)
 
     def overrun_ms(self, failed: CatchingUp) -> int:
-        """The time over which starting listeners spread their next requests. One slow failure is
-        no sign of a crowd: that voter may just have started or stopped."""
+        """The time over which starting listeners spread their next catch-up requests, after the
+        request ``failed``; 0 if they need not. One slow failure is no sign of too many listeners:
+        that voter may just have started or stopped.
+        """
         if self.state.settled or self.now - failed.due_ms < OVERRUN_MS:
             return 0
         return OVERRUN_TURNS_MS * min(self.state.failures, 3) // 3
 
     def turns_ms(self) -> int:
-        """The time over which the listeners of a crowd spread their turns."""
+        """The time over which listeners spread their catch-up requests, if they are too many to
+        connect at once; otherwise 0. Also 0 if this learner follows a voter by unicast.
+        """
         return 0 if self.follows_archive() else turns_ms(self.state.crowd, len(self.config.voters))
 
     def follows_archive(self) -> bool:
         """True if this learner follows a voter's archive by unicast.
 
-        Such followers need no turn: they are few, and all other listeners wait for them.
+        Such followers need not wait before a catch-up: they are few, and all other listeners wait
+        for them.
         """
         return 0 < self.config.upstream <= VOTER_ID_MAX
 
@@ -613,7 +627,8 @@ class _LearnerTurn:
     def repairs(self) -> bool:
         """True if the learner may request repairs.
 
-        A crowd requests repairs during a catch-up too, because one repair serves the whole crowd.
+        Listeners that are too many to connect at once request repairs during a catch-up too,
+        because one multicast repair serves them all.
         """
         if self.state.catching is None:
             return True
@@ -622,7 +637,7 @@ class _LearnerTurn:
         return has_rounds and self.turns_ms() > 0 and not self.far_behind()
 
     def silent_from_ms(self) -> int:
-        """When the stream counts as silent if nothing arrives. One tip may always be lost."""
+        """When the stream counts as silent if nothing arrives. One heartbeat may always be lost."""
         return self.state.heard_ms + self.config.silence_ms + 2 * self.state.pause_ms
 
     def is_silent(self) -> bool:
@@ -655,10 +670,11 @@ class _LearnerTurn:
         self.begin_round(gap, "repair_requested")
 
     def begin_round(self, gap: Gap, counter: str) -> None:
-        """Begin a round: wait for the repair, and then for a new back-off.
+        """Begin a round of repair for ``gap``: wait for the repair, and then for a new back-off.
 
-        A suppressed request gets a back-off too. Otherwise all listeners that heard the same
-        request would send their next request at the same moment.
+        A request that was left out, because another listener has sent it, gets a back-off too.
+        Otherwise all listeners that heard the same request would send their next request at the
+        same moment.
         """
         if not gap.rounds:
             self.counters.append("gap_opened")

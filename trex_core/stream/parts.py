@@ -152,7 +152,8 @@ class PartJoiner:
     def add(self, sender: int, part: StreamPart) -> list[tuple[int, StreamRun]]:
         """Add a :func:`well_formed` part.
 
-        If the part completes a value, return the value as an unproven run, with the sender. If the
+        If the part completes a value, return the value as an unproven ``StreamRun``, with the
+        sender. Each part carries a *tip*, a signed slot and hash by which values are proven. If the
         first part had another tip, a second run is returned with that tip: either tip may be
         forged, or too far ahead to prove the value soon.
         """

@@ -29,18 +29,23 @@ PENDING_BYTES_MAX: Final = 8 << 20
 ANCHORS_MAX: Final = 8192
 """Maximum number of proven chain values kept; the oldest are dropped first."""
 TIPS_MAX: Final = 8192
-"""Maximum number of verified tips kept, to compare with later ones and to serve to others."""
+"""Maximum number of verified tips (signed pairs of a slot and its hash) kept, to compare with later
+ones and to serve to others.
+"""
 
 Verify = Callable[[int, Ballot, int, bytes, bytes], bool]
-"""A callback that checks a tip's signature, given voter, ballot, slot, chain and signature."""
+"""A callback that checks a voter's signature of a committed slot and its hash, given voter, ballot,
+slot, chain and signature.
+"""
 
 
 class ContradictionError(BaseTrexError):
     """Voters' signatures contradict each other or the listener's data.
 
     ``slot`` would have both ``chains``, of which the first is the chain that this listener holds.
-    ``tips`` are the evidence: they are at that slot, or their chain passes through that slot. The
-    applied state may be wrong, and no further input can be trusted.
+    ``tips``, signed pairs of a slot and its hash chain, are the evidence: they are at that slot, or
+    their chain passes through that slot. The applied state may be wrong, and no further input can
+    be trusted.
     """
 
     def __init__(self, slot: int, chains: tuple[bytes, bytes], tips: tuple[SignedTip, ...]) -> None:
@@ -61,7 +66,9 @@ class ContradictionError(BaseTrexError):
 
 
 def tip_of(message: StreamRun | StreamTip) -> SignedTip:
-    """The tip in ``message``, with the address mark if the tip was signed with a mark."""
+    """The signed tip (a committed slot and its hash) in ``message``. The result includes the
+    address mark, which identifies the signer's cluster file, if that was signed too.
+    """
     if isinstance(message, StreamTip) and message.digest.mark:
         return SignedTip(
             message.tip_slot,
@@ -87,8 +94,10 @@ class _Unproven:
 
 
 class Proof:
-    """Tracks what is proven for one follower. ``verify`` checks a signature, which is expensive;
-    ``count`` increments a named counter."""
+    """Tracks which slots of the stream are proven, by voters' signatures and the hash chain, for
+    one follower. ``verify`` checks a signature, which is expensive; ``count`` increments a named
+    counter.
+    """
 
     def __init__(self, verify: Verify, count: Callable[[str], None]) -> None:
         self._verify = verify
@@ -115,22 +124,23 @@ class Proof:
                 self._drop(key)
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """Record that the follower already has everything up to ``slot``, from a store or a
-        snapshot. Voters' signatures must agree with ``chain``, the chain there."""
+        """Record that the follower already has everything up to ``slot``, from its DuckDB file or a
+        snapshot. Voters' signatures must agree with ``chain``, the chain there.
+        """
         self._anchor(slot, chain)
 
     def delivered(self, run: FixedRun) -> None:
-        """Record that ``run`` was delivered.
-
-        The run is proven, so every later tip must agree with the run's chains.
+        """Record that the slots of ``run`` were delivered. They are proven, so every hash that a
+        voter signs later must agree with their hash chain.
         """
         for slot, chain in enumerate(run.chains, run.first):
             self._anchor(slot, chain)
 
     def tip(self, tip: SignedTip) -> bool:
-        """Verify and remember ``tip``.
+        """Verify and remember ``tip``, a voter's signed statement of a committed slot and its hash.
 
-        Returns False if the signature is invalid. Raises :class:`ContradictionError`.
+        Returns False if the signature is invalid. Raises :class:`ContradictionError` if another
+        hash is proven for that slot.
         """
         known = self._tips.get(tip.slot)
         if known is not None and (known.chain, known.signature) == (tip.chain, tip.signature):
@@ -164,19 +174,26 @@ class Proof:
         return self._tips[above] if above is not None else None
 
     def tip_within(self, first: int, last: int) -> SignedTip | None:
-        """The highest verified tip for a slot from ``first`` to ``last``; None: there is none."""
+        """The highest verified tip (a signed slot and its hash) for a slot from ``first`` to
+        ``last``; None: there is none.
+        """
         slot = max((each for each in self._tips if first <= each <= last), default=None)
         return self._tips[slot] if slot is not None else None
 
     def waits(self, run: StreamRun) -> bool:
-        """True if the last slot of ``run`` waits for a proof. If so, the run's tip is worth
-        verifying, even if only a part of the run waits, or the same run with another tip."""
+        """True if the last slot of ``run`` waits for a proof. If so, the tip (signed slot and hash)
+        that ``run`` carries is worth verifying, even if only a part of the run waits, or the same
+        run with another tip.
+        """
         return run.first + len(run.values) - 1 in self._covering
 
     def alone(self, sender: int, run: StreamRun) -> list[tuple[int, StreamRun]] | None:
-        """The fast path of :meth:`proven`, for a follower that misses nothing: one run that ends at
-        its own, still unverified tip, while no other run waits. Returns None if that is not the
-        case."""
+        """The fast path of :meth:`proven`, for a follower that misses nothing.
+
+        Applies if no other slots wait, and ``run`` ends at its own, still unverified tip (the
+        signed slot and hash that it carries). Returns ``[(sender, run)]`` if the signature is
+        valid, an empty list if not, and None if the fast path does not apply.
+        """
         last = run.first + len(run.values) - 1
         if self._waiting or run.tip_slot != last or last <= self._done:
             return None
@@ -194,10 +211,11 @@ class Proof:
     def proven(
         self, heard: list[tuple[int, StreamRun]], tips: list[tuple[int, bytes]]
     ) -> list[tuple[int, StreamRun]]:
-        """Return the runs that are proven now, in slot order, out of ``heard`` and the waiting
-        runs.
+        """Return the runs (consecutive slots, each with the sender) that are proven now, in slot
+        order, out of ``heard`` and the runs that wait.
 
-        ``tips`` (slot, chain) must be verified. The tip in each returned run is proven too.
+        ``tips`` are pairs of slot and hash chain whose signatures must be verified already. The tip
+        in each returned run is proven too.
         """
         out: list[tuple[int, StreamRun]] = []
         for sender, run in heard:
@@ -231,10 +249,11 @@ class Proof:
         return out
 
     def _proven_part(self, waiting: _Unproven, count: int) -> StreamRun:
-        """The first ``count`` slots of a waiting run.
+        """The first ``count`` slots of a message that has waited for a proof.
 
-        If the run's tip is not verified, the last of these slots becomes the tip. That slot is
-        proven, and a newer tip would make later runs of the same batch look lost.
+        If the message's tip (signed slot and hash) is not verified, the last of these slots becomes
+        the tip. That slot is proven, and a newer tip would make later messages of the same batch
+        look lost.
         """
         run = waiting.run
         known = self._tips.get(run.tip_slot)

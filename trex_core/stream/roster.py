@@ -39,8 +39,9 @@ The mean rate is about 0.8 times this limit. A single second may have 1.5 times 
 the limit when thousands start at once.
 """
 NODE_REPORTS_PER_S: Final = 500
-"""Early reports per second of all nodes of stores together. The rate is higher, because a node that
-returns or joins waits for all the others."""
+"""Early reports per second of all nodes of data stores together. The rate is higher, because a node
+that returns or joins waits for all the others.
+"""
 LISTENERS_MAX: Final = 16_384
 """Maximum number of listeners in the roster.
 
@@ -85,7 +86,7 @@ _LATE: Final = 0.4
 _ROW_BYTES: Final = 10
 """An upper bound on the size of an encoded ListenerSeen without its report."""
 _ROWS_TRIED: Final = 32
-"""Maximum number of rows examined for one digest."""
+"""Maximum number of listeners' reports examined for one digest (a voter's summary of them)."""
 
 
 def mean_interval_ms(known: int) -> int:
@@ -195,8 +196,9 @@ class Reporter:
         self._promise(now_ms + int(draw * within_ms), now_ms + within_ms)
 
     def soon_as_node(self, now_ms: int, members: int, draw: float) -> None:
-        """As :meth:`soon`, for a node of a store. All ``members`` together stay within
-        NODE_REPORTS_PER_S."""
+        """As :meth:`soon`, for a node of a data store. All ``members`` together stay within
+        NODE_REPORTS_PER_S.
+        """
         within_ms = members * 1000 // NODE_REPORTS_PER_S
         # Without this lower bound, changes that never pause would double the rate, because the mean
         # draw is a half.
@@ -204,8 +206,10 @@ class Reporter:
         self._promise(max(earliest_ms, now_ms + int(draw * within_ms)), now_ms + within_ms)
 
     def _promise(self, at_ms: int, latest_ms: int) -> None:
-        """Report at ``at_ms``, unless a report is already promised by ``latest_ms``. To take the
-        earliest of many draws would make all listeners report at once."""
+        """Schedule an early report at ``at_ms``, unless one is already scheduled for ``latest_ms``
+        or sooner. To take the earliest of many random times would make all listeners report at
+        once.
+        """
         if self._promised_ms is None or self._promised_ms > latest_ms:
             self._promised_ms = at_ms
             self.next_ms = min(self.next_ms, self._promised_ms)
@@ -506,9 +510,10 @@ class Roster:
         return AppliedSlots(entry.report for entry in self._entries.values())
 
     def digest(self, now_ms: int, bytes_max: int, *, is_detail: bool = False) -> ListenerDigest:
-        """A digest with the counts (at most a second old) and as many of the next rows as fit into
-        ``bytes_max`` encoded bytes in total. Successive digests with the same ``is_detail`` cover
-        every listener."""
+        """A summary of the listeners, with their counts (at most a second old) and as many of the
+        next reports as fit into ``bytes_max`` encoded bytes in total. Successive digests with the
+        same ``is_detail`` cover every listener.
+        """
         self._survey(now_ms)
         counts = self._counts
         left = bytes_max - DIGEST_BYTES

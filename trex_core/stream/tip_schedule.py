@@ -2,7 +2,8 @@
 
 Each voter sends tips at a constant rate, by which a dashboard sees an election or a dead voter.
 Other listeners need a tip only to notice a lost datagram, or that the stream has ended. So from
-QUIET_LEVEL on, most tips of a cluster at rest are *details*, which only *monitors* receive.
+QUIET_LEVEL on, most tips of a cluster at rest are *details*, which only *monitors*, such as a
+dashboard, receive.
 
 The tips for all listeners follow the variable heartbeat of PGM (RFC 3208). After a change they come
 at the constant rate. Then the pause between them doubles, up to a limit.
@@ -17,15 +18,17 @@ from typing import Final, NamedTuple
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
 
 LEADER_TIP_MS: Final = 80
-"""Interval between the leader's tips, in milliseconds (guaranteed: 100)."""
+"""Interval between the leader's stream heartbeats, in milliseconds (guaranteed: 100)."""
 VOTER_TIP_MS: Final = 900
-"""Interval between the tips of any other voter (guaranteed: 1000)."""
+"""Interval between the stream heartbeats of a voter that does not lead (guaranteed: 1000)."""
 CHANGE_TIP_MS: Final = 100
-"""A voter whose role has changed sends a tip at once, but at least this long after the last tip."""
+"""A voter whose role has changed sends a stream heartbeat at once, but at least this long after the
+last one.
+"""
 LEADER_PAUSE_MS_MAX: Final = 960
-"""The longest pause between two tips that the leader sends to all listeners."""
+"""The longest pause between two stream heartbeats that the leader sends to all listeners."""
 FOLLOWER_PAUSE_MS_MAX: Final = 16 * VOTER_TIP_MS
-"""The longest pause between two tips that a follower sends to all listeners."""
+"""The longest pause between two stream heartbeats that a follower sends to all listeners."""
 
 
 class Standing(NamedTuple):
@@ -40,7 +43,7 @@ class Standing(NamedTuple):
 
 
 class TipSchedule:
-    """The schedule of one voter's tips. Call :meth:`take` for each tip."""
+    """The schedule of one voter's tips (stream heartbeats). Call :meth:`take` for each tip."""
 
     def __init__(self) -> None:
         self.due_ms = 0
@@ -54,18 +57,18 @@ class TipSchedule:
         """The standing in the last tip for all listeners."""
 
     def role_changed(self) -> None:
-        """Make the next tip due early."""
+        """Make the next heartbeat of the stream due early, because the voter's role has changed."""
         self.due_ms = min(self.due_ms, self._last_ms + CHANGE_TIP_MS)
 
     def hurry(self) -> None:
-        """Make a tip for all listeners due now, and begin again with the shortest pause."""
+        """Make a heartbeat for all listeners due now, and begin again with the shortest pause."""
         self.due_ms, self._told = 0, None
 
     def take(self, now_ms: int, standing: Standing, *, is_quiet: bool) -> bool:
-        """Record a tip that is sent now.
+        """Record a tip (a heartbeat of the stream) that is sent now.
 
-        Returns True if the tip is for all listeners, and False if the tip is a detail (only for
-        monitors). ``is_quiet`` is True if the cluster has reached QUIET_LEVEL.
+        Returns True if the tip is for all listeners, and False if the tip is only for monitors,
+        such as a dashboard. ``is_quiet`` is True if the cluster has reached QUIET_LEVEL.
         """
         interval_ms = LEADER_TIP_MS if standing.is_leading else VOTER_TIP_MS
         self._last_ms, self.due_ms = now_ms, now_ms + interval_ms

@@ -10,8 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 TURNS_PER_S: Final = 100
-"""Listeners that get their turn at one archive in a second: half of the handshakes that an archive
-starts in that time. Up to this many listeners for each voter are no crowd, and do not wait.
+"""How many listeners may begin a catch-up at one voter's archive in a second: half of the
+handshakes that an archive starts in that time. Up to this many listeners for each voter do not wait
+at all.
 """
 OVERRUN_MS: Final = 1_000
 """A request that fails after this many milliseconds suggests that the archive is overrun. Listeners
@@ -25,6 +26,8 @@ OVERRUN_TURNS_MS: Final = 24_000
 
 
 def turns_ms(listeners: int, voters: int) -> int:
-    """The milliseconds over which the turns of ``listeners`` are spread; 0 if they are no crowd."""
+    """The milliseconds over which ``listeners`` spread their connections to the voters' archives; 0
+    if they are few enough to connect at once.
+    """
     per_s = TURNS_PER_S * max(1, voters)
     return listeners * 1000 // per_s if listeners > per_s else 0

@@ -24,19 +24,23 @@ from trex_paxos.core.wire.messages import Ballot
 
 
 def marked(mark: int) -> Ballot:
-    """Encode ``mark`` as a ballot, for signing with a tip. Older versions sign the leader's ballot
-    in that place, so they can still verify the signature. No leader has such a ballot, because no
-    voter has id 0."""
+    """Encode ``mark``, a hash of the voters' addresses, as a ballot, to be signed with a committed
+    slot. Older versions sign the leader's ballot in that place, so they can still verify the
+    signature. No leader has such a ballot, because no voter has id 0.
+    """
     return Ballot(0, mark, 0)
 
 
 def mark_in(ballot: Ballot) -> int:
-    """The mark encoded in the ballot of a signed tip; 0 if there is none."""
+    """The address mark (a hash of the voters' addresses) that :func:`marked` has encoded in
+    ``ballot``; 0 for any other ballot.
+    """
     return 0 if ballot.voter else ballot.round
 
 
 class Marks:
-    """The address marks known to one process.
+    """The address marks known to one process. A mark is a hash of the voters' addresses, and
+    distinguishes the cluster from a copy of it.
 
     ``own`` is the mark of the process's cluster file. Each time a message with an unknown mark is
     ignored, ``strange`` is called with the sender (0: a listener) and the mark.
@@ -55,12 +59,16 @@ class Marks:
         """The mark to send. 0 once other marks are known, as some voters may not know ``own``."""
 
     def knows(self, mark: int) -> bool:
-        """True if ``mark`` belongs to this cluster."""
+        """True if ``mark``, a hash of the voters' addresses, belongs to this cluster and not to a
+        copy.
+        """
         return mark != 0 and (mark == self._own or mark in self._given.values())
 
     def hears(self, sender: int, mark: int, incarnation: int = 0) -> bool:
-        """True if a datagram may be accepted whose header has ``sender``, ``mark`` (0: none) and
-        ``incarnation``.
+        """True if a datagram may be accepted as coming from this cluster and not from a copy.
+
+        The arguments are from the datagram's header. ``mark`` is the sender's hash of the voters'
+        addresses (0: none).
         """
         if mark == 0 or self._known(sender, mark):
             return True
@@ -68,8 +76,8 @@ class Marks:
         return False
 
     def stranger(self, voter: int) -> int | None:
-        """The incarnation of the disk that last sent as ``voter`` under a mark that is still
-        unknown; None if there is no such disk.
+        """The incarnation (id) of the disk that last sent as ``voter`` with an address mark (a hash
+        of the voters' addresses) that is still unknown; None if there is no such disk.
 
         A copy of the cluster has the same incarnation as the disk that votes. A new disk that is to
         replace the voting disk has a different incarnation.
@@ -77,7 +85,9 @@ class Marks:
         return self._ignored[voter][1] if voter in self._ignored else None
 
     def counts(self, voter: int, mark: int) -> bool:
-        """True if a tip that ``voter`` signed with ``mark`` (0: none) may be accepted."""
+        """True if a committed slot that ``voter`` signed together with ``mark``, its hash of the
+        voters' addresses (0: none), may be accepted.
+        """
         return (mark == 0 and voter not in self._signing) or self._known(voter, mark)
 
     def _known(self, voter: int, mark: int) -> bool:
@@ -88,19 +98,22 @@ class Marks:
         return False
 
     def signed(self, voter: int, mark: int) -> None:
-        """Record that ``voter`` signed an accepted tip with ``mark``."""
+        """Record that ``voter`` signed an accepted slot together with ``mark``, its hash of the
+        voters' addresses.
+        """
         if mark:
             self._signing.add(voter)
 
     def given_by(self, voter: int) -> int | None:
-        """The mark that ``voter`` reported over TLS (0: none); None if the voter was
-        not asked yet.
+        """The address mark (a hash of the voters' addresses) that ``voter`` reported over TLS (0:
+        none); None if the voter was not asked yet.
         """
         return self._given.get(voter)
 
     def given(self, voter: int, mark: int) -> None:
-        """Record the ``mark`` (0: none) that ``voter`` reported over TLS at its configured
-        address."""
+        """Record ``mark``, the hash of the voters' addresses (0: none) that ``voter`` reported over
+        TLS at its configured address.
+        """
         self._given[voter] = mark
         self._ignored = {who: sent for who, sent in self._ignored.items() if sent[0] != mark}
         self._signing.discard(voter)

@@ -62,12 +62,17 @@ SUB_KEYS_MAX: Final = 4096
 """Maximum number of cached stream sub-keys. The oldest is evicted, and derived again if needed."""
 SIGNATURE_BYTES: Final = 64
 SUB_KEYS_PER_DISK_MAX: Final = 2
-"""Sub-keys kept per disk of a peer: one for the current epoch, one for the previous or next."""
+"""Derived keys kept per disk of a peer: one for the current shared key, and one for the previous or
+next.
+"""
 DISKS_PER_SENDER_MAX: Final = 4
 """Disks per voter whose sub-keys are kept: the old and the new one during a replacement, and a few
-that were formatted but never got a seat."""
+that were formatted but never became voters.
+"""
 WINDOWS_PER_SENDER_MAX: Final = 16
-"""Maximum number of replay windows kept per voter. There is one per epoch of each announced run."""
+"""Maximum number of replay windows kept per voter. There is one for each shared key and each
+announced run of the voter's process.
+"""
 _WINDOW_MASK: Final = (1 << WINDOW_DATAGRAMS) - 1
 _PEER: Final = b"trex voter"
 _STREAM: Final = b"trex stream"
@@ -107,7 +112,8 @@ class Sealer:
 
     ``salt`` is chosen at random at each process start. For the stream, the salt has 4 bytes.
     Between voters, the salt is the secret of KEY_BYTES bytes that peers pass to
-    :meth:`PeerOpener.told`. ``marks`` provides the address mark to send, on the stream only.
+    :meth:`PeerOpener.told`. ``marks`` provides the address mark (a hash of the voters' addresses)
+    to send, on the stream only.
     """
 
     _salt: bytes
@@ -232,7 +238,7 @@ class ReplayWindow:
 
 
 class _PeerKey:
-    """The sub-key that a voter announced for one run.
+    """The derived key that a voter announced for one run of its process.
 
     ``serial`` identifies the certificate with which the voter made the announcement.
     """
@@ -275,7 +281,8 @@ class PeerOpener:
     def told(
         self, identity: Identity, epoch: int, secret: bytes, counter: int, serial: str = ""
     ) -> bool:
-        """Register a voter's announcement of its sub-key.
+        """Register a voter's announcement of its sub-key, the derived key with which it encrypts
+        datagrams.
 
         The voter ``identity``, authenticated by the certificate ``serial``, encrypts with the key
         of ``epoch`` and with ``secret`` (KEY_BYTES). The voter's next datagram has number
@@ -367,8 +374,9 @@ def _snapshot_payload(cluster_id: bytes, voter: int, offer: SnapshotOffer) -> by
 class Signer:
     """Signs on behalf of one voter.
 
-    ``private`` is the voter's Ed25519 key (KEY_BYTES). ``mark`` is the address mark of the voter's
-    cluster file. With 0, tips are signed without a mark, as in older versions.
+    ``private`` is the voter's Ed25519 key (KEY_BYTES). ``mark``, a hash of the addresses in the
+    voter's cluster file, is signed with each committed slot. With 0, no mark is signed, as in older
+    versions.
     """
 
     def __init__(self, private: bytes, cluster_id: bytes, voter: int, mark: int = 0) -> None:
@@ -386,7 +394,9 @@ class Signer:
         return self._sign(_tip_payload(self._cluster_id, self._voter, ballot, slot, chain))
 
     def signed_tip(self, slot: int, chain: bytes) -> SignedTip:
-        """The tip (``slot``, ``chain``), signed with this voter's address mark."""
+        """The signed statement that ``slot`` is committed with the hash ``chain``. The signature
+        also covers this voter's address mark, which distinguishes the cluster from a copy.
+        """
         ballot = marked(self.mark)
         return SignedTip(slot, chain, ballot, self._voter, self.tip(ballot, slot, chain))
 
@@ -410,7 +420,8 @@ def _data_payload(cluster_id: bytes, voter: int, data: bytes) -> bytes:
 class Verifier:
     """Verifies signatures with the voters' public keys.
 
-    Each voter's newest valid tip is cached, because all datagrams of one flush carry the same tip.
+    Each voter's newest valid tip (signed slot and hash) is cached, because all datagrams of one
+    flush carry the same tip.
     """
 
     def __init__(self, public: Mapping[int, bytes], cluster_id: bytes) -> None:
@@ -433,7 +444,9 @@ class Verifier:
         return voter in self._keys
 
     def tip(self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes) -> bool:
-        """True if ``voter`` signed this tip."""
+        """True if ``signature`` is ``voter``'s, for the statement that ``slot`` is committed with
+        the hash ``chain``.
+        """
         words = _tip_payload(self._cluster_id, voter, ballot, slot, chain)
         if not words:
             return False

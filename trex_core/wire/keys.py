@@ -28,8 +28,10 @@ class Key(msgspec.Struct, frozen=True):
 
 
 class KeyRing(msgspec.Struct, frozen=True):
-    """The keys of one group. The first encrypts; all can decrypt. To rotate, append the new key on
-    every node, then move it to the front on every node, then remove the old one."""
+    """The shared secret keys for one purpose: the stream, or the datagrams between voters. The
+    first encrypts; all can decrypt. To rotate, append the new key on every node, then move it to
+    the front on every node, then remove the old one.
+    """
 
     keys: tuple[Key, ...]
 

@@ -49,7 +49,9 @@ PEER_DATAGRAMS_MAX: Final = 8
 RUN_SLOTS_MAX: Final = 512
 """Maximum number of slots in one Accept, journal record or catch-up chunk."""
 RUN_BYTES_MAX: Final = 1 << 20
-"""Maximum bytes of values in one run. A single larger value forms a run of its own."""
+"""Maximum bytes of values in one run (the slots of one Accept, journal record or catch-up chunk). A
+single larger value forms a run of its own.
+"""
 WINDOW_SLOTS_MAX: Final = 1024
 """Maximum number of slots that a leader has proposed but not yet committed.
 
@@ -96,8 +98,8 @@ fields that document -1 as "none".
 class Ballot(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     """A Paxos ballot, ordered by (era, round, voter).
 
-    A ballot is used only in the slots of its era (``eras``). The voter id makes each ballot unique.
-    Source: PMS §2.2 (proposal numbers).
+    A ballot is used only in the slots of its era, a range of slots with one set of voters
+    (``eras``). The voter id makes each ballot unique. Source: PMS §2.2 (proposal numbers).
     """
 
     era: Number = 0
@@ -177,10 +179,10 @@ class Genesis(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Seat(msgspec.Struct, frozen=True, array_like=True):
-    """A voter's place in an era, tied to one disk.
+    """A voter's membership in the cluster, tied to one disk.
 
-    A seat consists of the voter's id, journal incarnation, public signing key and address. In era
-    0, key and address are empty and come from the configuration files.
+    A seat consists of the voter's id, journal incarnation, public signing key and address. For the
+    initial voters, key and address are empty and come from the configuration files.
     """
 
     id: Number
@@ -193,8 +195,9 @@ class Seat(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EraChange(msgspec.Struct, frozen=True, array_like=True):
-    """A change of voters: the complete new set of seats. ``after`` must be the slot of the last
-    effective change (0: none). Otherwise this change has no effect."""
+    """A change of voters: the complete new set of seats (one record for each voter). ``after`` must
+    be the slot of the last effective change (0: none). Otherwise this change has no effect.
+    """
 
     after: Number
     seats: tuple[Seat, ...]
@@ -211,7 +214,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @functools.cached_property
     def voters(self) -> tuple[int, ...]:
-        """The ids of the seats, ascending."""
+        """The ids of this era's voters, ascending."""
         return tuple(seat.id for seat in self.seats)
 
     @functools.cached_property
@@ -220,13 +223,13 @@ class Era(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return frozenset([(seat.id, seat.incarnation) for seat in self.seats])
 
     def has(self, voter: int, incarnation: int) -> bool:
-        """True if this disk of ``voter`` has a seat."""
+        """True if the disk with the id ``incarnation`` votes as ``voter`` in this era."""
         return (voter, incarnation) in self.disks
 
 
 class Eras(msgspec.Struct, frozen=True, array_like=True):
-    """The era of the next slot to be committed, and the following era if a change is already
-    committed.
+    """The era (a range of slots with one set of voters) of the next slot to be committed, and the
+    following era if a change is already committed.
     """
 
     now: Era
@@ -417,7 +420,9 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 
 
 class Accept(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Phase 2(a) for the run of slots from ``first``, with the leader's tip."""
+    """Phase 2(a) for the consecutive slots from ``first``. ``tip`` announces the leader's newest
+    committed slot.
+    """
 
     ballot: Ballot
     first: Number
@@ -532,7 +537,8 @@ class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=Fals
 
 
 class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """The first message on each TLS link between voters, which announces the sender's sub-key.
+    """The first message on each TLS link between voters, which announces the sender's sub-key (the
+    derived key for its datagrams).
 
     The sender encrypts datagrams with the voter key of ``epoch`` and with ``secret`` (``crypto``).
     The sender's next datagram has number ``counter``. ``seat`` has the sender's own incarnation,
@@ -594,8 +600,9 @@ VOTER_ID_MAX: Final = 0xFFFF
 
 class SignedTip(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A statement, signed by ``voter``, that ``slot`` is committed and the chain there is
-    ``chain``. ``ballot`` encodes the address mark that was signed with the tip
-    (``address_marks.marked``). Older versions put the leader's ballot or NO_BALLOT there.
+    ``chain``. ``ballot`` encodes the address mark (a hash of the voters' addresses) that was signed
+    with the tip (``address_marks.marked``). Older versions put the leader's ballot or NO_BALLOT
+    there.
     """
 
     slot: Number
@@ -608,9 +615,10 @@ class SignedTip(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class StreamRun(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
     """Committed slots from ``first``, sent on the stream.
 
-    ``chain_before`` is the chain at ``first - 1``. ``tip_slot`` and ``tip_chain`` are a tip that
-    voter ``signer`` signed with ``signature``; ``ballot`` is as in :class:`SignedTip`. ``repair``
-    marks a reply to a repair request, which a listener may also send.
+    ``chain_before`` is the chain at ``first - 1``. ``tip_slot`` and ``tip_chain`` are a committed
+    slot and its hash, which voter ``signer`` signed with ``signature``; ``ballot`` is as in
+    :class:`SignedTip`. ``repair`` marks a reply to a repair request, which a listener may also
+    send.
     """
 
     ballot: Ballot
@@ -657,13 +665,14 @@ class ListenerReport(
     catch-up at the ``address:port`` in ``helps``. ``helps_ipv6`` replaces ``helps`` on the wire for
     an IPv6 address (``roster.outgoing``).
 
-    ``stored`` is -1 without a store. ``behind_ms`` is how long the listener has been behind ``tip``
-    (0: up to date). ``gaps``, ``repairs`` (requests sent), ``catchups`` and ``resets`` count since
-    the listener started. ``leaving`` marks the last report before a clean shutdown. ``level_known``
-    is the highest feature level that the listener supports (1 for older versions). ``lost`` is True
-    if the listener can follow no voter, so ``tip`` may be old. ``lacks_keys`` is True if the cause
-    is a missing public key of a voter. ``service_level_known`` is the highest level of a read
-    replica's class (0: the listener has no class).
+    ``stored`` is -1 without a DuckDB file. ``behind_ms`` is how long the listener has been behind
+    ``tip``, the newest committed slot that it knows (0: up to date). ``gaps``, ``repairs``
+    (requests sent), ``catchups`` and ``resets`` count since the listener started. ``leaving`` marks
+    the last report before a clean shutdown. ``level_known`` is the highest feature level that the
+    listener supports (1 for older versions). ``lost`` is True if the listener can follow no voter,
+    so ``tip`` may be old. ``lacks_keys`` is True if the cause is a missing public key of a voter.
+    ``service_level_known`` is the highest level of a read replica's class (0: the listener has no
+    class).
     """
 
     name: str
@@ -891,14 +900,16 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     snapshot_error: str = ""
     """Why the voter's last snapshot failed, shortened; "" if the snapshot did not fail."""
     service: ServiceFigures | None = None
-    """Set in some tips of a leader with a service. Successive tips rotate through all methods."""
+    """Figures about the service, set in some heartbeats of a leader. Successive heartbeats rotate
+    through all methods.
+    """
     waits: Waits = Waits()
     pause_ms: Number = 0
-    """The pause between the tips that the voter sends to all listeners (``stream.tip_schedule``).
-    0: every tip goes to all listeners.
+    """The pause between the heartbeats that the voter sends to all listeners
+    (``stream.tip_schedule``). 0: every heartbeat goes to all listeners.
     """
     is_detail: bool = False
-    """True if this tip is only for monitors."""
+    """True if this heartbeat is only for monitors, such as a dashboard."""
     is_archive_down: bool = False
     """True if the voter's archive process has ended, and does not work again yet."""
     ending_certificates: tuple[EndingCertificate, ...] = ()
@@ -910,8 +921,9 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
-    """The stream's heartbeat. The leader (``leading``) sends a tip at least every 100 ms, other
-    voters every second. At rest, most tips are only for monitors (``stream.tip_schedule``).
+    """The stream's heartbeat, or *tip*, which announces the newest committed slot and its hash. The
+    leader (``leading``) sends a tip at least every 100 ms, other voters every second. At rest, most
+    tips are only for monitors (``stream.tip_schedule``).
 
     ``ballot`` is the leader's ballot (NO_BALLOT if unknown). ``signature`` is voter ``signer``'s
     signature of the tip with ``ballot``, for older versions; newer versions read
@@ -950,8 +962,9 @@ class RepairRequest(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=Fal
 
 
 StreamMessage: TypeAlias = StreamRun | StreamTip | RepairRequest | ListenerReport
-"""Voters send runs and tips to the stream's port; listeners send repair requests and reports to the
-repair port. In a quiet stream, details go to the repair port, and repair requests to both ports.
+"""Voters send slots and heartbeats to the stream's port; listeners send repair requests and reports
+to the repair port. In a quiet stream, the heartbeats that are only for monitors go to the repair
+port, and repair requests to both ports.
 """
 StreamBody: TypeAlias = StreamMessage | StreamPart
 """What a datagram of the stream holds. A listener's receiver joins parts into runs."""
@@ -981,10 +994,10 @@ class CatchupRequest(msgspec.Struct, frozen=True, array_like=True, tag=60):
 class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
     """Committed entries from slot ``first``, with the chain at ``first - 1``.
 
-    ``end`` is a signed tip at the last of these slots, which proves the entries. ``tip`` is the
-    newest committed slot that the sender knows, also signed. If ``values`` is empty, the sender has
-    nothing from ``first`` yet, and ``end`` is the tip. ``machine`` is as in :class:`SealTold`, and
-    empty from listeners.
+    ``end`` is a voter's signature of the hash chain at the last of these slots, which proves the
+    entries. ``tip`` is the newest committed slot that the sender knows, also signed. If ``values``
+    is empty, the sender has nothing from ``first`` yet, and ``end`` is the tip. ``machine`` is as
+    in :class:`SealTold`, and empty from listeners.
     """
 
     first: Number
@@ -1081,7 +1094,9 @@ class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False, om
     (``stream.tip_schedule``).
     """
     is_quiet: bool = False
-    """From a subscriber: True if the subscriber wants no details from now on."""
+    """From a subscriber: True if the subscriber no longer wants the heartbeats that are only for
+    monitors.
+    """
 
 
 class AcceptedRequest(msgspec.Struct, frozen=True, array_like=True, tag=69):

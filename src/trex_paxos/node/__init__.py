@@ -1,5 +1,5 @@
-"""The node of a store on a ring, and a gateway to that store: :func:`open_node` and
-:func:`open_gateway`, and their ``_blocking`` forms for threads.
+"""The node of a user's data store on a ring, and a gateway to that store: :func:`open_node` and
+:func:`open_gateway`, and their ``_blocking`` variants for threads.
 
 A node needs both a client and a listener, so nodes have their own package. The state machine in
 ``trex_paxos.core.node`` makes all decisions, and this package only carries out that machine's

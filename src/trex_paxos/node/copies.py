@@ -18,7 +18,9 @@ class CopyEndedError(BaseTrexError):
 
 
 class CopyCall:
-    """The state that a node shares with the call of ``copy`` for one source."""
+    """The state that a node shares with one running call of the program's ``copy`` function:
+    whether the copy is still wanted, and how many answers the source node has given.
+    """
 
     def __init__(self) -> None:
         self.scope: Final = anyio.CancelScope()

@@ -1,4 +1,4 @@
-"""``Gateway`` and ``open_gateway``: writing and reading a store, for asyncio."""
+"""``Gateway`` and ``open_gateway``: writing and reading a user's data store, for asyncio."""
 
 from __future__ import annotations
 

@@ -34,8 +34,9 @@ def log(level: int, event: str, name: str, **fields: object) -> None:
 
 
 class NodeLease:
-    """Grants and renews the leases of ``ttl_ms`` that ``holding`` asks for. Raises ``ValueError``
-    if ``ttl_ms`` is too short."""
+    """Grants and renews the leases of ``ttl_ms`` that the node's state machine ``holding`` asks
+    for. Raises ``ValueError`` if ``ttl_ms`` is too short.
+    """
 
     def __init__(
         self, client: Client, position: NodePosition, holding: Holding, ttl_ms: int
@@ -79,7 +80,12 @@ class NodeLease:
             await (note.write(why) if why else note.clear())
 
     async def follow(self, view: NodeRing, action: Action) -> None:
-        """Take note of what ``holding`` has just decided from ``view``."""
+        """React to the ``action`` that ``holding``, the state machine for the node's lease, has
+        just chosen from ``view``.
+
+        Wakes those who wait for the node's start or removal, logs warnings, and stops renewing a
+        lease that is no longer used.
+        """
         holding, position = self._holding, self._position
         self._action = action
         if self._announced != (holding.has_started, position.me.is_removed):
@@ -118,7 +124,9 @@ class NodeLease:
     # --- the start and the end --------------------------------------------------------------
 
     def note_failure(self, action: Action, error: Exception) -> None:
-        """Take note that an action of ``holding`` has failed."""
+        """Remember the ``error`` of an ``action`` for getting or keeping the node's lease, so that
+        :meth:`started` can return the error.
+        """
         if isinstance(error, Rejected) and isinstance(action, Send):
             if error.reason == Reason.LEASE_NOT_FOUND:
                 return
@@ -128,8 +136,9 @@ class NodeLease:
         self._is_refused = self._is_refused or is_own or isinstance(error, Rejected | Unauthorized)
 
     async def started(self, deadline_s: float) -> Exception | None:
-        """Wait until the process is the node, or must stay out of the writes for now. Returns the
-        error with which the start fails, or None if the node has started."""
+        """Wait until this process holds the node's lease, or must stay out of the writes for now.
+        Returns the error with which the start fails, or None if the node has started.
+        """
         holding, position = self._holding, self._position
 
         def has_started() -> bool:

@@ -1,4 +1,4 @@
-"""``Node`` and ``open_node``: a program as one node of a store, for asyncio."""
+"""``Node`` and ``open_node``: a program as one node of a data store, for asyncio."""
 
 from __future__ import annotations
 
@@ -49,16 +49,19 @@ class Node(Gateway):
     def status(self) -> NodeStatus | Literal["removed"]:
         """One of "joining", "current", "returning", "down" and "removed", as far as this process
         knows. A node is also "down" while it cannot catch up with a peer's newer view of the ring.
-        A node without stamps is "down" while it does not surely hold its lease."""
+        A node whose program sends no stamps with its requests is "down" while it does not surely
+        hold its lease.
+        """
         position = self._position
         return position.me.status_in(position.view, position.sure_lease)
 
     @asynccontextmanager
     async def answering(self, stamp: str | bytes | None) -> AsyncIterator[PeerRequest]:
-        """A block in which this node stores or reads for the request that has come with ``stamp``.
-        Answer only after the block, with the request's ``answer_stamp``. Entering and leaving the
-        block raise :class:`NotCurrent` if the request is not meant for this process, or if the
-        node's data is gone. In that case, refuse the request."""
+        """A block in which this node stores or reads for the request that has come with ``stamp``,
+        the sender's ``Peer.stamp``. Answer only after the block, with the request's
+        ``answer_stamp``. Entering and leaving the block raise :class:`NotCurrent` if the request is
+        not meant for this process, or if the node's data is gone. In that case, refuse the request.
+        """
         begun = self._position.begin(text_of(stamp, "A stamp"))
         request = PeerRequest(begun.request.version)
         yield request
@@ -72,8 +75,9 @@ class Node(Gateway):
 
     async def lose_data(self) -> None:
         """Report that this node's data is gone or damaged. The node stops answering, goes down, and
-        copies all its ranges again. The label is erased, so that a restart does not undo the
-        report."""
+        copies all its ranges again. The label stored with the data is erased, so that a restart
+        does not undo the report.
+        """
         with self._position.changing() as me:
             me.lose_data()
         if self._calls.save_label is not None:
@@ -98,9 +102,11 @@ class Node(Gateway):
     # --- without stamps ---------------------------------------------------------------------
 
     async def may_acknowledge(self, key: str | bytes, written: Iterable[Member]) -> bool:
-        """True if a write of ``key`` without stamps may be acknowledged. ``written`` are the nodes
-        that have stored the write, as :meth:`writers` returned them before the write was sent.
-        After False, send the write to the :meth:`writers` again, or let the write fail."""
+        """True if a write of ``key`` that was sent without ``Peer.stamp`` may be acknowledged.
+        ``written`` are the nodes that have stored the write, as :meth:`writers` returned them
+        before the write was sent. After False, send the write to the :meth:`writers` again, or let
+        the write fail.
+        """
         position = self._position
         view = position.view
         if position.me.must_ask_voters(view):
@@ -113,9 +119,10 @@ class Node(Gateway):
 
     @asynccontextmanager
     async def reading(self, key: str | bytes) -> AsyncIterator[None]:
-        """A block in which this node reads ``key`` for a request without a stamp. Answer only after
-        the block. Entering and leaving the block raise :class:`NotCurrent` if the value could be
-        out of date."""
+        """A block in which this node reads ``key`` for a request that carries no ``Peer.stamp``.
+        Answer only after the block. Entering and leaving the block raise :class:`NotCurrent` if the
+        value could be out of date.
+        """
         begun = self._position.begin_reading(key)
         if begun.asks_voters:
             begun = await self._begin_after_voters(key)
@@ -231,8 +238,11 @@ async def open_node(
 
 
 def _has_label(load_label: object, save_label: object, has_data: object, disk: object) -> bool:
-    """True if the program keeps a label. Raises ``TypeError`` unless the program either keeps a
-    label or passes ``has_data``."""
+    """True if the program keeps a label (a text that is stored with the data and identifies the
+    disk).
+
+    Raises ``TypeError`` unless the program either keeps a label or passes ``has_data``.
+    """
     if not isinstance(disk, str):
         raise TypeError(f"disk must be a text, not {disk!r:.100}")
     if load_label is None and save_label is None:

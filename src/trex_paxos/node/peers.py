@@ -20,15 +20,17 @@ class MisuseError(TypeError, BaseTrexError):
 
 class Peer(NodeMember, frozen=True, array_like=True, tag=41):
     """The node that one request goes to: a :class:`Member`, and the ``stamp`` to send along, as in
-    an HTTP header. The stamp is ASCII of at most 4,096 characters. The stamp is empty if that
-    node's program carries no stamps."""
+    an HTTP header. The stamp tells the node how new the sender's view of the ring is, in ASCII of
+    at most 4,096 characters. The stamp is empty if that node's program carries no stamps.
+    """
 
     stamp: str = ""
     _answers: list[str] = msgspec.field(default_factory=list)
 
     def answered(self, stamp: str | bytes | None) -> None:
-        """Pass on the stamp of the node's answer. A request whose answer has no stamp has
-        failed."""
+        """Give TRex the ``answer_stamp`` that came back with the node's answer. A request whose
+        answer has no stamp has failed.
+        """
         self._answers.append(text_of(stamp, "A stamp"))
 
 
@@ -42,22 +44,29 @@ class PeerRequest:
 
     @property
     def answer_stamp(self) -> str:
-        """The stamp to send back with the answer. The stamp exists only after the block."""
+        """The text to send back with the answer, for :meth:`Peer.answered`. Exists only after the
+        block of :meth:`Node.answering`.
+        """
         if not self._stamp:
             raise MisuseError("Read answer_stamp after the block of node.answering, not inside it")
         return self._stamp
 
 
 def peer_of(member: Member, stamp: str, *, carries_stamps: bool) -> Peer:
-    """Convert ``member`` to the :class:`Peer` that a program gets. A program without stamps gets
-    the member's row unchanged."""
+    """Convert ``member`` to the :class:`Peer` that the user's program gets, with the text ``stamp``
+    to send along with the request. Without ``carries_stamps``, return ``member`` unchanged.
+    """
     if not carries_stamps:
         return cast("Peer", member)
     return msgspec.structs.replace(Peer(*msgspec.structs.astuple(member)), stamp=stamp)
 
 
 def answer_of(peer: Member, function: str) -> str:
-    """The stamp with which ``peer`` has answered the request that ``function`` has made."""
+    """The stamp (TRex's text on an answer) that the program has passed to ``peer.answered``; "" if
+    the request had no stamp.
+
+    Raises :class:`MisuseError` if the program's function, named ``function``, has passed none.
+    """
     if not isinstance(peer, Peer) or not peer.stamp:
         return ""
     if not peer._answers:  # noqa: SLF001 - not for the program
@@ -74,7 +83,10 @@ def finish(request: PeerRequest, stamp: str) -> None:
 
 
 def text_of(given: object, what: str) -> str:
-    """Convert ``given`` to text, from whichever form a header or a database has returned."""
+    """Convert ``given``, as a header or a database has returned it, to stripped text; "" for None.
+
+    Raises :class:`MisuseError`, which names ``what``, unless ``given`` is text, bytes or None.
+    """
     if isinstance(given, bytes):
         given = given.decode(errors="replace")
     if given is not None and not isinstance(given, str):
@@ -124,5 +136,7 @@ def _check_function(name: str, function: object) -> None:
 
 
 def not_async(name: str) -> str:
-    """The message for an asynchronous function that was given to a blocking form."""
+    """The error message for an ``async def`` function that was passed as ``name`` to the blocking
+    API.
+    """
     return f"{name} must not be `async def` here. With asyncio, use open_node or open_gateway"

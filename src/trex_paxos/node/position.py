@@ -83,7 +83,9 @@ class RingPosition:
             self._replica.leave(self)
 
     def moved(self, *, plans_changed: bool) -> None:
-        """Publish the new view."""
+        """Called when the listener has advanced: update ``view``, and wake the watchers that the
+        change concerns.
+        """
         before = self.view
         if before.slot == self._replica.state.slot and not plans_changed:  # only a heartbeat
             return
@@ -98,11 +100,14 @@ class RingPosition:
                 wake()
 
     def ended(self, failure: Exception | None) -> None:
-        """Nothing is left to do: the end of the listener cancels the listener's block."""
+        """Called when the listener has ended. Does nothing, because that end already cancels the
+        ``async with`` block of the listener.
+        """
 
     def hear(self, stamp: int) -> None:
-        """Take the newest ``stamp`` in the answers to a write or a read. A gateway ignores the
-        stamp."""
+        """Called with the newest ``stamp`` (the slot of a change of the nodes) in the answers to a
+        write or a read. A gateway does nothing here.
+        """
 
     @property
     def sure_lease(self) -> int:
@@ -113,7 +118,9 @@ class RingPosition:
 
     @property
     def carries_stamps(self) -> bool:
-        """True if the program sends stamps. Always true for a gateway."""
+        """True if the user's program sends stamps, the texts by which nodes compare their views of
+        the ring, with its requests. Always true for a gateway.
+        """
         return self.me is None or self.me.carries_stamps
 
     @contextmanager
@@ -139,7 +146,8 @@ class RingPosition:
 
     async def sleep(self, woken: asyncio.Event, ms: int | None, slot: int = 0) -> None:
         """Wait until ``woken`` is set, the view reaches ``slot``, or ``ms`` have passed.
-        ``woken.set`` must be a watcher."""
+        ``woken.set`` must be registered with :meth:`watching`.
+        """
         self.wake_at(woken.set, slot)
         with anyio.move_on_after(None if ms is None else ms / 1000):
             await woken.wait()
@@ -155,7 +163,9 @@ class RingPosition:
 
 
 class NodePosition(RingPosition):
-    """The position of the node ``me``. ``me`` is changed only under :attr:`lock`."""
+    """The view of the ring, the lease and the state ``me`` of a process that is a node. ``me`` is
+    changed only under :attr:`lock`.
+    """
 
     me: NodeProcess
 
@@ -185,12 +195,18 @@ class NodePosition(RingPosition):
                 self.wake_soon()
 
     def hear(self, stamp: int) -> None:
-        """Take the newest ``stamp`` in the answers to a write or a read."""
+        """Record the newest ``stamp`` (the slot of a change of the nodes) in the answers to a write
+        or a read. So the node can notice that its own view of the ring is stale.
+        """
         with self.lock:
             self.me.freshness.hear(stamp, self.view.slot)
 
     def begin(self, stamp: str) -> Begun:
-        """Begin to answer the request with ``stamp``. Raises :class:`NotCurrent`."""
+        """Check a peer's request by its ``stamp``, the text that TRex sends along, before the
+        program touches the data.
+
+        Returns the state to pass to :meth:`end`. Raises :class:`NotCurrent` to refuse the request.
+        """
         if not self.me.carries_stamps:
             raise TypeError("Only a node with load_label and save_label answers stamped requests")
         with self.changing() as me:
@@ -198,7 +214,11 @@ class NodePosition(RingPosition):
             return me.begin(view, stamp, self.sure_lease)
 
     def end(self, begun: Begun, label: str) -> str:
-        """Finish a request, and return the stamp of the answer. Raises :class:`NotCurrent`."""
+        """Finish a peer's request, and return the stamp: the text to send back with the answer.
+
+        ``label`` is the text that identifies the disk, as read after the work. Raises
+        :class:`NotCurrent` if the request must be refused after all.
+        """
         with self.changing() as me:
             return me.end(self.view, begun, label)
 
@@ -209,12 +229,18 @@ class NodePosition(RingPosition):
         return self.me.why_no_acknowledgment(view, key, written, self.sure_lease)
 
     def begin_reading(self, key: str | bytes) -> BegunRead:
-        """Begin a read without a stamp. Raises :class:`NotCurrent`."""
+        """Check that this node may read ``key`` for a request that has no stamp (TRex's text on
+        requests between nodes).
+
+        Returns the state to pass to :meth:`end_reading`. Raises :class:`NotCurrent`.
+        """
         with self.changing() as me:
             view = self.view
             return me.begin_reading(view, key_token(key), self.sure_lease)
 
     def end_reading(self, begun: BegunRead, label: str) -> None:
-        """Raise :class:`NotCurrent` unless a read without a stamp may be answered."""
+        """Raise :class:`NotCurrent` unless the result of the read from :meth:`begin_reading` may be
+        returned. ``label`` is the text that identifies the disk, as read afterwards.
+        """
         with self.changing() as me:
             me.end_reading(begun, label)

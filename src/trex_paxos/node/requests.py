@@ -86,7 +86,7 @@ class Request:
     def end(
         self, action: Call | Barrier, peer: Peer | None, result: object, error: Exception | None
     ) -> None:
-        """Keep an outcome for the next step."""
+        """Queue the ``result`` or ``error`` of a finished ``action`` for the next :meth:`step`."""
         self._ended.append(Ended(action, peer, result, error, _now_ms()))
 
     def step(self) -> list[CallAction]:
@@ -119,8 +119,12 @@ class Request:
             self.position.hear(self._machine.heard)
 
     def result(self, last: Succeeded | TimedOut) -> Any:  # noqa: ANN401 - what `ask` returns
-        """The result that the program gets. Raises :class:`NotAcknowledged` or
-        :class:`NotCurrent`."""
+        """The return value of the write (the nodes that have stored it) or of the read (the owner's
+        answer).
+
+        If ``last`` is a timeout, raises :class:`NotAcknowledged` for a write, and
+        :class:`NotCurrent` for a read.
+        """
         is_write = isinstance(self._machine, Write)
         if isinstance(last, Succeeded):
             return last.members if is_write else self._results[last.id]
@@ -141,8 +145,9 @@ class Request:
 
 def _version_in(result: object) -> str:
     """Convert the result of ``version_of`` to a version; "" for no version. A number is the version
-    of a program without stamps, and counts as older than all versions from TRex. Some databases
-    return such a number as text."""
+    of a program that chooses versions itself, and counts as older than all versions from TRex. Some
+    databases return such a number as text.
+    """
     if isinstance(result, int) and not isinstance(result, bool):
         return ""
     version = text_of(result, "The result of version_of")
@@ -252,9 +257,12 @@ async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.resu
 
 
 def with_threads(request: Request, barrier: Callable[[], object], threads: CallThreads) -> Any:  # noqa: ANN401 - as above
-    """Carry out ``request``, whose functions block. With stamps, each call gets a thread, so a call
-    that hangs can be abandoned. Without stamps, the calls run in this thread, one after the
-    other."""
+    """Carry out ``request``, whose functions block, and return the result.
+
+    If the program sends stamps (TRex's texts on requests between nodes), each call gets a thread,
+    so a call that hangs can be abandoned. Otherwise the calls run in this thread, one after the
+    other.
+    """
     position, wakes = request.position, SimpleQueue[None]()
     wake = partial(wakes.put, None)
 

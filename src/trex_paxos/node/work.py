@@ -48,7 +48,9 @@ _COMPUTING: Final = RunVar[anyio.Lock]("computing")
 
 
 class StoreCalls(NamedTuple):
-    """The functions that the program has given."""
+    """The functions with which the user's program copies and deletes data, and loads and saves the
+    disk's label.
+    """
 
     copy: Callable[[Peer, TokenRanges], Awaitable[object]]
     delete: Callable[[TokenRanges], Awaitable[object]] | None
@@ -56,7 +58,9 @@ class StoreCalls(NamedTuple):
     save_label: Callable[[str], Awaitable[object]] | None
 
     async def label(self) -> str:
-        """The label that is stored with the data now; "" if there is none."""
+        """Have the program read the label, the text stored with the data that identifies the disk;
+        "" if there is none.
+        """
         return "" if self.load_label is None else text_of(await self.load_label(), "A label")
 
 
@@ -131,7 +135,9 @@ class NodeWork:
         return action
 
     async def _prepared_view(self) -> NodeRing:
-        """The newest view, with the ranges that the machine will need."""
+        """The newest view of the ring, once another thread has computed the token ranges that the
+        node's state machine will need.
+        """
         position, machine = self._position, self._machine
         while machine.preparation(position.view) != self._prepared:
             lock = _COMPUTING.get(None) or anyio.Lock()
@@ -224,8 +230,10 @@ class NodeWork:
         return outcome
 
     async def _show_progress(self, calls: list[CopyCall]) -> None:
-        """While ``calls`` get answers, publish that progress. Otherwise their plan would have to
-        let other plans pass."""
+        """While the copies in ``calls`` get answers, regularly write a key that shows this
+        progress. Otherwise their plan (a change of the ring) would seem stalled, and would have to
+        let other plans go first.
+        """
         shown, me = 0, self._position.me
         while True:
             await anyio.sleep(SILENT_TURN_MS / 3000)
