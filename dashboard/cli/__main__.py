@@ -76,7 +76,7 @@ def _trex(
     config: Config = None,
     credentials: Credentials = None,
 ) -> None:
-    """A strongly consistent metadata store: its client and its administration."""
+    """The client and the administration of TRex, a strongly consistent metadata store."""
     del version
     if "TREX_LOG_LEVEL" in os.environ:
         import logging

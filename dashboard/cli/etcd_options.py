@@ -27,7 +27,7 @@ Overwrite = Annotated[
         "--overwrite",
         envvar="TREX_CONFIG_IMPORT_OVERWRITE",
         help="Replace keys that others have written or deleted with those of etcd. End leases "
-        "that have ended there, even if somebody may renew them here.",
+        "that have ended in etcd, even if somebody may renew them in TRex.",
     ),
 ]
 Prune = Annotated[
@@ -86,7 +86,7 @@ UsersFile = Annotated[
         envvar="TREX_CONFIG_IMPORT_USERS",
         metavar="FILE",
         help="Also write etcd's users and their rights into this new file, for a listener's "
-        "--users. At a terminal, it asks for their passwords.",
+        "--users. At a terminal, the import asks for their passwords.",
     ),
 ]
 

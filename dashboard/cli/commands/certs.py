@@ -123,11 +123,12 @@ def cert_issue(
         ),
     ] = None,
 ) -> None:
-    """Issue a certificate, with the keys that its role needs. Run it where `trex init` made the
+    """Issue a certificate, with the keys that its role needs. Run this where `trex init` made the
     cluster. A new voter gets a signing key.
 
-    If NAME has a certificate already, the new one replaces it in its folder. The old one stays
-    valid until it expires or is revoked. A running process uses the new one within seconds.
+    If NAME has a certificate already, the new one replaces the old one in NAME's folder. The old
+    certificate stays valid until it expires or is revoked. A running process uses the new one
+    within seconds.
     """
     import shlex
 
@@ -179,7 +180,7 @@ def cert_renew(
     ] = False,
     days: Days = None,
 ) -> None:
-    """Issue new certificates for the same holders and roles. Run it where `trex init` made the
+    """Issue new certificates for the same holders and roles. Run this where `trex init` made the
     cluster. The cluster need not run, and its certificates may have expired.
 
     Then copy each folder to its machine. Running processes use the new files within seconds;
@@ -310,7 +311,8 @@ def cert_revoke(
     A stolen certificate of a listener, an admin or a writer with --follow comes with the stream
     key: replace that, too (`trex keys rotate`).
 
-    With a `Machine` of your own, each voter must confirm. Exit code 4 names those that have not.
+    With a `Machine` of your own, each voter must confirm. Exit code 4 names the voters that have
+    not.
     """
     import anyio
 
@@ -456,7 +458,8 @@ def _end_unconfirmed(missing: Mapping[int, TrexError], voters: int) -> NoReturn:
 @keys_app.command("show")
 @on_cluster(deadline=None)
 def keys_show(call: Call) -> None:
-    """List the keys of voters and of the stream, and which one encrypts. Shows no secrets."""
+    """List the encryption keys of voters and of the stream, and which one encrypts. Shows no
+    secrets."""
     from trex_paxos.dashboard.admin.authority import read_authority
 
     cluster, base = call.read_cluster()
@@ -482,11 +485,11 @@ def keys_rotate(
 ) -> None:
     """Take the next of the three steps of a key rotation. The cluster keeps running.
 
-    Step 1: every process can decrypt with the new key. Step 2: every process encrypts with it.
-    Step 3: the old key is removed. Each step writes the folders in `credentials`. Copy them to
-    their machines, and take the next step when all are there. Running processes read them within
-    seconds. Folders that were issued elsewhere with --out are not written: issue into them again
-    after each step.
+    Step 1: every process can decrypt with the new key. Step 2: every process encrypts with it. Step
+    3: the old key is removed. Each step writes the folders in `credentials`. Copy the folders to
+    their machines, and take the next step when all are there. Running processes read the new keys
+    within seconds. Folders that were issued elsewhere with --out are not written: issue into them
+    again after each step.
     """
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority

@@ -131,8 +131,8 @@ def init(
         int,
         typer.Option(
             "--after-slot", envvar="TREX_INIT_AFTER_SLOT", min=0,
-            help="With --seed: go on above this slot, the highest that you know of. Give it if "
-            "the data was restored before, so that no fencing token is given out twice.",
+            help="With --seed: go on above this slot, the highest that you know of. Give this "
+            "option if the data was restored before, so that no fencing token is given out twice.",
         ),
     ] = 0,
     accept_loss: Annotated[
@@ -154,14 +154,14 @@ def init(
         str | None,
         typer.Option(
             "--machine", envvar="TREX_INIT_MACHINE", metavar="MODULE:CLASS",
-            help="The same for a `Machine` of your own: a class or a function that makes it "
-            "without arguments.",
+            help="The same for a `Machine` of your own: a class or a function that makes the "
+            "machine without arguments.",
         ),
     ] = None,
 ) -> None:  # fmt: skip
     """Create a cluster: write DIR/cluster.toml with every setting, and the certificates and keys.
-    With --seed, the cluster starts with the data of an old one. With --like, it has that one's
-    addresses, and certificates with the same names and rights."""
+    With --seed, the cluster starts with the data of an old one. With --like, the cluster has the
+    old one's addresses, and certificates with the same names and rights."""
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin import successor
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
@@ -379,11 +379,12 @@ def status(
     nodes, and which voter can be stopped safely.
 
     Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
-    not answer. It is about the voters only. That of `trex doctor` counts the rings too.
+    not answer. The exit code is about the voters only; that of `trex doctor` counts the rings too.
 
-    Without credentials/admin, it uses the credentials of this machine's voter or listener.
+    Without credentials/admin, the credentials of this machine's voter or listener are used.
 
-    With --group, or with TREX_GROUP and no other cluster file, it covers each group.
+    With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
+    sharded service.
     """
     if watch and call.groups:
         from trex_paxos.add_ons import load_add_on
@@ -525,9 +526,10 @@ def doctor(
 
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
 
-    Without credentials/admin, it uses the credentials of this machine's voter or listener.
+    Without credentials/admin, the credentials of this machine's voter or listener are used.
 
-    With --group, or with TREX_GROUP and no other cluster file, it covers each group.
+    With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
+    sharded service.
     """
     for_each_group(call, lambda one: _doctor(one, directory, seconds))
 
@@ -569,10 +571,11 @@ def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
 
 @leader_app.callback(invoke_without_command=True)
 @on_cluster()
-async def leader(client: Client) -> Rows:
+async def leader(client: Client, call: Call) -> Rows:
     """Show the leader and the ballot under which it was elected."""
     found = await client.driver.find_leader()
-    return [{"leader": found.voter, "ballot": str(found.ballot), "fixed": found.fixed}]
+    committed = "fixed" if call.as_json else "committed"
+    return [{"leader": found.voter, "ballot": str(found.ballot), committed: found.fixed}]
 
 
 @leader_app.command()

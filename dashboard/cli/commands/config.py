@@ -149,7 +149,8 @@ def config_delete(
     """Remove KEY, or all keys that begin with --prefix PREFIX.
 
     With --prefix, the removed keys are shown as in `trex config apply`, and a key that another
-    client changes meanwhile is kept. If it is interrupted, run the same command again to continue.
+    client changes meanwhile is kept. If the removal is interrupted, run the same command again to
+    continue.
     """
     if (key is None) == (prefix is None):
         end(USAGE, "Give a KEY, or --prefix PREFIX for all keys that begin so")
@@ -392,13 +393,14 @@ def config_import(
 ) -> None:
     """Copy a running etcd, or write the keys and values that Consul or etcd exported to FILE.
 
-    --from-etcd copies all keys and leases, and only reads there. Run again, it copies the
+    --from-etcd copies all keys and leases, and writes nothing to etcd. A later run copies the
     difference, deletions too. The exit code is 0 only if both sides are equal, and etcd has not
-    changed since the copy. Keys that it has not written itself stop it, unless an option says what
-    to do with them.
+    changed since the copy. The import stops at keys that it has not written itself, unless an
+    option says what to do with them.
 
-    With FILE, it shows and writes the difference like `trex config apply`, and removes nothing.
-    Keys and values that are not UTF-8 text are written too, unless --skip-binary leaves them out.
+    With FILE, the command shows and writes the difference like `trex config apply`, and removes
+    nothing. Keys and values that are not UTF-8 text are written too, unless --skip-binary leaves
+    them out.
     """
     if from_etcd is None:
         if file is None or format_ is None:

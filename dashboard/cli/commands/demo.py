@@ -238,7 +238,7 @@ def demo(
         Path | None, typer.Option("--dir", envvar="TREX_DIR", help="Keep all files in this folder.")
     ] = None,
     dash: Annotated[
-        bool, typer.Option("--dash", envvar="TREX_DASH", help="Show it in the dashboard.")
+        bool, typer.Option("--dash", envvar="TREX_DASH", help="Show the cluster in the dashboard.")
     ] = False,
 ) -> None:
     """Show TRex at work in under a minute: a cluster on this machine, whose leader is killed."""
@@ -265,7 +265,7 @@ def dev(
         typer.Option(
             "--dir",
             envvar="TREX_DEV_DIR",
-            help="Keep the data in this folder, and go on with it next time. A new cluster can be "
+            help="Keep the data in this folder, and use the data next time. A new cluster can be "
             "used as soon as DIR/cluster.toml exists.",
         ),
     ] = None,
@@ -299,7 +299,8 @@ def dev(
             "--check-state/--no-check-state",
             envvar="TREX_DEV_CHECK_STATE",
             help="While the service's state is small, check after each command that a snapshot "
-            "can bring it back, and fail a call whose outcome depends on a clock or chance.",
+            "can restore the state, and fail a call whose outcome depends on a clock or "
+            "randomness.",
         ),
     ] = True,
     accept_new_results: Annotated[
@@ -315,7 +316,8 @@ def dev(
     """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL, HTTP and etcd's
     API.
 
-    All is on loopback, on free ports. Without --dir nothing is left of it afterwards.
+    Everything runs on loopback, on free ports. Without --dir nothing is left of the cluster
+    afterwards.
     """
     from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS
     from trex_paxos.dashboard.dev.run import DevFailedError, run_dev

@@ -77,7 +77,7 @@ def lock(
 ) -> None:
     """Run a command while holding the lock NAME. Waiting clients get the lock in request order.
 
-    COMMAND finds its fencing token in TREX_FENCING_TOKEN. It gets the signals, open files and
+    COMMAND finds its fencing token in TREX_FENCING_TOKEN. COMMAND gets the signals, open files and
     terminal of `trex`. The lock is released when COMMAND and all processes that it started have
     ended.
 
@@ -182,11 +182,11 @@ async def lease_grant(
         typer.Option(
             "--keep",
             envvar="TREX_LEASE_GRANT_KEEP",
-            help="Keep renewing it until Ctrl-C, then revoke it.",
+            help="Keep renewing the lease until Ctrl-C, then revoke it.",
         ),
     ] = False,
 ) -> None:
-    """Grant a lease of TTL seconds. The slot that granted it is its id and its fencing token."""
+    """Grant a lease of TTL seconds. The slot of the grant is the lease's id and fencing token."""
     ttl_ms = round(ttl * 1000)
     if not keep:
         done = await client.grant(ttl_ms)
@@ -237,7 +237,7 @@ async def lease_renew(
 @lease_app.command("revoke")
 @on_cluster()
 async def lease_revoke(client: Client, lease: LeaseId) -> Rows:
-    """End a lease now. Members that depend on it leave. The lease of a running node of a store
+    """End a lease now. Members that depend on it leave. The lease of a running node of a data store
     cannot be revoked: stop the node."""
     done = await client.revoke(lease)
     return [{"lease": lease, "slot": done.slot}]

@@ -45,13 +45,14 @@ RingName = Annotated[
 
 
 FLAGS: Final = {
-    "address": "Where other programs reach it. TRex only stores it.",
-    "zone": "Where it runs. The replicas of a key are spread over zones.",
-    "weight": "With weight 2 it owns about twice as much of the ring as with 1.",
-    "state": "up: owns ranges. down: keeps them while it is away. joining: owns none yet. "
+    "address": "Where other programs reach the member. TRex only stores the address.",
+    "zone": "Where the member runs. The replicas of a key are spread over zones.",
+    "weight": "With weight 2 a member owns about twice as much of the ring as with 1.",
+    "state": "up: owns ranges. down: keeps its ranges while away. joining: owns none yet. "
     "draining: gives its ranges away at once, without a copy.",
     "attribute": "NAME=VALUE; can be repeated.",
-    "token": "A place on the ring; can be repeated (default: derived from MEMBER and its weight).",
+    "token": "A ring token, which is a place on the ring; can be repeated (default: derived from "
+    "MEMBER and its weight).",
     "lease": "The member leaves when this lease ends.",
 }
 """The options of `members join` and `members update`, with their help."""
@@ -167,7 +168,7 @@ async def members_list(
 ) -> None:
     """List the members, of all rings or of one.
 
-    A node of a store is joining, current, down or returning. In JSON that is its status, and
+    A node of a data store is joining, current, down or returning. In JSON that is its status, and
     node.since_ms says since when.
     """
     members = await client.members(ring=ring, linearizable=not local)
@@ -194,7 +195,7 @@ def members_join(
         typer.Option(
             "--keep",
             envvar="TREX_MEMBERS_JOIN_KEEP",
-            help="Keep it on a lease until Ctrl-C or SIGTERM, then remove it.",
+            help="Keep MEMBER on a lease until Ctrl-C or SIGTERM, then remove it.",
         ),
     ] = False,
     ttl: Annotated[
@@ -210,13 +211,13 @@ def members_join(
 ) -> None:
     """Add MEMBER, by default in state up with weight 1.
 
-    It takes its ranges from other members at once, and no data is copied. A warning says when that
-    has happened. For a store, use nodes instead: they copy first.
+    MEMBER takes its ranges from other members at once, and no data is copied. A warning says when
+    that has happened. For a data store, use nodes instead: they copy first.
 
-    With --keep, it joins again whenever its lease was lost, and prints a row for each join. If an
-    earlier process left MEMBER behind, it first waits for the end of that lease.
+    With --keep, MEMBER joins again whenever its lease was lost, and each join prints a row. If an
+    earlier process left MEMBER behind, the command first waits for the end of that lease.
 
-    Exit code with --keep: 0: it has left after a signal; 1: the id is in use, another client
+    Exit code with --keep: 0: MEMBER has left after a signal; 1: the id is in use, another client
     removed the member, or the certificate is refused; 4 or 5: too few voters answered to join at
     first, or to leave.
     """
@@ -334,8 +335,8 @@ async def members_update(
 ) -> Rows:
     """Change MEMBER. Fields that you omit stay unchanged.
 
-    --attribute replaces all attributes. An empty --address or --zone removes it. With --lease 0 the
-    member stays when its lease ends.
+    --attribute replaces all attributes. An empty --address or --zone clears that field. With
+    --lease 0 the member stays when its lease ends.
     """
     await check_ring(client, member, ring)
     done = await client.update(
@@ -354,7 +355,7 @@ async def members_update(
 @members_app.command("leave")
 @on_cluster()
 async def members_leave(client: Client, member: MemberId, ring: RingName = None) -> Rows:
-    """Remove MEMBER. For a node of a store, use `trex ring leave`."""
+    """Remove MEMBER. For a node of a data store, use `trex ring leave`."""
     await check_ring(client, member, ring)
     done = await client.leave(member)
     return [{"member": member, "slot": done.slot}]

@@ -61,18 +61,19 @@ def save(
             "--from-listener",
             envvar="TREX_FROM_LISTENER",
             metavar="NAME",
-            help="Take it from the store of this stopped listener, if no voter is left.",
+            help="Back up the DuckDB file of this stopped listener, if no voter is left.",
         ),
     ] = None,
     directory: ListenerDirectory = None,
 ) -> None:
     """Save a backup of the cluster, with every write that was acknowledged before this command.
 
-    FILE is written atomically, and replaced if it exists. Only you can read it. It may also be a
-    pipe, or `-` for standard output. `trex init DIR --seed FILE` makes a new cluster from it.
+    FILE is written atomically, and replaced if it exists. Only you can read it. FILE may also be a
+    pipe, or `-` for standard output. `trex init DIR --seed FILE` makes a new cluster from the
+    backup.
 
-    With --group, or with TREX_GROUP and no other cluster file, it covers each group. Then
-    FILE is a new folder, which gets a backup of each.
+    With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
+    sharded service. Then FILE is a new folder, which gets a backup of each group.
     """
     if call.groups and (stored or str(file) == "-"):
         end(USAGE, "Groups are saved from their voters into a folder. For one, give --config")

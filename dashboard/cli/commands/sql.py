@@ -52,8 +52,8 @@ def sql(
         Literal["local", "linearizable"],
         typer.Option(
             "--read", envvar="TREX_READ",
-            help="linearizable: include every write that was acknowledged before. It asks a "
-            "majority of the voters.",
+            help="linearizable: include every write that was acknowledged before. Such a read "
+            "asks a majority of the voters.",
         ),
     ] = "local",
 ) -> None:  # fmt: skip
@@ -61,8 +61,8 @@ def sql(
 
     Tables: members, ring, config, leases, leased, locks, elections, voters, commits, history,
     ballots, listener; for all rings: rings, ring_members, ring_ranges, ring_shares. The state at an
-    earlier slot: members_at(slot), config_at(slot), ring_members_at(slot), diff(a, b). For
-    nodes of a store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
+    earlier slot: members_at(slot), config_at(slot), ring_members_at(slot), diff(a, b). For nodes of
+    a data store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
     """
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError

@@ -35,10 +35,11 @@ def upgrade(call: Call) -> None:
     """Show the feature level of the cluster, the highest level that each voter and listener
     supports, and what to do next.
 
-    New commands need a new level. Raise it once all voters and listeners support it. A service has
-    a level of its own, which is shown too.
+    New commands need a new level. Raise the level once all voters and listeners support it. A
+    service has a level of its own, which is shown too.
 
-    With --group, or with TREX_GROUP and no other cluster file, it covers each group.
+    With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
+    sharded service.
     """
     for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))
 
@@ -140,11 +141,11 @@ def raise_(
     """Raise the feature level, and the level of the service if there is one, so that new commands
     can be used. This cannot be undone: versions that lack a level can no longer be used.
 
-    It is refused while a voter, listener or read replica does not support a level. The error names
-    those processes.
+    The command is refused while a voter, listener or read replica does not support a level. The
+    error names those processes.
 
-    With --group, or with TREX_GROUP and no other cluster file, it covers each group. It raises
-    none unless all are ready for the same levels.
+    With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
+    sharded service. No group is raised unless all are ready for the same levels.
     """
     if call.groups:
         from trex_paxos.add_ons import load_add_on

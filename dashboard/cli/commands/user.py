@@ -75,15 +75,15 @@ def user_add(
         typer.Option(
             "--no-password",
             envvar="TREX_USER_NO_PASSWORD",
-            help="Remove its password, so that its certificate is enough.",
+            help="Remove the user's password, so that a certificate is enough.",
         ),
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Add a user, or replace its rights. It keeps its password unless you give a new one. A user
+    """Add a user, or replace a user's rights. The password stays unless you give a new one. A user
     without a password needs a certificate of the listener's --client-ca.
 
-    The file is made if it is missing. Listeners that read it apply the change at once.
+    The file is made if it is missing. Listeners that read the file apply the change at once.
     """
     from typing import get_args
 
@@ -137,7 +137,7 @@ def user_list(file: File, as_json: Json = False) -> None:
 @user_app.command("remove")
 @reports_errors
 def user_remove(name: Name, file: File) -> None:
-    """Remove a user. Listeners that read the file end its streams within a second."""
+    """Remove a user. Listeners that read the file end the user's streams within a second."""
     with edited_users(file) as users:
         if users.pop(name, None) is None:
             end(REFUSED, f"{file} has no user {name!r}. `trex user list` shows them")

@@ -48,7 +48,7 @@ def voters(
         typer.Option(
             "--toml",
             envvar="TREX_VOTERS_TOML",
-            help="Print them as tables for a cluster file.",
+            help="Print the voters as tables for a cluster file.",
         ),
     ] = False,
 ) -> None:
@@ -93,8 +93,8 @@ def add(
 ) -> None:
     """Add new voters. They must be running already: see docs/changing-voters.md.
 
-    The command waits until each has copied the log. If it is interrupted before that, nothing has
-    changed. It is safe to run it again at any time.
+    The command waits until each new voter has copied the log. If the command is interrupted before
+    that, nothing has changed. It is safe to run it again at any time.
     """
     _change(call, addresses, [])
 
@@ -117,7 +117,7 @@ def replace(
     """Replace a lost voter with a new disk or machine.
 
     Format the new disk (`trex-voter format --id ID`) and start the voter first. With --by, the new
-    one may have another id.
+    voter may have another id.
     """
     _change(call, [by], [voter])
 
@@ -291,7 +291,7 @@ def _rows(
             "voter": voter,
             "role": "learner" if learns else role,
             "address": with_port(entry.host, entry.client_port),
-            "fixed": fixed,
+            "fixed" if as_json else "committed": fixed,
             "behind": None if fixed is None else newest - fixed,
         }
         if as_json:

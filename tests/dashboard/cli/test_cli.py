@@ -160,7 +160,8 @@ def test_member_ring_and_lease_verbs(fake):
 
 def test_leader_handover_and_snapshot(fake):
     (row,) = Ran("leader", "--json").rows
-    assert row["leader"] == 1
+    assert row["leader"] == 1 and "fixed" in row
+    assert Ran("leader").out.split()[:3] == ["leader", "ballot", "committed"]
     assert Ran("leader", "handover", "--to", "4", "--json").rows == [{"leader": 4}]
     assert fake.leader == 4
     assert Ran("snapshot", "--json").rows == [{"voter": 4, "slot": 0}]

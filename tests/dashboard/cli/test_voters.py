@@ -63,6 +63,7 @@ def test_the_table_says_how_many_may_fail(fake):
     ran = Ran("voters")
     assert ran.code == 0 and "1  leader" in ran.out and at(fake, 3) in ran.out
     assert "3 voters, any 1 may fail   (era 0, since slot 1)" in ran.out
+    assert "committed" in ran.out.splitlines()[0]
     rows = Ran("voters", "--json").rows
     assert rows[0] == {
         "voter": 1, "role": "leader", "address": at(fake, 1), "fixed": 10_000, "behind": 0,

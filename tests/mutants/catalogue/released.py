@@ -66,8 +66,8 @@ MUTANTS = (
         "pinned-key-of-a-command-is-renamed",
         "a JSON key stays in its command, even if other commands have such a key",
         "dashboard/cli/commands/cluster.py",
-        '"ballot": str(found.ballot), "fixed": found.fixed}]',
-        '"ballot": str(found.ballot), "slot": found.fixed}]',
+        'committed = "fixed" if call.as_json',
+        'committed = "slot" if call.as_json',
         f"{GONE}[voters]",
     ),
     one(

@@ -67,7 +67,8 @@ def _saying_warnings() -> Iterator[None]:
 @partitions_app.callback(invoke_without_command=True)
 @on_cluster()
 async def partitions(client: Client, call: Call) -> None:
-    """List the groups. The workers of a group share its partitions, so that each has one owner.
+    """List the groups of workers. The workers of a group share its partitions, so that each
+    partition has one owner.
 
     A partition without an owner counts as kept if it waits for a worker in its grace time, and
     else as unowned.
@@ -112,9 +113,9 @@ async def partitions_show(client: Client, call: Call, group: Group) -> None:
 @partitions_app.command("owner")
 @on_cluster()
 async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
-    """Show the partition of KEY, and its owner, address and token.
+    """Show the partition of KEY, and its owner, address and fencing token.
 
-    In a group of names, KEY is the name of the partition.
+    In a group with named partitions, KEY is the name of the partition.
     """
     import msgspec
 
@@ -135,9 +136,9 @@ async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
 @partitions_app.command("add")
 @on_cluster()
 async def partitions_add(client: Client, group: Group, names: Names) -> Rows:
-    """Add partitions to a group of names, which is created if necessary.
+    """Add named partitions to a group of workers, which is created if necessary.
 
-    Workers begin them at once. A name that is there already is not counted.
+    Workers begin the partitions at once. A name that is there already is not counted.
     """
     with _checking_names(), _saying_warnings():
         return [{"group": group, "added": await client.partitions.add(group, names)}]
@@ -146,10 +147,10 @@ async def partitions_add(client: Client, group: Group, names: Names) -> Rows:
 @partitions_app.command("remove")
 @on_cluster()
 async def partitions_remove(client: Client, group: Group, names: Names) -> Rows:
-    """Remove partitions from a group of names.
+    """Remove named partitions from a group of workers.
 
-    Their owners are told to stop; this does not wait for them. A name that is not there is not
-    counted.
+    The owners of the partitions are asked to stop; the command does not wait for them. A name that
+    is not there is not counted.
     """
     with _checking_names():
         return [{"group": group, "removed": await client.partitions.remove(group, names)}]
@@ -158,7 +159,7 @@ async def partitions_remove(client: Client, group: Group, names: Names) -> Rows:
 @partitions_app.command("delete")
 @on_cluster()
 async def partitions_delete(client: Client, group: Group) -> Rows:
-    """Delete GROUP with all its names. This is refused while one of its workers runs."""
+    """Delete GROUP with all its partitions. This is refused while one of its workers runs."""
     with _checking_names():
         await client.partitions.delete(group)
     return [{"group": group, "deleted": True}]
@@ -188,8 +189,9 @@ def partitions_drain(
 ) -> None:
     """Move all partitions away from WORKER, and wait until it has released them.
 
-    It gets none until --undo, also after a restart. A name under which no worker has run for a day
-    is forgotten. Exit code 4: it still owned some at the deadline, and stays drained.
+    WORKER gets no partitions until --undo, also after a restart. A name under which no worker has
+    run for a day is forgotten. Exit code 4: WORKER still owned partitions at the deadline, and
+    stays drained.
     """
     from trex_paxos.voters.driver.errors import Behind
 
@@ -218,8 +220,8 @@ def partitions_drain(
 def partitions_end_hold(call: Call, group: Group, worker: WorkerName) -> None:
     """Take all partitions from WORKER, which hangs.
 
-    It is drained, and gets the time to stop that it has asked for. Then its lease is ended. Work
-    that still runs there is kept from writing only by its fencing token.
+    WORKER is drained, and gets the time to stop that it has asked for. Then its lease is ended.
+    Work that still runs there is kept from writing only by its fencing token.
     """
     from trex_paxos.dashboard.fmt import plural
 

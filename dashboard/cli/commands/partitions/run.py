@@ -55,8 +55,8 @@ Grace = Annotated[
         "--grace",
         envvar="TREX_PARTITIONS_GRACE",
         min=0,
-        help="Seconds that its partitions wait for a worker of the same --name, after it has "
-        "stopped or died.",
+        help="Seconds that this worker's partitions wait for a worker of the same --name, after "
+        "this one has stopped or died.",
     ),
 ]
 Ttl = Annotated[
@@ -76,7 +76,7 @@ KillAfter = Annotated[
         envvar="TREX_PARTITIONS_KILL_AFTER",
         min=0,
         help="Seconds from SIGTERM to SIGKILL when a command must end (inf: never). After a lost "
-        "lease it is at most a twelfth of --ttl.",
+        "lease this time is at most a twelfth of --ttl.",
     ),
 ]
 Restart = Annotated[
@@ -95,7 +95,7 @@ Progress = Annotated[
         min=0.1,
         max=86_000,
         help="Seconds within which COMMAND must touch the file $TREX_PROGRESS_FILE, again and "
-        "again. Otherwise it is ended, and counts as failing.",
+        "again. Otherwise COMMAND is ended, and counts as failing.",
     ),
 ]
 
@@ -119,11 +119,12 @@ def partitions_run(
     """Be a worker of GROUP: run COMMAND once for each partition that this worker owns.
 
     COMMAND finds TREX_PARTITION, TREX_PARTITION_GROUP and TREX_FENCING_TOKEN in its environment.
-    It gets SIGTERM when its partition moves, and the partition is released when all processes that
-    it started have ended. If it fails, it is started again after a growing pause, and if it keeps
-    failing, at another worker. After exit code 0 it is started again only with --restart.
+    COMMAND gets SIGTERM when its partition moves, and the partition is released when all processes
+    that it started have ended. If COMMAND fails, it is started again after a growing pause, and if
+    it keeps failing, at another worker. After exit code 0 COMMAND is started again only with
+    --restart.
 
-    SIGTERM or Ctrl-C ends all commands, and then this one with exit code 0.
+    SIGTERM or Ctrl-C ends all commands, and then the worker with exit code 0.
     """
     import socket
 

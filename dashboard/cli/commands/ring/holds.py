@@ -33,8 +33,8 @@ def ring_hold_out(
 ) -> None:
     """Take NODE out of the writes and reads until `trex ring let-in`, also if it is restarted.
 
-    It keeps its ranges. This is refused if some keys could not be written without it. The command
-    waits until the node is down. If you stop it, the hold stays.
+    NODE keeps its ranges. The hold is refused if some keys could not be written without NODE. The
+    command waits until the node is down. If you stop the command, the hold stays.
     """
     undo = f"`trex ring let-in {shlex.quote(node)}` ends the hold"
 
@@ -54,9 +54,10 @@ def ring_hold_out(
 @app.command("let-in")
 @on_cluster()
 async def ring_let_in(client: Client, node: NodeId, name: RingName = None) -> Rows:
-    """End the hold on NODE, or its pause after a report. If it is running, it returns at once.
+    """End the hold on NODE, or its pause after it was reported as failing. A running node returns
+    to the ring at once.
 
-    `trex ring` shows when it is current again.
+    `trex ring` shows when NODE is current again.
     """
     await check_ring(client, node, name)
     changed = await client.plans.let_in(node)

@@ -40,8 +40,8 @@ async def ring_owner(
     The column owner has the first owner, and replicas has all owners.
 
     A member that is down or returning keeps its ranges, so it is listed too, and named under "not
-    current". Send no requests to it. In JSON, owners has each member's id, address, zone, status
-    and is_current.
+    current". Send no requests to such a member. In JSON, owners has each member's id, address,
+    zone, status and is_current.
     """
     import msgspec
 

@@ -48,7 +48,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
 
     The subcommands create rings, and change a ring in steps, so that data can move before its
     owners change: join, leave or move prepares a plan, and run takes it through all steps. The
-    nodes of a store join by themselves, and carry out their plans without run.
+    nodes of a data store join by themselves, and carry out their plans without run.
     """
     from trex_paxos.dashboard.health import ring_words
     from trex_paxos.dashboard.health.ring_probe import read_report
@@ -109,8 +109,9 @@ async def ring_health(client: Client, call: Call, name: RingName = None) -> None
     """Show what share of the keys lacks copies: now, and if a zone failed.
 
     degraded: fewer current copies than wanted. unwritable: too few for a write; only a ring of
-    nodes has this. unreadable: none. crowded: one zone holds more copies than it must. In JSON a
-    share is a number from 0 to 1, and the first row, whose failed_zone is null, is for now.
+    nodes has this. unreadable: no current copy. crowded: one zone holds more copies than it must.
+    In JSON a share is a number from 0 to 1, and the first row, whose failed_zone is null, is for
+    now.
     """
     from trex_paxos.dashboard.health.ring_probe import read_report
     from trex_paxos.dashboard.health.ring_words import percent, share_rows
@@ -144,9 +145,9 @@ async def ring_may_stop(
 ) -> None:
     """Ask whether these members of one ring may be stopped together now.
 
-    They may if every key that they own can still be written without them. Only nodes count that
-    show now that they work. The answer reserves nothing, so let only one script stop nodes at a
-    time.
+    They may be stopped if every key that they own can still be written without them. A node counts
+    only if it shows now that it works. The answer reserves nothing, so let only one script stop
+    nodes at a time.
 
     Exit code 0: yes; 1: no, or there is no such member; 4 or 5: too few voters answer.
     """
@@ -198,7 +199,7 @@ async def ring_create(
     prefix: Annotated[
         str,
         typer.Option(
-            "--prefix", envvar="TREX_RING_PREFIX", help="How the ids of its members begin."
+            "--prefix", envvar="TREX_RING_PREFIX", help="How the ids of the ring's members begin."
         ),
     ],
     replicas: Annotated[
@@ -232,7 +233,8 @@ async def ring_create(
         typer.Option(
             "--remove-after",
             envvar="TREX_RING_REMOVE_AFTER",
-            help="For nodes: remove one that has been down for this many seconds (default: never).",
+            help="For nodes: remove a node that has been down for this many seconds (default: "
+            "never).",
         ),
     ] = None,
     report_after_ms: Annotated[
@@ -240,13 +242,13 @@ async def ring_create(
         typer.Option(
             "--report-after-ms",
             envvar="TREX_RING_REPORT_AFTER_MS",
-            help="For nodes: take an owner out of the writes if it has not answered one for this "
-            "many milliseconds, after enough others have (default: 2000).",
+            help="For nodes: take an owner out of the writes if it has not answered a write for "
+            "this many milliseconds, after enough others have (default: 2000).",
         ),
     ] = None,
 ) -> Rows:
-    """Create the ring NAME. The members whose ids begin with --prefix form it, and are not in the
-    default ring. There must be no such member yet."""
+    """Create the ring NAME. The members whose ids begin with --prefix form this ring, and are not
+    in the default ring. There must be no such member yet."""
     done = await client.rings.create(
         name,
         prefix=prefix,
@@ -280,5 +282,5 @@ async def ring_list(client: Client, call: Call, local: Local = False) -> None:
 @ring_app.command("delete")
 @on_cluster()
 async def ring_delete(client: Client, name: NewName) -> Rows:
-    """Delete the ring NAME with its settings. It must have no members."""
+    """Delete the ring NAME with its settings. The ring must have no members."""
     return [{"ring": name, "slot": (await client.rings.delete(name)).slot}]

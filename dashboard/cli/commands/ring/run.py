@@ -62,12 +62,13 @@ def ring_run(
 ) -> None:
     """Take the plan for MEMBER through all remaining steps.
 
-    Between steps it waits until all members of the ring have applied the step, and until those that
-    gain ranges have fetched them. Each member needs a listener with its name. You can stop it at
-    any time, and run it again to continue, also on another machine.
+    Between steps the command waits until all members of the ring have applied the step, and until
+    those that gain ranges have fetched them. Each member needs a listener with its name. You can
+    stop the command at any time, and run it again to continue, also on another machine.
 
-    For a node of a store it waits until its plan has finished, or until it has joined or returned.
-    With --accept-loss you may omit MEMBER: then it is for all of the ring that wait for a source.
+    For a node of a data store, the command waits until the plan has finished, or until the node has
+    joined or returned. With --accept-loss you may omit MEMBER: then the loss is accepted for all
+    members of the ring that wait for a source.
     """
     if member is None and not accept_loss:
         end(USAGE, "Name the MEMBER whose plan is to be run. `trex ring plans` lists the plans")
@@ -126,10 +127,11 @@ def ring_replace(
 ) -> None:
     """Give the ranges of the node OLD to the node NEW, and remove OLD.
 
-    Run this first, and then start NEW without data. It copies the ranges from the nodes that have
-    them, so OLD may be dead. This command waits for the end. If you stop it, the plan goes on.
+    Run this first, and then start NEW without data. NEW copies the ranges from the nodes that have
+    them, so OLD may be dead. This command waits for the end. If you stop the command, the plan goes
+    on.
 
-    To give OLD a new name, stop it, and start NEW on its disk. Then no data moves.
+    To give OLD a new name, stop OLD, and start NEW on its disk. Then no data moves.
     """
     again = f"The plan goes on. `trex ring run {shlex.quote(old)}` waits for its end"
     plan: Plan | None = None

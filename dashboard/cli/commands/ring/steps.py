@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer()
 
-HAND_RUN: Final = "Hand-run plans (for a new store, use nodes instead)"
+HAND_RUN: Final = "Hand-run plans (for a new data store, use nodes instead)"
 """The last heading of `trex ring --help`. The nodes of a data store need none of the commands under
 this heading."""
 PLANS: Final = "RING_"
@@ -146,7 +146,8 @@ async def ring_join(
     name: RingName = None,
 ) -> Rows:
     """Prepare a plan that gives MEMBER ranges of the ring. If there is no such member, it is added
-    in the state joining. A node of a store needs no such command: it joins when it is started."""
+    in the state joining. A node of a data store needs no such command: it joins when it is
+    started."""
     await check_ring(client, member, name)
     return after_step(
         call,
@@ -175,10 +176,10 @@ async def ring_leave(
     until_done: UntilDone = False,
     name: RingName = None,
 ) -> Rows:
-    """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them.
+    """Prepare a plan that removes MEMBER. MEMBER keeps its ranges until others have fetched them.
 
-    The nodes of a store carry out the plan by themselves. `trex ring run` only waits for its end.
-    Several nodes leave by one plan, so their data moves only once.
+    The nodes of a data store carry out the plan by themselves. `trex ring run` only waits for its
+    end. Several nodes leave by one plan, so their data moves only once.
     """
     await check_ring(client, member, name)
     plan = await client.plans.leave(member, *(others or ()), wait_s=wait, accept_loss=accept_loss)
@@ -219,16 +220,16 @@ async def ring_set(
         typer.Option(
             "--tokens-per-weight",
             envvar="TREX_RING_SET_TOKENS_PER_WEIGHT",
-            help="Tokens for each unit of weight. More make the shares more even.",
+            help="Ring tokens for each unit of weight. More make the shares more even.",
         ),
     ] = None,
     until_done: UntilDone = False,
     name: RingName = None,
 ) -> Rows:
-    """Prepare a plan that changes the settings of a ring of nodes, while it serves.
+    """Prepare a plan that changes the settings of a ring of nodes, while the ring serves.
 
-    The nodes carry out the plan by themselves. Its MEMBER is the ring's prefix and `@settings`, so
-    for the default ring `trex ring run @settings` waits for its end.
+    The nodes carry out the plan by themselves. The plan's MEMBER is the ring's prefix and
+    `@settings`, so for the default ring `trex ring run @settings` waits for its end.
     """
     plan = await client.plans.set(
         ring=name or "", replicas=replicas, spread=spread, tokens_per_weight=tokens_per_weight
@@ -251,9 +252,10 @@ async def ring_move(
     wait: Wait = 0.0,
     name: RingName = None,
 ) -> Rows:
-    """Prepare a plan that changes the weight, zone or tokens of MEMBER.
+    """Prepare a plan that changes the weight, zone or ring tokens of MEMBER.
 
-    The nodes of a store carry out the plan by themselves. `trex ring run` only waits for its end.
+    The nodes of a data store carry out the plan by themselves. `trex ring run` only waits for its
+    end.
     """
     await check_ring(client, member, name)
     tokens = tuple(token) if token else None
