@@ -105,7 +105,7 @@ def _is_waking(view: View) -> bool:
 
 
 def known_from(view: View) -> tuple[Known, ...]:
-    """The current knowledge about each voter, taken from the heartbeats."""
+    """What the heartbeats say about each voter, in the form that ``rules.judge`` takes."""
     leader = max(_claimants(view), key=_ballot, default=None)
     newest_ms = _newest_ms(view)
     cut_off = newest_ms is None or view.now_ms - newest_ms > HERE_SILENT_MS or _is_waking(view)
@@ -194,10 +194,10 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
 
 
 def _waits(voter: VoterView, digest: VoterDigest) -> Waits:
-    """What ``voter`` waits for.
+    """How long the commits, disk syncs and votes of ``voter`` have been pending.
 
-    A voter of an older version does not report its waits, but the heartbeats show for how long that
-    voter has committed nothing.
+    A voter of an older version does not report these times, but the heartbeats show for how long
+    that voter has committed nothing.
     """
     if digest.waits.commit_ms or voter.stuck_ms is None or voter.heard_ms is None:
         return digest.waits
@@ -205,7 +205,8 @@ def _waits(voter: VoterView, digest: VoterDigest) -> Waits:
 
 
 def _hears(view: View, digest: VoterDigest) -> dict[int, int]:
-    """How many milliseconds ago the sender of ``digest`` heard from each voter (-1: never).
+    """How many milliseconds ago the sender of ``digest`` (the status in a heartbeat) last heard
+    from each voter (-1: never).
 
     Empty if the digest has no such times.
     """
@@ -244,8 +245,8 @@ def _boots(view: View, voter: VoterView) -> int:
 def led_since_ms(view: View, leader: VoterView) -> int:
     """When the current leadership of ``leader`` began, as far as is known.
 
-    A leadership is identified by its ballot, and has several spans if the leader was silent for a
-    while.
+    A leadership is identified by its ballot, and has several periods in the view's timeline if the
+    leader was silent for a while.
     """
     ballot = _ballot(leader)
     begun = (each.from_ms for each in view.spans if each.role == "leader" and each.ballot == ballot)
@@ -253,9 +254,11 @@ def led_since_ms(view: View, leader: VoterView) -> int:
 
 
 def _is_fresh_report(view: View, voter: VoterView) -> bool:
-    """True if ``voter`` sent its report after its leader, which is silent here, became overdue.
+    """True if the last heartbeat of ``voter`` is recent, and arrived after the heartbeat of the
+    voter's leader had become overdue at this machine.
 
-    An earlier report may date from before the leader died.
+    An earlier heartbeat may date from before the leader died, and so does not show that the leader
+    is alive.
     """
     leader = view.voter(_ballot(voter).voter)
     if leader is None or leader is voter or voter.heard_ms is None:
@@ -306,7 +309,8 @@ def verdict(view: View) -> Verdict:
 
 
 def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
-    """The one-line summary: the judgement, followed by the findings in short."""
+    """The one-line summary of the cluster: the overall state in ``judged``, followed by the short
+    forms of the problems in ``found``."""
     wrong = [each for each in found if each.level in ("warn", "bad")]
     # A failing feed may hide faults, so the cluster is then never called healthy.
     ours = [
@@ -415,7 +419,11 @@ def findings(view: View) -> tuple[Finding, ...]:
 
 
 def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]:
-    """Like :func:`findings`, for a caller that knows more than the view does."""
+    """All findings (results of health checks) for ``view``, the most severe first.
+
+    Unlike :func:`findings`, this takes ``judged`` and ``facts`` from a caller that knows more than
+    the view does.
+    """
     found = [*_about_here(view), *_about_cluster(view, judged), *_about_voters(view, judged)]
     # A full disk or an expired certificate may be listed already, as a cause in ``judged``.
     causes = {(each.subject, each.code) for each in found}
@@ -552,14 +560,15 @@ _LEVELS_OF: Final[dict[str, Level]] = {
     "certificate_ended": "bad",
     "voter_starting": "note",
 }
-"""The severity of a cause, by code. Causes that are not listed are warnings."""
+"""The severity of a voter's problem, by the problem's code. The default is a warning."""
 _CHECKS_OF: Final = {
     "voter_behind": "lag of voters",
     "disk_full": "disk room",
     "certificate_ended": "certificates",
     "certificate_revoked": "certificates",
 }
-"""The doctor's heading for a cause, by code. Causes that are not listed belong to "voters"."""
+"""The heading under which ``trex doctor`` lists a voter's problem, by the problem's code. The
+default is "voters"."""
 
 
 def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
@@ -707,7 +716,8 @@ def _child_words(child: str, words: str, _listener: ListenerView) -> str:
 def _is_lost(view: View, listener: ListenerView) -> bool:
     """True if ``listener`` reports that it can follow no voter, although a voter is running.
 
-    Unless the listener lacks keys, that voter must have run for ``FOUND_MS`` before the report.
+    That voter must have run for ``FOUND_MS`` before the report, unless the listener reports that it
+    lacks a voter's public key.
     """
     if not listener.report.lost or listener.silent:
         return False

@@ -23,26 +23,29 @@ CHECKS: Final = {
     "archive_down": "archives",
     "credentials_refused": "certificates",
 }
-"""The doctor's heading for each code."""
+"""The heading under which ``trex doctor`` lists an alarm, by the alarm's code."""
 WHY_BYTES_MAX: Final = 4000
-"""Maximum length at which a voter's reason is shown. Voters send less than this."""
+"""Maximum length at which the error of a voter's failed snapshot is shown. Voters send less."""
 
 
 def _divergence(report: Status | VoterDigest) -> Divergence | None:
-    """The divergence in ``report``.
+    """How the reporting voter differs from other voters; None if it reports no difference.
 
-    A voter of an older version knows nothing of restores, so its ``outvoted`` proves nothing and is
-    cleared.
+    ``outvoted`` (a majority agrees against the voter) is cleared for a voter of an older version.
+    Such a voter ignores that restoring a snapshot may cause a difference, so its flag proves
+    nothing.
     """
     found = report.divergence
     return replace(found, outvoted=False) if found and found.restored is None else found
 
 
 def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int, Cause]]:
-    """The alarms of all voters.
+    """Yield (voter, alarm) for each voter whose state differs, or whose snapshots, archive process
+    or credentials fail.
 
-    Unlike other causes, an alarm does not keep a voter from voting. A voter that differs only from
-    outvoted voters gets no alarm for that difference, because those voters are at fault.
+    Unlike other problems, an alarm does not keep a voter from voting. A voter gets no alarm for
+    differing only from outvoted voters (those against which a majority agrees), because those
+    voters are at fault.
     """
     outvoted = {v for v, each in reports.items() if (found := _divergence(each)) and found.outvoted}
     for voter, report in reports.items():

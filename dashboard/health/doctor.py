@@ -77,7 +77,8 @@ class Reply(msgspec.Struct, frozen=True):
     """A voter's reply over TCP, after ``took_ms``.
 
     If ``status`` is None, ``why`` is the reason. ``archive`` is the reason why the voter's archive
-    did not answer, or "" if the archive answered or was not asked.
+    (the process that serves catch-up) did not answer, or "" if the archive answered or was not
+    asked.
     """
 
     voter: int
@@ -107,7 +108,7 @@ class Here(msgspec.Struct, frozen=True):
     """Facts about this machine and process; None means unknown.
 
     ``trouble`` says why the multicast group could not be joined. ``looped`` is True if a test
-    datagram to the group came back. ``drops`` is the number of datagrams that this machine dropped
+    datagram to that group came back. ``drops`` is the number of datagrams that this machine dropped
     because of full buffers while the doctor listened.
     """
 
@@ -144,24 +145,25 @@ class Evidence(msgspec.Struct, frozen=True):
     missed_revocations: Mapping[int, frozenset[str]] = {}
     """For each voter, the certificate serials that it accepts although others have revoked them."""
     machine: str = ""
-    """The state machine that a voter's directory on this machine names."""
+    """The name of the state machine, as recorded in a voter's directory on this machine."""
     unicast: str = ""
     """The route by which ``view`` arrived, if not multicast: "unicast through voter 2"."""
     multicast: frozenset[int] = frozenset()
     """The voters whose multicast arrived, even if unicast was used."""
     unfollowed: str = ""
-    """Why the stream could not be received by unicast."""
+    """Why the voters' stream of commits and heartbeats could not be received by unicast."""
     has_copy: bool = False
-    """True if a voter has disowned heartbeats that were sent in its name.
+    """True if a voter reports heartbeats in its name that it did not send, which shows that a copy
+    of the cluster runs.
 
-    The voters' count of ignored datagrams does not prove that a copy of the cluster runs: that
-    count includes datagrams from listeners with another cluster file.
+    The voters' count of ignored datagrams is no such proof: that count includes datagrams from
+    listeners with another cluster file.
     """
     no_stream: str = ""
     """Why the certificate used here may not receive the stream. Then neither the stream nor the
     archives were probed."""
     rings: tuple[RingReport, ...] = ()
-    """The rings that have nodes, plans or failing members."""
+    """The rings that have nodes of a data store, planned changes or failing members."""
     rings_unread: str = ""
     """Why the rings, or some of them, could not be read."""
     have_rings_failed: bool = False
@@ -213,7 +215,7 @@ class Evidence(msgspec.Struct, frozen=True):
 
     @property
     def facts(self) -> Facts:
-        """The facts of the view, plus what was probed.
+        """The input for the rules in ``topics``: what the heartbeats say, plus what was probed.
 
         A current heartbeat is newer than a reply over TCP, so the heartbeat takes precedence.
         """
@@ -517,7 +519,8 @@ def _by_multicast(evidence: Evidence, name: str) -> Iterator[Finding]:
 
 
 def _by_unicast(evidence: Evidence, name: str) -> Iterator[Finding]:
-    """Check the stream where unicast is configured, or is used because multicast is incomplete."""
+    """Check how the voters' stream arrives by unicast, which is either configured or used because
+    multicast is incomplete."""
     heard, answered = set(evidence.heard), set(evidence.statuses)
     ports = "Check the firewall, and archive_port in the cluster file."
     if not heard:
@@ -677,7 +680,10 @@ def _lag(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _replicas(evidence: Evidence) -> Iterator[Finding]:
-    """Report what has not been compared, only as notes, so that an upgrade changes no exit code."""
+    """Report whether the states of the voters and listeners have been compared for divergence.
+
+    A missing comparison is only a note, so that an upgrade changes no exit code.
+    """
     gaps = uncompared.gaps(evidence.statuses)
     for gap in gaps:
         yield Finding("replicas", "note", "cluster", gap.words, gap.advice, "not_compared")
@@ -700,7 +706,10 @@ def _replicas(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _service(evidence: Evidence) -> Iterator[Finding]:
-    """The warnings about a service's class. They are notes, so that they change no exit code."""
+    """The voters' warnings about the service (the user's class that they replicate).
+
+    The warnings become notes, so that they change no exit code.
+    """
     for text, voters in status_report.service_warnings(evidence.statuses).items():
         yield Finding("service", "note", "cluster", f"warning from {voters}: {text}")
 

@@ -1,6 +1,7 @@
 """Feature levels: which level each node supports, and whether the cluster's level can be raised.
 
-A service has a level of its own, which is judged in the same way.
+A feature level is a number in the log that decides which commands the cluster accepts. A service (a
+user's replicated class) has a level of its own, which is judged in the same way.
 
 ``trex upgrade`` shows all of this. ``trex status`` and ``trex doctor`` show one line if there is
 something to do.
@@ -16,14 +17,15 @@ import msgspec
 from trex_paxos.core.wire.messages import ListenerLevel, Status
 
 OLDEST: Final = 1
-"""The initial level of every cluster, and the only one that the oldest versions support."""
+"""The initial feature level of every cluster, and the only one that the oldest versions support."""
 RAISE: Final = "`trex upgrade raise`"
 SHOWN_MAX: Final = 5
 """Maximum number of steps named in one sentence."""
 
 
 class NodeLevels(msgspec.Struct, frozen=True):
-    """A voter or listener, with the highest level that it supports (None: it does not answer)."""
+    """A voter or listener, with the highest feature level that it supports (None: it does not
+    answer)."""
 
     kind: str
     name: str
@@ -36,8 +38,8 @@ class NodeLevels(msgspec.Struct, frozen=True):
 class Upgrade(msgspec.Struct, frozen=True):
     """The state of an upgrade.
 
-    The cluster is at ``level``, and ``newest`` is the highest level that any voter supports. The
-    nodes in ``missing`` do not support ``newest``, and so block the upgrade.
+    The cluster is at the feature level ``level``, and ``newest`` is the highest level that any
+    voter supports. The nodes in ``missing`` do not support ``newest``, and so block the upgrade.
     """
 
     level: int
@@ -46,7 +48,7 @@ class Upgrade(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> str:
-        """The next steps, as text."""
+        """What the operator should do next about the upgrade of the feature level, as text."""
         silent = [f"{each.kind} {each.name}" for each in self.missing if each.level_known is None]
         if self.newest <= self.level and silent:
             return (
@@ -66,7 +68,8 @@ class Upgrade(msgspec.Struct, frozen=True):
 
     @property
     def service_words(self) -> str:
-        """The next steps for the level of a service, as text."""
+        """What the operator should do next about the level (version number) of the service, the
+        user's replicated class, as text."""
         at = f"The service is at level {self.level}"
         if self.newest <= self.level:
             return f"{at}, the highest that its voters report."
@@ -90,8 +93,8 @@ class Upgrade(msgspec.Struct, frozen=True):
 
 
 def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) -> list[NodeLevels]:
-    """List the voters and ``listeners``. ``found`` has the ``Status`` of each voter that
-    answered."""
+    """List the voters and ``listeners``, each with the highest feature level that it supports.
+    ``found`` has the ``Status`` of each voter that answered."""
     nodes = [
         NodeLevels(
             "voter", str(voter), each.level_known or OLDEST, each.version, each.service_level_known
@@ -107,7 +110,8 @@ def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) ->
 
 
 def judge(found: Mapping[int, object], nodes: Iterable[NodeLevels]) -> Upgrade:
-    """Work out the state of the upgrade from the voters' answers and ``nodes``."""
+    """Work out the cluster's feature level, the highest level that a voter supports, and which of
+    ``nodes`` lack that level. ``found`` has the ``Status`` of each voter that answered."""
     nodes = tuple(nodes)
     level = max((each.level for each in found.values() if isinstance(each, Status)), default=OLDEST)
     newest = max((each.level_known or OLDEST for each in nodes if each.kind == "voter"), default=0)
@@ -116,8 +120,11 @@ def judge(found: Mapping[int, object], nodes: Iterable[NodeLevels]) -> Upgrade:
 
 
 def judge_service(found: Mapping[int, object], nodes: Iterable[NodeLevels]) -> Upgrade | None:
-    """As :func:`judge`, for the level of the service; None if the cluster has no service. A
-    listener without the class is never missing."""
+    """Work out whether the level (version number) of the user's service class can be raised, and
+    which of ``nodes`` block that.
+
+    Returns None if the cluster has no service. A listener without the class never blocks.
+    """
     levels = [each.service_level for each in found.values() if isinstance(each, Status)]
     if not any(levels):
         return None
@@ -128,7 +135,8 @@ def judge_service(found: Mapping[int, object], nodes: Iterable[NodeLevels]) -> U
 
 
 def ready(found: Mapping[int, object]) -> str:
-    """One line of advice if all voters support a higher level than the cluster has; else ""."""
+    """One line of advice if all voters support a higher feature level, or level of the service,
+    than the cluster has; else ""."""
     nodes = nodes_of(found, ())
     for upgrade, what in (
         (judge(found, nodes), "feature level {}"),

@@ -8,7 +8,8 @@ from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.dashboard.fmt import count, one_line
 
 DEATHS_OFTEN: Final = 3
-"""This many deaths in a row look like a crash loop. The Prometheus alert uses the same number."""
+"""This many deaths of workers in a row look like a crash loop. The Prometheus alert uses the same
+number."""
 DEATHS_ADVICE: Final = (
     "A worker that joins now is on probation: it gets its share only when it has lived for a "
     "while. The dead worker's log says why it has died."
@@ -31,7 +32,7 @@ def takes_partitions(group: GroupInfo) -> bool:
 
 
 def deaths_words(group: GroupInfo) -> str:
-    """A sentence on the recent deaths in ``group``, without a full stop."""
+    """A sentence on the workers of ``group`` that have died recently, without a full stop."""
     last = one_line(group.last_dead or "")
     if group.deaths == 1:
         return f"Worker {last} has died lately"

@@ -18,7 +18,7 @@ HANDOVER_MS: Final = 5_000
 
 
 def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
-    """What is wrong with ``group``, or worth knowing."""
+    """What is wrong with a group of workers and its partitions, or worth knowing."""
     if unowned := [each for each in group.partitions if each.state == "unowned"]:
         yield _unowned(group, unowned, now_ms)
     for worker in [each for each in group.workers if each.troubles.overdue_count][:NAMES_SHOWN]:

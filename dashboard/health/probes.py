@@ -82,7 +82,7 @@ The wait is longer if the doctor is still listening to the stream.
 PROBE_S: Final = 2.0
 """Time limit of each local probe, so that a hanging disk does not block the doctor."""
 RINGS_S: Final = 3.0
-"""Time limit for each request that reads the rings or the groups."""
+"""Time limit for each request that reads the rings or the groups of workers."""
 SYNCS: Final = 32
 SYNC_BYTES: Final = 512
 SYNCING_S: Final = 0.3
@@ -155,7 +155,8 @@ async def gather(
 
 
 class _VoterProbe:
-    """Queries each voter and its archive, including voters known only from others' answers."""
+    """Queries each voter and its archive (the process that serves catch-up), including voters known
+    only from others' answers."""
 
     def __init__(
         self,
@@ -355,7 +356,8 @@ def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
 async def _ask_archive(
     cluster: ClusterConfig, credentials: Credentials, status: Status, deadline_s: float
 ) -> str:
-    """Test the archive of the voter that sent ``status``, by asking for an uncommitted slot.
+    """Test the archive (catch-up server) of the voter that sent ``status``, by asking for an
+    uncommitted slot.
 
     Returns why the archive did not answer, or "" if it answered.
     """
@@ -389,7 +391,8 @@ async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
 
 
 class _StreamProbe:
-    """Receives the stream by ``way`` and builds a view.
+    """Receives the voters' stream by ``way`` (multicast or unicast), and builds a view of the
+    cluster from the heartbeats.
 
     The probe applies no slots, downloads nothing and sends no reports.
     """
@@ -512,7 +515,8 @@ def _buffer_bytes() -> int:
 
 
 def _looped(cluster: ClusterConfig) -> bool | None:
-    """True if a datagram sent to the group comes back; None if the socket cannot be set up.
+    """True if a datagram sent to the multicast group comes back; None if the socket cannot be set
+    up.
 
     The datagram goes to a private port, so no other process receives it.
     """

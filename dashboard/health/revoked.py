@@ -32,7 +32,7 @@ REFUSED: Final = "peer_tcp.revoked"
 
 
 def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
-    """True if these voters run a user's own ``Machine``.
+    """True if these voters run a user's own state machine (``Machine``).
 
     A voter that knows no leader may have been started with the wrong machine, so such voters count
     only if no voter knows a leader.
@@ -70,7 +70,7 @@ async def ask_lists(
 
 
 def joined(lists: Mapping[int, frozenset[str] | TrexError]) -> frozenset[str]:
-    """The serials that are on any of the lists of :func:`ask_lists`."""
+    """The union of the voters' lists of revoked certificate serials. Errors are skipped."""
     return frozenset().union(*(each for each in lists.values() if isinstance(each, frozenset)))
 
 

@@ -34,7 +34,8 @@ NO_RIGHTS: Final = "this certificate may read no ring"
 
 
 async def read_report(client: Client, name: str) -> RingReport:
-    """Read the ring ``name``. The plans are left out if they are damaged or may not be read.
+    """Read the ring ``name``. The plans (changes of the ring in progress) are left out if they are
+    damaged or may not be read.
 
     Raises Rejected if there is no such ring, and Unauthorized if the ring's members may not be
     read.
@@ -54,7 +55,7 @@ async def read_report(client: Client, name: str) -> RingReport:
 
 
 async def active_rings(client: Client) -> list[str]:
-    """The names of the rings that have nodes, plans or failing members.
+    """The names of the rings that have nodes of a data store, planned changes or failing members.
 
     Reading the other rings would take long, and show nothing. A certificate with limited read
     access cannot tell them apart, so the result then has every readable ring.
@@ -78,7 +79,8 @@ def is_failure(error: TrexError) -> bool:
 
 
 class VerdictReader:
-    """Reads the verdicts for ``trex status`` with the credentials in ``folder``."""
+    """Reads the health of the data stores' rings for ``trex status``, with the credentials in
+    ``folder``."""
 
     def __init__(self, folder: Path, deadline_s: float) -> None:
         self._folder = folder

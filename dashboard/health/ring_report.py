@@ -2,6 +2,9 @@
 
 Pure: ``ring_probe`` reads the rings. ``core.metadata.nodes.health`` has the rules, and this module
 adds the plans of ordinary members, and the commands that end a wait.
+
+A *node* is a member that holds data of a data store, and all other members are *ordinary*. A *plan*
+is a change of the ring in steps. A *return* is the recovery of a node that was down.
 """
 
 from __future__ import annotations
@@ -23,11 +26,12 @@ from trex_paxos.dashboard.health.ring_sentences import plan_title
 from trex_paxos.voters.client.plans.view import RingView
 
 RETRIES: Final = "See its log, and remove the cause. It retries by itself."
-"""What to do about a member that fails to get its ranges."""
+"""The advice for a member of a ring that fails to copy the data of its ranges."""
 
 
 class RingWait(msgspec.Struct, frozen=True):
-    """Something in a ring that is waiting: a ``plan`` for ``members``, or the members' return.
+    """Something unfinished in a ring: a ``plan`` (a change of the ring in steps) for ``members``,
+    or the members' return (their recovery after being down).
 
     ``plan`` is None for a return. The current step began at ``since_ms`` (0: unknown). ``is_stuck``
     is True if the wait will not end without an operator.
@@ -54,27 +58,29 @@ class RingWait(msgspec.Struct, frozen=True):
 class RingReport(msgspec.Struct, frozen=True, dict=True):
     """What was read of one ring.
 
-    ``view`` has the members. ``whole`` also has the plans. If the plans could not be read,
-    ``whole`` is None and ``unread`` is the reason.
+    ``view`` has the members. ``whole`` also has the plans (changes of the ring in progress). If the
+    plans could not be read, ``whole`` is None and ``unread`` is the reason.
     """
 
     view: NodeRing
     whole: RingView | None
     unread: str = ""
     is_damaged: bool = False
-    """True if ``unread`` is about a damaged plan, and not about missing permissions."""
+    """True if the ring's planned changes could not be read because one is damaged, and not because
+    of missing permissions."""
 
     @property
     def knows_writes(self) -> bool:
-        """True if the number of current copies that a write needs is known.
+        """True if the number of in-sync copies that a write needs is known.
 
-        Only a ring of nodes has such a number.
+        Only the ring of a data store has such a number.
         """
         return self.whole is not None and self.whole.has_nodes
 
     @cached_property
     def plans(self) -> list[RingWait]:
-        """The plans, with the joins of nodes that wait for their turn."""
+        """What each planned change of the ring waits for, including joins of nodes that wait for
+        their turn. Empty if the plans could not be read."""
         if self.whole is None:
             return []
         others = [plan for plan in self.whole.plans.values() if not plan.of_nodes]
@@ -85,7 +91,7 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def returns(self) -> list[RingWait]:
-        """The returns of nodes.
+        """What the returning nodes (those that recover after being down) wait for.
 
         Nodes that wait for the same reason share one entry, since all nodes of a ring may return at
         once.
@@ -97,7 +103,8 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
         return [_of_returns(self.view, waits) for waits in alike.values()]
 
     def reported(self, now_ms: int) -> list[NodeWait]:
-        """The nodes that are reported or held out, the most urgent first."""
+        """The nodes that are reported as faulty or kept out by an operator. Nodes that hold up
+        writes come first."""
         view = self.view
         waits = [each for each in health.node_waits(view, ()) if each.report]
         waits += health.failed_joins(view, health.reported_in(view.config), now_ms)
@@ -105,7 +112,11 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def without_stamps(self) -> list[str]:
-        """The live nodes that are known to carry no stamps."""
+        """The ids of the live nodes whose programs are known to send no stamps.
+
+        A stamp goes with each request between nodes, and says how new the sender's view of the ring
+        is.
+        """
         if self.whole is None:
             return []
         # The keys were read before the members, so they say nothing of a lease that is newer.
@@ -113,7 +124,8 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
         return [each.id for each in self.view.without_stamps if state_of_node(each).epoch <= slot]
 
     def failures(self) -> Iterator[str]:
-        """The notes of members that fail to get or delete ranges, unless a wait shows them."""
+        """Sentences on members that fail to copy or delete the data of ranges. A failure that
+        :attr:`plans` or :attr:`returns` already shows is left out."""
         shown = {wait.why for wait in (*self.plans, *self.returns)}
         alike: dict[str | None, list[str]] = {}
         for member in self.view.own_members:
@@ -127,7 +139,8 @@ class RingReport(msgspec.Struct, frozen=True, dict=True):
             yield one_line(f"{named(names)} {fail} to move data: {text}")
 
     def down(self, now_ms: int) -> tuple[str, str] | None:
-        """A sentence and advice on nodes that are down without a report; None if there are none."""
+        """A sentence and advice on the nodes that are down but not reported as faulty; None if
+        there are none."""
         rows = [
             member
             for member in self.view.nodes
@@ -184,7 +197,10 @@ def _of_returns(view: NodeRing, waits: list[NodeWait]) -> RingWait:
 
 
 def _of_member(view: RingView, plan: Plan) -> RingWait:
-    """The wait of an ordinary member's plan, which only ``trex ring run`` or a program advances."""
+    """What the planned ring change of an ordinary member (not a data store's node) waits for.
+
+    Only ``trex ring run`` or a program advances such a plan.
+    """
     wait = health.ordinary_wait(plan, view.members, view.fetched)
     run, cancel = _for("run", plan.member), _for("cancel", plan.member)
     if not wait.is_stuck:
@@ -198,7 +214,12 @@ def _of_member(view: RingView, plan: Plan) -> RingWait:
 
 
 def _past_obstacle(view: NodeRing, member: str, awaited: tuple[str, ...]) -> str:
-    """What to do if ``member`` lacks a source or current owners. "" stands for several members."""
+    """Advice for a ``member`` that is stuck, because it has no node to copy from or too few owners
+    are in sync.
+
+    ``awaited`` are the nodes that the member waits for. A ``member`` of "" stands for several
+    members.
+    """
     loss = _accept_loss(view.name, member)
     if down := tuple(name for name in awaited if not view.members[name].lease):
         return f"{_bring_back(view, down)} {loss}"
@@ -236,7 +257,8 @@ def _bring_back(view: NodeRing, down: tuple[str, ...]) -> str:
 
 
 def advice_on_report(view: NodeRing, wait: NodeWait) -> str:
-    """What to do about the reported node of ``wait``."""
+    """What to do about the node of ``wait``, which is reported as faulty; "" if an operator keeps
+    the node out."""
     if wait.report is not None and wait.report.is_held:
         return ""  # the description of a hold already says how to end it
     if wait.report is not None and wait.report.is_word:

@@ -16,9 +16,10 @@ NOT_FORMED: Final = "no node has finished its join, so no key can be read or wri
 
 
 def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: PercentFormat) -> str:
-    """A sentence on how much of a ring has fewer than ``wanted`` current copies.
+    """A sentence on how much of a ring has fewer than ``wanted`` current (in-sync) copies.
 
-    ``needed`` is the number of copies that a write needs. Only a ring of nodes has that number.
+    ``needed`` is the number of copies that a write needs. Only the ring of a data store has that
+    number.
     """
     copies = plural(wanted, "current copy", "current copies")
     if not short.degraded:
@@ -58,7 +59,7 @@ def crowded_zone(crowded: float, percent: PercentFormat) -> str:
 
 
 def kept(view: NodeRing, now_ms: int) -> Iterator[str]:
-    """Sentences on why nodes that are due for automatic removal are still in the ring."""
+    """Sentences on why down nodes that are due for automatic removal are still in the ring."""
     for why, names in kept_nodes(view, now_ms).items():
         yield f"The automatic removal of {named(names)} is held back. {why}"
 
@@ -79,7 +80,7 @@ def in_other_zones(view: NodeRing, zones: Mapping[str, str]) -> Iterator[tuple[s
 
 
 def plan_title(plan: Plan) -> str:
-    """A title for ``plan``: the kind of change, and the members or settings concerned."""
+    """A title for a planned change of a ring: the kind, and the members or settings concerned."""
     if plan.change == "replace":
         return f"Replacement of {plan.member} by {plan.successor}"
     if plan.change == "join" and plan.places:

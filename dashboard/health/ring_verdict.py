@@ -1,7 +1,7 @@
-"""One sentence on each ring of nodes, for the dashboard's first line and for ``trex status``.
+"""One sentence on each data store's ring, for the dashboard's first line and for ``trex status``.
 
 Pure. Laying out a large ring takes seconds. So the layout is computed only if counting the nodes
-does not show that every key has enough current owners.
+does not show that every key has enough in-sync owners.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ CODE: Final = "ring"
 
 
 class RingVerdict(msgspec.Struct, frozen=True):
-    """The ``state`` of the ``ring`` of nodes ("": the default ring), and ``why`` in words."""
+    """The health of a data store's ``ring`` ("": the default ring), and ``why`` in words."""
 
     ring: str
     state: RingState
@@ -52,7 +52,10 @@ class RingVerdict(msgspec.Struct, frozen=True):
 
 
 class RingJudge:
-    """Judges rings, and caches their layouts. Only one thread may use a judge at a time."""
+    """Judges the health of data stores' rings, and caches their layouts (who owns which range).
+
+    Only one thread may use a judge at a time.
+    """
 
     def __init__(self) -> None:
         self._layouts: dict[str, tuple[object, RingLayout]] = {}
@@ -67,10 +70,11 @@ class RingJudge:
         *,
         only_counts: bool = False,
     ) -> RingVerdict:
-        """The verdict on the ring ``name``, which has nodes.
+        """The health of the data store's ring ``name``: whether all keys can be read and written.
 
-        ``config`` has the ring's reports and ``min_current``. With ``only_counts`` no layout is
-        computed. That is quick, but the verdict may be "degraded" for a ring in a worse state.
+        ``config`` has the reports of faulty nodes, and ``min_current`` (the in-sync copies that a
+        write needs). With ``only_counts`` the owners of the ranges are not computed. That is quick,
+        but the verdict may be "degraded" for a ring in a worse state.
         """
         by_id = {member.id: member for member in members}
         unplaced = RingLayout(built(settings, ()))
@@ -122,7 +126,7 @@ def _loss(view: NodeRing, failing: Sequence[str]) -> tuple[RingState, str]:
 
 
 class RingVerdicts(msgspec.Struct, frozen=True):
-    """What ``trex status`` knows of the rings of nodes.
+    """What ``trex status`` knows of the health of the data stores' rings.
 
     ``rings`` is None if nothing is known. ``unread`` says why some rings may be missing.
     ``has_failed`` is True if the voters did not answer.

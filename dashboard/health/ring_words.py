@@ -29,7 +29,7 @@ from trex_paxos.dashboard.health.topics import Finding, Level
 CHECK: Final = "rings"
 STAMPS_PAGE: Final = "docs/versions.md#a-store-of-030"
 LONG_MS: Final = 600_000
-"""The doctor warns of a plan that has not taken a step for this long."""
+"""The doctor warns of a planned change of a ring that has not taken a step for this long."""
 
 
 def percent(share: float) -> str:
@@ -44,7 +44,7 @@ def percent(share: float) -> str:
 def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, object]:
     """The table cells with a member's status, and the time since the status changed.
 
-    A member that is not a node has only a state, and no time.
+    A member that is not a node of a data store has only a state, and no time.
     """
     status = member.state if member.node is None else status_of(member)
     since_ms = None if member.node is None else member.node.since_ms
@@ -57,9 +57,10 @@ def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, obj
 
 
 def owned_ranges(view: NodeRing) -> dict[str, list[int]]:
-    """For each member: the number of ranges of which it is first owner, and of their tokens.
+    """For each member: [the number of ranges of which it is first owner, their total size in ring
+    tokens].
 
-    The result has every node, and every other member that has a place on the ring.
+    The result has every node of a data store, and every other member that has a place on the ring.
     """
     owned = {each.id: [0, 0] for each in view.own_members if each.node or place_of(each)}
     for span in view.layout.ring.ranges():
@@ -115,7 +116,12 @@ def _report_cell(wait: NodeWait | None, *, as_json: bool) -> object:
 
 
 def share_rows(report: RingReport) -> Iterator[tuple[str | None, dict[str, float | None]]]:
-    """The rows of ``trex ring health``: the shares now (zone None), and if each zone failed."""
+    """The rows of ``trex ring health``, as (zone, shares of the ring).
+
+    The shares are the parts of the ring that lack copies, cannot be written, cannot be read, or
+    have too many copies in one zone. The row with zone None is the present state. Each other row is
+    the state if that zone failed.
+    """
     view = report.view
     for zone, short in [(None, health.short_shares(view)), *health.zone_losses(view).items()]:
         yield zone, {
@@ -155,7 +161,8 @@ def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
 
 
 def _reports(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
-    """The severity, text and advice for the nodes that are reported or held out."""
+    """The severity, text and advice for the nodes that are reported as faulty or kept out by an
+    operator."""
     view, waits = report.view, report.reported(now_ms)
     for wait in waits[:NAMES_SHOWN]:
         words, advice = health.report_words(view, wait), advice_on_report(view, wait)
@@ -261,7 +268,8 @@ def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str
 
 
 def _returns(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
-    """The returning nodes, limited to a few lines.
+    """The severity, text and advice for the returning nodes (those that recover after being down),
+    limited to a few lines.
 
     After an outage all nodes return, and each node may wait for a different one.
     """
@@ -274,9 +282,10 @@ def _returns(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]
 
 
 def _is_overdue(wait: RingWait, now_ms: int) -> bool:
-    """True if a plan has been at the same step for ``LONG_MS``.
+    """True if a planned change of a ring has been at the same step for ``LONG_MS``.
 
-    A prepared plan of nodes is never overdue, because such a plan may be waiting for its turn.
+    A plan of a data store's nodes that has not started yet is never overdue, because it may be
+    waiting for its turn.
     """
     plan = wait.plan
     if plan is None or (plan.of_nodes and plan.step == "prepared"):

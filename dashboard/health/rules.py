@@ -44,7 +44,7 @@ START_S: Final = 1
 """Up to this uptime, a voter may not have measured the free disk space yet."""
 
 LEARNER: Final = "learner"
-"""The role of a voter whose disk has no vote."""
+"""The role of a voter that copies the log but may not vote, such as one on a new disk."""
 
 Silence: TypeAlias = Literal["refused", "expired", "unknown"]
 """Why a voter did not answer.
@@ -436,7 +436,8 @@ class _Judge:
         """True if writes continue without the voters in ``gone``.
 
         The leader must still have a majority. If the leader itself is gone or about to hand over,
-        each voter that could be elected must have a majority.
+        each voter that could be elected must have a majority. With ``sure``, those majorities count
+        only links that are known to work.
         """
         linked = self.linked[sure]
         if self.leader in self.fit - gone:
@@ -708,7 +709,7 @@ def listed(voters: Sequence[int], last: str = "and") -> str:
 
 
 def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
-    """Convert a voter's status.
+    """Convert a voter's status into the input of :func:`judge`.
 
     ``newest`` is the highest slot that any voter knows to be committed. Below ``free_bytes_min`` a
     voter accepts no writes.
@@ -750,7 +751,10 @@ def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Know
 
 
 def differs(report: Status | VoterDigest) -> bool:
-    """True if the voter differs from another voter in more than the bytes of snapshots."""
+    """True if the voter reports that its results or state differ from another voter's.
+
+    A difference only in the bytes of snapshots does not count, since equal states can cause that.
+    """
     return report.divergence is not None and not report.divergence.only_bytes
 
 

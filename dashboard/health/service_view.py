@@ -1,4 +1,7 @@
-"""The dashboard's view of a service, put together from the pages in the leader's tips. Pure."""
+"""The dashboard's view of a service (a user's replicated class). Pure.
+
+Each heartbeat of the leader may carry the figures of some methods. This module puts them together.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,8 @@ class MethodView(msgspec.Struct, frozen=True):
 
 
 class ServiceView(msgspec.Struct, frozen=True):
-    """What the leader of ``ballot`` has reported until ``heard_ms``. ``methods`` are by number."""
+    """The statistics of the service that the leader of ``ballot`` has reported until ``heard_ms``.
+    ``methods`` is keyed by the method's number."""
 
     ballot: Ballot
     heard_ms: int
@@ -42,7 +46,8 @@ class ServiceView(msgspec.Struct, frozen=True):
 def with_page(
     known: ServiceView | None, ballot: Ballot, page: ServiceFigures, at_ms: int
 ) -> ServiceView:
-    """Merge a ``page`` of figures from the leader of ``ballot`` into ``known``.
+    """Merge a ``page`` (the call statistics of some of a service's methods) from the leader of
+    ``ballot`` into ``known``.
 
     Each voter counts separately, so the counts of an earlier leader are dropped.
     """

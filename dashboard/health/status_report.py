@@ -64,7 +64,8 @@ def why_silent(voter: int, error: Exception) -> str:
 
 
 def _problems(found: Mapping[int, Status | Unavailable], judged: Health) -> dict[int, list[Cause]]:
-    """For each voter: the causes that keep it out of a majority, and the alarms."""
+    """For each voter: the reasons why it does not count towards a majority, followed by its other
+    faults, such as a diverged state."""
     problems = {each.voter: list(each.causes) for each in judged.voters}
     statuses = {voter: each for voter, each in found.items() if isinstance(each, Status)}
     for voter, cause in divergence.alarms_of(statuses):
@@ -193,10 +194,10 @@ def service_warnings(
 
 
 def _uncompared(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
-    """Sentences on states that are not compared.
+    """Sentences on voters whose states have not been compared for divergence.
 
-    With the built-in machine, which runs no user code, a comparison that is only late is left to
-    the doctor.
+    With the built-in state machine, which runs no user code, a comparison that is only late is left
+    to ``trex doctor``.
     """
     statuses = {voter: each for voter, each in found.items() if isinstance(each, Status)}
     is_built_in = machine_of_cluster(statuses.values()) == METADATA

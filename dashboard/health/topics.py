@@ -93,7 +93,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def findings(facts: Facts) -> Iterator[Finding]:
-    """Apply every rule."""
+    """Run all checks of this module on ``facts``, and yield what they find."""
     yield from elections(facts)
     yield from versions(facts.versions)
     for voter, report in facts.reports.items():
@@ -131,7 +131,8 @@ def elections(facts: Facts) -> Iterator[Finding]:
 
 
 def states(reports: Mapping[int, Report]) -> Iterator[Finding]:
-    """Report each voter whose state differs, or in which a part such as the archive fails."""
+    """Report each voter whose state differs from other voters', or in which a part such as the
+    writing of snapshots fails."""
     for voter, each in divergence.alarms_of(reports):
         level: Level = "bad" if each.code in ("voter_diverged", "voters_differ") else "warn"
         check, subject = divergence.CHECKS[each.code], f"voter {voter}"
@@ -217,7 +218,7 @@ def certificate(subject: str, left_s: int) -> Iterator[Finding]:
 
 
 def ending_certificates(ending: Iterable[EndingCertificate], now_ms: int) -> Iterator[Finding]:
-    """Name the certificates of clients and listeners that end first."""
+    """Name the certificates of clients and listeners that expire first."""
     for each in first_to_end(ending):
         subject, text, advice = certificates.words_for(each, now_ms)
         for found in certificate(subject, each.until_s - now_ms // 1_000):

@@ -15,11 +15,11 @@ from trex_paxos.core.wire.messages import ComparedSoFar, Status
 from trex_paxos.dashboard.health.rules import listed
 
 TEXT_BYTES_MAX: Final = 2000
-"""Maximum length of a voter's reason or versions as they are shown."""
+"""Maximum length at which a voter's versions, or its reason for not comparing states, are shown."""
 
 
 class Uncompared(NamedTuple):
-    """What is not compared, and what to do.
+    """Which replicas are not compared for divergence, and what to do.
 
     ``words`` begins in lower case. ``is_lasting`` is True if waiting will not help.
     """
@@ -54,7 +54,8 @@ def _without_hash(
 
 
 def _apart(compared: Mapping[int, ComparedSoFar]) -> Iterator[Uncompared]:
-    """One sentence for each set of voters that cannot be compared with the same others."""
+    """One sentence for each set of voters whose states cannot be compared with those of the same
+    other voters."""
     sides: dict[tuple[int, ...], list[int]] = {}
     for voter, each in sorted(compared.items()):
         if each.apart:

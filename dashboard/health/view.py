@@ -33,7 +33,7 @@ from trex_paxos.dashboard.health.service_view import ServiceView, with_page
 from trex_paxos.dashboard.health.topics import Finding
 
 SPANS_MAX: Final = 4_000
-"""Maximum number of spans kept for the ballot timeline."""
+"""Maximum number of spans (periods of one voter in one role) kept for the ballot timeline."""
 SLOTS_MAX: Final = 128
 """Maximum number of recent slots kept."""
 SECONDS_MAX: Final = 600
@@ -78,7 +78,7 @@ out the other lines."""
 SNAPSHOT_LINE_MS: Final = 60_000
 """Minimum time between two log lines about snapshots, which are frequent under load."""
 PAST_WHY: Final = "seen in the slots it proposed"
-"""The ``why`` of a leadership that dates from before watching began."""
+"""The reason that the timeline shows for a leadership from before watching began."""
 _FREE_BYTES_MIN: Final = JournalConfig().free_bytes_min
 
 
@@ -109,7 +109,10 @@ class Opened(msgspec.Struct, frozen=True, tag=True):
 
 
 class Tipped(msgspec.Struct, frozen=True, tag=True):
-    """The stream heartbeat of ``voter``."""
+    """The event that a heartbeat of ``voter`` arrived on the stream.
+
+    ``tip`` has the voter's newest committed slot and status.
+    """
 
     at_ms: int
     voter: int
@@ -144,14 +147,14 @@ class Fixed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reported(msgspec.Struct, frozen=True, tag=True):
-    """A listener's report arrived on the repair group."""
+    """The event that a listener's status report arrived on the multicast group for repairs."""
 
     at_ms: int
     report: ListenerReport
 
 
 class Followed(msgspec.Struct, frozen=True, tag=True):
-    """The progress of the dashboard's own listener. ``stored`` is -1 without a store."""
+    """The progress of the dashboard's own listener. ``stored`` is -1 without a DuckDB file."""
 
     at_ms: int
     applied: int
@@ -210,7 +213,7 @@ class Trouble(msgspec.Struct, frozen=True, tag=True):
 
 
 class RingsJudged(msgspec.Struct, frozen=True, tag=True):
-    """The ``findings`` on the rings of nodes that are not healthy now."""
+    """The event with the ``findings`` on the data stores' rings that are not healthy now."""
 
     at_ms: int
     findings: tuple[Finding, ...]
@@ -289,7 +292,7 @@ class VoterView(msgspec.Struct, frozen=True):
     polled: bool = False
     """True if the event log already shows that the voter, having lost its leader, looks for one."""
     stood: bool = False
-    """Like ``polled``, for standing for election."""
+    """True if the event log already shows that the voter stands for the current election."""
 
     @property
     def digest(self) -> VoterDigest | None:
@@ -337,7 +340,8 @@ class LogLine(msgspec.Struct, frozen=True):
 
 
 class ListenerView(msgspec.Struct, frozen=True):
-    """The last known state of a listener, reported by itself (``direct``) or in a voter's digest.
+    """The last known state of a listener, reported by itself (``direct``) or in a voter's
+    heartbeat.
 
     ``lags`` is True if the event log shows the listener as behind. ``silent`` is True if the event
     log shows that the listener has missed several reports.
@@ -370,7 +374,7 @@ class View(msgspec.Struct, frozen=True):
     voters: tuple[VoterView, ...] = ()
     """The voters in order of id, from the cluster file until a voter reports the current set."""
     spans: tuple[Span, ...] = ()
-    """The spans of the ballot timeline, ascending by (from_ms, voter)."""
+    """The periods that each voter spent in one role, ascending by (from_ms, voter)."""
     slots: tuple[SlotSeen, ...] = ()
     """The most recently delivered slots, in ascending order."""
     fixed_ms: int | None = None
@@ -402,7 +406,7 @@ class View(msgspec.Struct, frozen=True):
     paused_ms: int = 0
     service: ServiceView | None = None
     rings: tuple[Finding, ...] = ()
-    """The findings about the rings of nodes that are not healthy."""
+    """The findings about the data stores' rings that are not healthy."""
     groups: tuple[GroupInfo, ...] = ()
     group_findings: tuple[Finding, ...] = ()
 
@@ -507,7 +511,8 @@ def _opened(view: View, event: Opened) -> View:
 
 
 def _seated(view: View, tip: StreamTip, at_ms: int) -> View:
-    """Adopt the voter set in ``tip``, unless another voter is further ahead."""
+    """Adopt the set of voters that the heartbeat ``tip`` lists, unless another voter has reported a
+    higher committed slot."""
     ids = tuple(sorted(set(tip.digest.voters)))
     if not ids or tip.tip_slot < view.tip_slot or ids == tuple(v.voter for v in view.voters):
         return view
@@ -575,7 +580,8 @@ def _set(view: View, voter: VoterView) -> View:
 
 
 def _is_old(known: VoterView, digest: VoterDigest) -> bool:
-    """True if ``digest`` is older than the known digest, or is a duplicate."""
+    """True if ``digest`` (the status in a heartbeat) is older than the voter's known status, or is
+    a duplicate."""
     before = known.digest
     if before is None:
         return False
@@ -590,7 +596,7 @@ def _is_old(known: VoterView, digest: VoterDigest) -> bool:
 
 
 def _is_other_disk(before: VoterDigest, digest: VoterDigest) -> bool:
-    """True if two digests of one voter come from different disks.
+    """True if two status reports of one voter come from different disks.
 
     Older versions do not name their disk, so a higher boot number after a change of the version
     counts as a restart.
@@ -688,8 +694,11 @@ def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
 
 
 def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
-    """Drop an outdated tip. A recent tip with a low boot number, however, means that the voter's
-    disk was restored from an older copy. Such a voter must not run, and its reports are ignored."""
+    """Ignore an outdated heartbeat, but note if it shows that the voter's disk was rolled back.
+
+    A recent heartbeat with a low boot number (the count of the voter's starts) means that the disk
+    was restored from an older copy. Such a voter must not run, and its reports are ignored.
+    """
     before, digest = known.digest, event.tip.digest
     if before is None or digest.boot >= known.boot or digest.time_ms <= before.time_ms + 1_000:
         return view
@@ -705,10 +714,10 @@ def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
 
 
 def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """Record a restart.
+    """Record the restart of a voter.
 
-    The voter's transitions count from 1 again, and the time from the last heartbeat until the start
-    is shown as down.
+    The voter's changes of role are numbered from 1 again, and the time from the last heartbeat
+    until the start is shown as down.
     """
     times = min(BOOTS_MAX, digest.boot - known.boot)
     boots_ms = (*known.boots_ms, *(at_ms,) * times)[-BOOTS_MAX:]
@@ -727,7 +736,7 @@ def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) ->
 
 
 def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """Log what changed between two tips of a voter."""
+    """Log what changed since a voter's previous heartbeat: a full disk, the version, a snapshot."""
     before, name = known.digest, f"voter {known.voter}"
     if before is None:
         return view
@@ -749,7 +758,7 @@ def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> Vie
 
 
 def _fall_silent(view: View, voter: VoterView, now_ms: int) -> View:
-    """Mark a voter as silent. The span "down" starts at the voter's last heartbeat."""
+    """Mark a voter as silent. The timeline shows the voter as down from its last heartbeat on."""
     if voter.silent:
         return view
     name = f"voter {voter.voter}"
@@ -777,7 +786,7 @@ def _order(span: Span) -> tuple[int, int]:
 
 
 def _begin(view: View, span: Span) -> View:
-    """Append ``span`` to the voter's lane.
+    """Append ``span`` (a period in one role) to the voter's lane of the timeline.
 
     The previous span ends where ``span`` begins, so spans of a lane never overlap. Beyond
     SPANS_MAX, the oldest finished spans are dropped.
@@ -806,13 +815,16 @@ def _at_most(spans: list[Span]) -> tuple[Span, ...]:
 
 
 def _lasting(view: View, voter: int) -> Span | None:
-    """The open span in the lane of ``voter``, if any. Only the newest span can be open."""
+    """The period in the timeline of ``voter`` that has not ended; None if there is none.
+
+    Only the newest period can be open.
+    """
     newest = next((span for span in reversed(view.spans) if span.voter == voter), None)
     return newest if newest is not None and newest.to_ms is None else None
 
 
 def _merge_transitions(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """Merge the changes of role that the voter reports into the voter's lane, each change once."""
+    """Merge the changes of role that the voter reports into the timeline, each change once."""
     fresh = sorted(
         (each for each in digest.transitions if each.number > known.told),
         key=lambda each: each.number,
@@ -847,8 +859,8 @@ def _changed(
 def _log_change(
     view: View, voter: int, change: Transition, span: Span, was: Span | None, *, past: bool
 ) -> View:
-    """Log a change of role that matters to an operator, once. A voter that polls and stands
-    repeatedly causes only two lines."""
+    """Log a change of role that matters to an operator, once. A voter that repeats its pre-vote and
+    candidacy causes only two lines."""
     known = view.voter(voter)
     if known is None:
         return view
@@ -877,7 +889,7 @@ def _log_change(
 
 
 def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
-    """Update the lane to the voter's current role, and end leaderships that are over."""
+    """Update the timeline to the voter's current role, and end leaderships that are over."""
     digest = tip.digest
     if (tip.leading or digest.role == "follower") and tip.ballot > view.led:
         view = _superseded(view, tip.ballot, at_ms)
@@ -914,8 +926,10 @@ def _led_since(view: View, ballot: Ballot, at_ms: int) -> int:
 
 
 def _drop_past(view: View, voter: int, from_ms: int) -> View:
-    """Drop the spans inferred from slots after ``from_ms``, because the voter itself reports that
-    period."""
+    """Cut the past leaderships of ``voter`` that were inferred from the log off at ``from_ms``.
+
+    The voter itself reports its roles from that time on.
+    """
     if not any(span.why == PAST_WHY and span.voter == voter for span in view.spans):
         return view
     spans = []
@@ -930,7 +944,7 @@ def _drop_past(view: View, voter: int, from_ms: int) -> View:
 
 
 def _past_led(view: View, event: PastLed) -> View:
-    """Insert a past leadership into the timeline, where the voter's lane has no other span."""
+    """Insert a past leadership into the timeline, where no other role of that voter is known."""
     ballot, voter = event.ballot, event.ballot.voter
     lane = [span for span in view.spans if span.voter == voter]
     if view.voter(voter) is None or any(
@@ -995,7 +1009,7 @@ def _count(view: View, at_s: int, commits: int) -> View:
 
 
 def _leader_digest(view: View) -> VoterDigest | None:
-    """The leader's digest, unless the leader is silent."""
+    """The status in the leader's last heartbeat; None if there is no leader or it is silent."""
     leading = [
         each
         for each in view.voters
@@ -1080,7 +1094,11 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
 
 
 def _repair_rate(known: ListenerView | None, report: ListenerReport) -> tuple[tuple[int, int], int]:
-    """The new values of ``counted`` and ``asks_per_min`` for a listener."""
+    """Update a listener's rate of repair requests (requests for missed slots) from ``report``.
+
+    Returns the (uptime in seconds, total of requests) at which the current count began, and the
+    requests per minute.
+    """
     now = (report.uptime_s, report.repairs)
     if known is not None:
         before, asks = known.counted, known.asks_per_min

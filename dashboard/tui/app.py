@@ -61,9 +61,9 @@ OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 FOLD_S: Final = 0.25
 """The interval at which the feed is polled, in seconds."""
 STALE_MS: Final = 3_000
-"""The screen is stale if the newest tip is older than this, in milliseconds.
+"""The screen is stale if the newest heartbeat is older than this, in milliseconds.
 
-The leader sends a tip every 80 ms, the other voters every 900 ms.
+The leader sends a heartbeat every 80 ms, the other voters every 900 ms.
 """
 QUIT_S: Final = 0.7
 """Time that the feed gets to close when the operator quits, in seconds."""
@@ -199,7 +199,7 @@ class DashApp(App[None]):
         self.show()
 
     def on_unmount(self) -> None:
-        """Stop the threads that judge the rings and the groups."""
+        """Stop the threads that judge the rings and the groups of workers."""
         self._rings.close()
         self._groups.close()
 
@@ -271,7 +271,8 @@ class DashApp(App[None]):
             self.write_to_terminal(QUESTION)
 
     def on_cursor_position(self) -> None:
-        """Note that the terminal has drawn everything up to the cursor query."""
+        """Handle the terminal's answer to a query for the cursor position. The answer shows that
+        the terminal has drawn all earlier output."""
         self.delay.answered(monotonic())
 
     def tell(self, event: Event) -> None:

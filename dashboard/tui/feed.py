@@ -64,7 +64,8 @@ from trex_paxos.runtime.credentials import TlsFault
 from trex_paxos.runtime.process import product_version
 
 HISTORY_SIZE: Final = "256MiB"
-"""The limit of history in the store, which is often in memory (tmpfs) and may grow for weeks."""
+"""The limit of history in the dashboard's DuckDB file, which is often in memory (tmpfs) and may
+grow for weeks."""
 PENDING_MAX: Final = 8_192
 """Maximum number of queued events.
 
@@ -77,7 +78,7 @@ MOVES_MAX: Final = 50
 FOLLOWED_MS: Final = 1_000
 """The interval at which the progress of the dashboard's own listener is reported."""
 PAST_MAX: Final = 500
-"""Maximum number of past leaderships read from the store."""
+"""Maximum number of past leaderships read from the listener's DuckDB file."""
 OTHER_CLUSTER: Final = (
     "another cluster now answers at the voters' addresses, as after a restore. Quit, and start "
     "trex-dash with the new cluster file and the new credentials"
@@ -275,7 +276,8 @@ def _seen(slot: int, data: bytes) -> SlotSeen:
 def _moved(change: Change, *, lapsed: bool) -> str:
     """Describe how a member changed. ``lapsed`` is True if a lease ended in the same slot.
 
-    Returns "" for a node that has only taken an internal step, such as starting a new epoch.
+    Returns "" for a data store's node that has only taken an internal step, such as starting a new
+    epoch.
     """
     old, new = change.old, change.new
     if not isinstance(new, Member):
@@ -490,7 +492,7 @@ class _Live:
             self._recorder.add(EventFrame(self._clock.passed_ms(), event))
 
     async def load_past(self) -> None:
-        """Once the listener has caught up, read the past leaderships from the store."""
+        """Once the listener has caught up, read the past leaderships from its DuckDB file."""
         try:
             await self.listener.wait_ready(float("inf"))
             result = await self.listener.sql(
@@ -533,14 +535,14 @@ async def open_feed(
 ) -> AsyncIterator[Feed]:
     """Follow ``cluster`` live, as a listener called ``name``.
 
-    The store is in ``directory``, and the certificate and keys are in ``credentials``. With
-    ``record``, everything received is also written to that file. ``keep`` is the test hook of
-    ``listeners.source.receiver``.
+    The listener's DuckDB file is in ``directory``, and the certificate and keys are in
+    ``credentials``. With ``record``, everything received is also written to that file. ``keep`` is
+    the test hook of ``listeners.source.receiver``.
 
     Opens at once, even if no voter is reachable. Raises ``ConfigError`` for a bad name,
-    ``SourceError`` if the group cannot be joined, ``StoreError`` if the directory cannot be used
-    and :class:`~dashboard.tui.recording.RecordingError` if ``record`` cannot be created. Later
-    failures are reported as ``Trouble`` events.
+    ``SourceError`` if the multicast group cannot be joined, ``StoreError`` if the directory cannot
+    be used and :class:`~dashboard.tui.recording.RecordingError` if ``record`` cannot be created.
+    Later failures are reported as ``Trouble`` events.
     """
     clock = _WallClock()
     inbox = EventInbox(clock.now_ms)

@@ -35,7 +35,8 @@ class GroupWatch:
         self._thread.close()
 
     def takes(self, state: MetadataState, view: View) -> bool:
-        """True if ``state`` should be read now. The caller must then call :meth:`judge`."""
+        """True if the groups of workers in ``state`` should be read now. The caller must then call
+        :meth:`judge`."""
         # While the listener catches up, the events of the past would be dated to the present.
         is_ready = view.followed is not None and view.followed.ready
         if not is_ready or time.monotonic() < self._next_s:
@@ -46,7 +47,7 @@ class GroupWatch:
         return True
 
     async def judge(self, state: MetadataState, now_ms: int) -> None:
-        """Read the groups of ``state``."""
+        """Read the groups of workers in ``state``, and pass them and their findings to ``tell``."""
         began_s = time.monotonic()
         judged = await self._thread.run(self._judged, state, now_ms, abandon_on_cancel=True)
         self._next_s = time.monotonic() + max(LOOK_S, pause_after(time.monotonic() - began_s))

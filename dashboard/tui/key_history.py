@@ -1,4 +1,4 @@
-"""The history of one configuration key, read from the store of the dashboard's listener."""
+"""The history of one configuration key, read from the DuckDB file of the dashboard's listener."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ FROM listener LEFT JOIN (changes LEFT JOIN commits USING (slot)) ON true ORDER B
 """
 """The query for a key's changes.
 
-The last columns are ``writer`` and ``caller``, if the store's feature level has them.
+The last columns are ``writer`` and ``caller``, if the listener's DuckDB file has them at its
+feature level.
 """
 _VALUE: Final = f"""
 SELECT new ->> 'value', from_base64(new ->> 'value_base64'), (new ->> 'lease')::BIGINT
@@ -58,8 +59,8 @@ class KeyVersion(msgspec.Struct, frozen=True):
 class KeyPast(msgspec.Struct, frozen=True):
     """The newest changes of a key, newest first.
 
-    The store has no changes from before ``from_slot``. ``previews`` is False if the values were too
-    large to read them all.
+    The listener's DuckDB file has no changes from before ``from_slot``. ``previews`` is False if
+    the values were too large to read them all.
     """
 
     versions: tuple[KeyVersion, ...]

@@ -1,7 +1,7 @@
 """The command ``trex-dash``: the options, the check of the terminal and the exit codes.
 
-Exit codes: 0 done; 1 refused (configuration, name, group, recording); 2 wrong usage or no terminal;
-3 a failure of the disk or the store, or a slot of a newer feature level.
+Exit codes: 0 done; 1 refused (configuration, name, multicast group, recording); 2 wrong usage or no
+terminal; 3 a failure of the disk or the DuckDB file, or a slot of a newer feature level.
 """
 
 from __future__ import annotations
@@ -208,8 +208,8 @@ def themes() -> tuple[str, ...]:
 def default_name(*, kept: bool) -> str:
     """The dashboard's default name as a listener.
 
-    The name includes the process id, unless the store is ``kept`` and so needs the same name at the
-    next start.
+    The name includes the process id, unless the listener's DuckDB file is ``kept`` and so needs the
+    same name at the next start.
     """
     host = "".join(each for each in socket.gethostname() if each.isascii() and each.isprintable())
     name = f"dash-{host[:HOST_CHARS_MAX] or 'here'}"
@@ -329,7 +329,7 @@ def _opened_early(record: Path, streams: ExitStack) -> Path:
 
 @contextmanager
 def _place(directory: Path | None) -> Iterator[Path]:
-    """The directory of the store: ``directory``, or a temporary one."""
+    """The directory for the listener's DuckDB file: ``directory``, or a temporary one."""
     if directory is not None:
         yield directory
         return

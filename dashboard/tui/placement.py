@@ -41,7 +41,7 @@ WHO_MAX: Final = 4
 STEP_MEMBERS: Final = 64
 """The number of members added to a new ring in one step."""
 FLOWS_MAX: Final = 200
-"""Maximum number of flows kept for one change."""
+"""Maximum number of flows (transfers between two members) kept for one change of the ring."""
 WHOLE_SHARE: Final = 4
 """If a change touches more than one in this many ranges, a full recount is cheaper."""
 PAUSE_SHARE: Final = 20
@@ -51,7 +51,7 @@ PAUSE_S_MAX: Final = 5.0
 
 
 class Holding(msgspec.Struct, frozen=True, gc=False):
-    """A member's part of the ring, in tokens out of SPACE.
+    """A member's part of the ring, in ring tokens (hash values) out of SPACE.
 
     The member is the first replica of ``owned`` tokens, in ``ranges`` ranges, and any replica of
     ``held`` tokens.
@@ -113,7 +113,7 @@ class ShownRing(msgspec.Struct, frozen=True):
     """The members of this ring in any state, ascending by id."""
     ring: Ring
     holdings: Mapping[str, Holding]
-    """The holding of each member. Members that hold nothing are left out."""
+    """How much of the ring each member holds. Members that hold nothing are left out."""
     zones: Mapping[str, int]
     """Tokens owned in each zone; "" for members without a zone."""
     leaving: Passing
@@ -127,12 +127,12 @@ class ShownRing(msgspec.Struct, frozen=True):
     states: Mapping[str, int]
     """How many members there are in each state, as :func:`shown_state` names the states."""
     not_up: Mapping[str, str]
-    """The :func:`shown_state` of each member that is neither up nor current."""
+    """The state of each member that is neither up nor, as a data store's node, in sync."""
     has_nodes: bool
-    """True if this is the ring of a store."""
+    """True if this is the ring of a data store."""
 
     def of(self, member: str) -> Holding:
-        """The holding of ``member``."""
+        """How much of the ring ``member`` holds, as first replica and as any replica."""
         return self.holdings.get(member, NOTHING_HELD)
 
 
@@ -160,7 +160,8 @@ def pause_after(took_s: float) -> float:
 
 
 def shown_state(member: Member) -> str:
-    """The status of a node of a store, or the state of any other member."""
+    """The state to show for ``member``: the status of a data store's node (such as "current" or
+    "returning"), or the state of any other member (such as "up")."""
     return status_of(member) if member.node else member.state
 
 
@@ -180,8 +181,8 @@ def current(placement: ShownRing, state: MetadataState, name: str = "") -> bool:
 
 
 def place(state: MetadataState, before: ShownRing | None = None, name: str = "") -> ShownRing:
-    """Compute the layout of the ring ``name`` of ``state``, incrementally if ``before`` is an
-    earlier layout of that ring."""
+    """Compute the members' shares and the data moves of the ring ``name`` of ``state``,
+    incrementally if ``before`` is an earlier result for that ring."""
     members = {member.id: member for member in members_of(state, name)}
     if before is None or before.name != name:
         ring = _ring_in_steps(built(settings_in(state, name), ()), members)
@@ -387,7 +388,7 @@ def share(tokens: int) -> str:
 
 
 def token_text(token: int) -> str:
-    """A token as 16 hexadecimal digits."""
+    """A ring token as 16 hexadecimal digits."""
     return f"{token:016x}"
 
 
@@ -427,7 +428,7 @@ NODE_MEANING: Final = {
     "joining": "It is a new node of a store, and owns nothing yet. It becomes current by a plan, "
     "once it has copied its ranges.",
 }
-"""What each status of a node means, as Markdown."""
+"""What each status of a data store's node means, as Markdown."""
 
 
 def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:

@@ -80,7 +80,10 @@ class SnapshotFrame(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class RunFrame(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Slots from ``first`` were delivered; ``chain_before`` is the chain at ``first - 1``."""
+    """A frame of a recording: consecutive committed slots, from ``first`` on, were delivered.
+
+    ``chain_before`` is the running hash of the log at slot ``first - 1``.
+    """
 
     at_ms: int
     first: int

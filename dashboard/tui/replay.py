@@ -118,19 +118,19 @@ class _Tape:
     helps = ""
 
     def withdraw(self) -> None:
-        """Withdraw the offer, once the snapshot is installed."""
+        """Stop offering the recorded snapshot, once the listener has installed it."""
         self._offer = None
         self._offered = anyio.Event()
 
     # -- the listener's side: Network, Stream, Archives --
 
     def stream(self, counters: Counter[str]) -> _Tape:
-        """The tape also acts as the stream."""
+        """Return the tape itself, which stands in for the voters' stream in a replay."""
         del counters
         return self
 
     def archives(self, counters: Counter[str], revoked: Revoked) -> _Tape:
-        """The tape also acts as the archives."""
+        """Return the tape itself, which stands in for the voters' catch-up servers in a replay."""
         del counters, revoked
         return self
 
@@ -158,10 +158,12 @@ class _Tape:
         self._waker.wake()
 
     def done(self, slot: int) -> None:
-        """Do nothing: a recording holds only proven slots."""
+        """Ignore the hint that slots up to ``slot`` were delivered. Recorded slots are already
+        verified, so the tape keeps no data for verifying them."""
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """Do nothing: a recording does not contradict itself."""
+        """Ignore the log's hash ``chain`` at the listener's starting ``slot``. The hash serves to
+        detect contradictions, and a recording has none."""
 
     def delivered(self, run: FixedRun) -> None:
         """Do nothing: a replay serves no other listener."""
@@ -178,7 +180,8 @@ class _Tape:
         self._idle.set()
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
-        """Wait for a recorded snapshot and return the offer. Entries arrive by the stream."""
+        """Answer a catch-up request: wait for a recorded snapshot at slot ``first`` or later, and
+        return an offer of that snapshot. Log entries arrive only by the stream."""
         del helper
         while self._offer is None or self._offer[0].slot < first:
             await self._offered.wait()
@@ -314,7 +317,7 @@ class _Replay:
         tape = self._tape
         match frame:
             case RunFrame(first=first, chain_before=chain, values=values):
-                # Only delivered slots were recorded, so the run's last slot serves as the tip.
+                # Only delivered slots were recorded, so the last one counts as the newest commit.
                 last = first + len(values) - 1
                 tape.put(at_ms, (tape.voter, StreamRun(NO_BALLOT, first, chain, values, last, b"")))
                 self._delivered = max(self._delivered, last)
@@ -346,7 +349,7 @@ async def open_replay(
     """Play a recording.
 
     The part up to ``at_ms`` (milliseconds from the start) is applied and stored before the feed is
-    yielded. The rest plays at ``speed``. ``directory`` must not hold a store yet.
+    yielded. The rest plays at ``speed``. ``directory`` must not hold a listener's DuckDB file yet.
 
     Raises :class:`~dashboard.tui.recording.RecordingError` if the recording cannot be read, and
     ``ConfigError`` and ``StoreError`` like :func:`~dashboard.tui.feed.open_feed`.
@@ -388,7 +391,8 @@ async def open_replay(
 
 
 def _prepare(recording: Recording, directory: Path) -> None:
-    """Create the store that the recorded listener started with. Raises :class:`RecordingError`."""
+    """Create the DuckDB file that the recorded listener started with. Raises
+    :class:`RecordingError`."""
     with closing(recording.frames()) as frames:
         first = next((each for each in frames if isinstance(each, SnapshotFrame | RunFrame)), None)
     if not isinstance(first, SnapshotFrame) or first.from_slot >= 0:

@@ -1,4 +1,4 @@
-"""Judges all rings of nodes for the dashboard's first line, in a separate thread."""
+"""Judges the data stores' rings for the dashboard's first line, in a separate thread."""
 
 from __future__ import annotations
 
@@ -33,7 +33,8 @@ class RingWatch:
         self._thread.close()
 
     def takes(self, state: MetadataState) -> bool:
-        """True if ``state`` should be judged now. The caller must then call :meth:`judge`."""
+        """True if the rings in ``state`` should be judged now. The caller must then call
+        :meth:`judge`."""
         is_same = state.members is self._state.members and state.config is self._state.config
         if is_same or not (state.nodes or self._found) or time.monotonic() < self._next_s:
             return False
@@ -41,7 +42,7 @@ class RingWatch:
         return True
 
     async def judge(self) -> None:
-        """Judge the state that :meth:`takes` has accepted."""
+        """Judge the health of the rings in the state that :meth:`takes` has accepted."""
         began_s = time.monotonic()
         if not self._found:  # the line must not stay "healthy" while a large ring is laid out
             await self._publish(only_counts=True)

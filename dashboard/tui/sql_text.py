@@ -93,7 +93,7 @@ def tokens(sql: str) -> Iterator[Token]:
 
 
 def uses_slot(sql: str) -> bool:
-    """True if the query uses ``$slot``, and so depends on the slider."""
+    """True if the query uses ``$slot``, and so depends on the slider that selects a past slot."""
     return any(each.kind == "variable" and each.text.lower() == "$slot" for each in tokens(sql))
 
 

@@ -43,12 +43,13 @@ class FindingsStrip(Lines):
         self._thread.close()
 
     def of(self, placement: ShownRing) -> RingFindings | None:
-        """The findings for ``placement``; None while they are being worked out."""
+        """The health of the ring ``placement``; None while it is being worked out."""
         found = self._found
         return found if found is not None and found.describes(placement) else None
 
     def follow(self, placement: ShownRing, newest: MetadataState, now_ms: int) -> None:
-        """Examine ``placement``, if the layout or the plans in ``newest`` may have changed."""
+        """Start examining the health of the ring ``placement``, if the ring or its planned changes
+        in the state ``newest`` may have changed."""
         if self._working or placement is NOWHERE:
             return
         state = newest if current(placement, newest, placement.name) else placement.state

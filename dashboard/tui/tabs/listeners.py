@@ -502,8 +502,11 @@ One character for each listener, in order of name, so that each keeps its place:
         return text
 
     def _voter_totals(self, here: int) -> str:
-        """The voters' totals, if they know more listeners than are known here. A digest lists only
-        a few listeners at a time."""
+        """A text with the voters' counts of listeners; "" unless they know more than the ``here``
+        listeners that the dashboard knows.
+
+        A voter's heartbeat lists only a few listeners at a time.
+        """
         totals = [voter.digest.listeners for voter in self._view.voters if voter.digest is not None]
         known = max((digest.known for digest in totals), default=0)
         if known <= here:

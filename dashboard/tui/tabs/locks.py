@@ -27,7 +27,8 @@ NO_HOLDERS: Final = "Nobody holds a lock or an election."
 
 
 class LocksPane(Pane):
-    """The tab that lists all claims by name, and the claims of one name in serving order."""
+    """The tab that lists all claims (held or waiting requests for a lock or an election) by name,
+    and the claims of one name in serving order."""
 
     TITLE = "Locks"
     HELP = """\
@@ -61,7 +62,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         return bool(feed.listener.state.claims.rows)
 
     def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
-        """Draw the claims of the listener's state."""
+        """Draw who holds and who waits for each lock or election, from the listener's state."""
         claims = feed.listener.state.claims
         if claims is not self._claims:
             self._claims = claims
@@ -82,12 +83,13 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         return (state, *[(text, "") for text in texts])
 
     def subject(self) -> Subject | None:
-        """The claim under the cursor."""
+        """The claim (a held or waiting request for a lock or an election) under the cursor."""
         number = self._table.selected
         return None if number is None else Subject("claim", str(number))
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """Explain a claim, using the listener's state rather than the view."""
+        """Explain a claim on a lock or an election, using the listener's state rather than the
+        view."""
         if subject.kind != "claim":
             return None
         claim = feed.listener.state.claims.rows.get(int(subject.name))
@@ -97,7 +99,8 @@ To take a lock from its holder: `trex lease revoke LEASE`.
 
 
 def _turns(claims: Claims) -> dict[int, int]:
-    """The position of each claim in its queue, ordered by name and then by position."""
+    """For the id of each claim on a lock or an election: its position among the waiting claims, or
+    0 for a holder. The result is ordered by name and then by position."""
     turns = {}
     for chunk in claims.names.chunks:
         for place in chunk:

@@ -53,7 +53,7 @@ from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 FLOWS_SHOWN: Final = 3
-"""The number of flows shown for each move, the largest first."""
+"""The number of transfers between two members shown for each move of data, the largest first."""
 RANGES_SHOWN: Final = 3
 LEGEND_LINES: Final = 3
 DETAIL_LINES: Final = 7
@@ -96,7 +96,7 @@ NODE_COLUMNS: Final = (
     Column("held", "stores", 7, right=True),
     *COLUMNS[7:],
 )
-"""The columns for the ring of a store."""
+"""The columns for the ring of a data store."""
 
 
 def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
@@ -264,14 +264,17 @@ selected. A click on the band selects the first owner there.
 
     @property
     def placement(self) -> ShownRing:
-        """The newest computed layout; see :func:`dashboard.tui.placement.current`."""
+        """The ring's shares and data moves as last computed, which may lag behind the state.
+
+        See :func:`dashboard.tui.placement.current`.
+        """
         return self._placement
 
     @property
     def _ring_name(self) -> str:
         """The name of the ring to show.
 
-        That is the chosen ring while it exists, or else the first ring with nodes, or else the
+        That is the chosen ring while it exists, or else the first ring of a data store, or else the
         first ring with members.
         """
         state = self._state
@@ -369,7 +372,8 @@ selected. A click on the band selects the first owner there.
         )
 
     def _status_cell(self, member: Member) -> Cell:
-        """The member's status cell. A reported node must not look healthy, even while current."""
+        """The member's status cell. A node that is reported as faulty must not look healthy, even
+        while it is in sync."""
         found = self._findings.of(self._placement)
         wait = found.nodes.get(member.id) if found else None
         if wait is None or wait.status != "current":

@@ -25,7 +25,8 @@ COLUMNS: Final = (
 )
 NO_GROUPS: Final = "There is no group of workers."
 STATE_ROWS_MAX: Final = 8
-"""The most rows for one state of a group, so that a large group does not hide the others."""
+"""The most rows for the partitions in one state in a group of workers, so that a large group does
+not hide the others."""
 DETAIL_LINES: Final = 4
 """The height of the text about the selected group, below the table."""
 _STATES: Final[dict[str, Level]] = {
@@ -53,7 +54,7 @@ class _Row(NamedTuple):
 
 
 class PartitionsPane(Pane):
-    """The tab that lists the groups, each with the partitions that need attention."""
+    """The tab that lists the groups of workers, each with the partitions that need attention."""
 
     TITLE = "Partitions"
     HELP = """\
@@ -94,7 +95,7 @@ group are those that are not simply owned, up to 8 of each kind:
         return bool(view.groups)
 
     def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
-        """Draw the groups of ``view``."""
+        """Draw the groups of workers of ``view``."""
         if view.groups != self._groups:
             self._rows = {key: row for group in view.groups for key, row in _rows_of(group)}
             self._keys = tuple(self._rows)
@@ -126,12 +127,12 @@ group are those that are not simply owned, up to 8 of each kind:
         return lines + blank  # the same height keeps the table still
 
     def subject(self) -> Subject | None:
-        """The group under the cursor."""
+        """The group of workers under the cursor."""
         key = self._table.selected
         return None if key is None else Subject("group", key[0])
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """All findings on a group, with what to do."""
+        """All findings on a group of workers, with what to do."""
         if subject.kind != "group":
             return None
         found = [

@@ -35,7 +35,7 @@ from trex_paxos.dashboard.tui.widgets.lines import Piece
 SIGNS: Final = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
 """The sign at the beginning of a finding, by style."""
 KEPT_MS: Final = 1000
-"""The interval at which the reasons for held-back removals are computed again."""
+"""How often the reasons are computed again for which down nodes are not yet removed."""
 
 
 class CopyShares(msgspec.Struct, frozen=True):
@@ -58,34 +58,36 @@ class RingFindings(msgspec.Struct, frozen=True):
     copies: CopyShares
     plans: Sequence[PlanWait]
     nodes: dict[str, NodeWait]
-    """The nodes that are not current or are reported, by id."""
+    """The nodes that are not in sync or are reported as faulty, by id."""
     reports: dict[str, str]
-    """The description of each reported node, by id."""
+    """The description of each node that is reported as faulty, by id."""
     absent: Sequence[str]
-    """The ids that have a report, and are not members of any ring."""
+    """The ids that are reported as faulty and are not members of any ring, as after a failed
+    join."""
     planned: Passing
-    """The data that the started plan of the ring's nodes moves; nothing for a join."""
+    """The data that the running change of a data store's ring moves; nothing for a join."""
     other_zones: dict[str, str]
     """The actual zone of each node that runs in another zone than the recorded one."""
     kept: Sequence[str]
-    """Why automatic removals are held back, as of ``now_ms``."""
+    """Why the automatic removals of down nodes are held back, as of ``now_ms``."""
     now_ms: int
 
     def is_outdated(self, now_ms: int) -> bool:
-        """True if time alone may have changed :attr:`kept`."""
+        """True if time alone may have changed why down nodes are not yet removed (:attr:`kept`)."""
         removes = remove_after_s_of(self.view.config, self.view.name) is not None
         has_down = any(each.status == "down" for each in self.nodes.values())
         return removes and has_down and abs(now_ms - self.now_ms) >= KEPT_MS
 
     def describes(self, placement: ShownRing) -> bool:
-        """True if the computed shares also hold for ``placement``, which may be newer."""
+        """True if these findings on missing copies also hold for ``placement``, which may be a
+        newer state of the ring."""
         own = self.placement
         is_same_ring = own.name == placement.name and own.ring.places_as(placement.ring)
         return is_same_ring and own.not_up == placement.not_up
 
 
 class RingExaminer:
-    """Examines one state after another, and keeps what is slow to compute.
+    """Works out a ring's health for one state after another, and keeps what is slow to compute.
 
     Only one thread may use an examiner at a time.
     """
@@ -96,8 +98,10 @@ class RingExaminer:
         self._last: RingFindings | None = None
 
     def examine(self, placement: ShownRing, state: MetadataState, now_ms: int = 0) -> RingFindings:
-        """The findings for ``placement``. ``state`` has the same members, but may have newer
-        plans."""
+        """The health of the ring ``placement``: missing copies, faulty nodes, and who waits.
+
+        ``state`` has the same members, but may have newer plans for changing the ring.
+        """
         name, plans = placement.name, self._plans.of(state)
         view = self._views.of(state, name, placement.ring, plans)
         waits = health.plan_waits(view)
@@ -159,7 +163,7 @@ def lasted(since_ms: int, now_ms: int) -> str:
 
 
 def why_waiting(wait: PlanWait | NodeWait) -> str:
-    """Why a plan or a node waits, with the names of the awaited members."""
+    """Why a planned change of a ring or a node waits, with the names of the awaited members."""
     if wait.members and named(wait.members) not in wait.why:
         return f"{wait.why} (waits for {named(wait.members)})"
     return wait.why
@@ -181,7 +185,7 @@ def _copies_now(findings: RingFindings) -> Iterator[Piece]:
 
 
 def report_style(wait: NodeWait) -> str:
-    """The style for the reported node of ``wait``."""
+    """The style for a node that is reported as faulty: "bad" if it holds up writes, else "warn"."""
     return "bad" if health.holds_up_writes(wait) else "warn"
 
 
@@ -193,7 +197,12 @@ def _reports(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
 
 
 def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
-    """One finding for all nodes that are down, one for each reason of a return, one per plan."""
+    """Styled lines on what the ring waits for.
+
+    One line lists all nodes that are down, and one follows for each reason that holds their removal
+    back. Recovering nodes get one line for each reason to wait, and each planned change gets one
+    line.
+    """
     down: list[NodeWait] = []
     returns: dict[tuple[str, bool], list[NodeWait]] = {}
     for each in sorted(findings.nodes.values(), key=lambda each: each.since_slot):

@@ -1,4 +1,4 @@
-"""The SQL tab: queries on the store of the dashboard's own listener, including its history.
+"""The SQL tab: queries on the DuckDB file of the dashboard's own listener, including its history.
 
 The prompt takes one SELECT, and only the visible rows of the result are drawn. The slider selects a
 past slot, which a query can use as ``$slot``. Such a query runs again while the slider moves. A
@@ -609,7 +609,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
 def _newest_slot(listener: Listener) -> int:
     """The slot that a query would see now.
 
-    Before a query runs, the listener stores all applied slots, unless the store has failed.
+    Before a query runs, the listener stores all applied slots, unless its DuckDB file has failed.
     """
     if listener.stored is None:
         return 0

@@ -132,10 +132,10 @@ def crowded(placement: ShownRing, width: int, height: int) -> bool:
 
 
 def groups(placement: ShownRing, letters: Letters) -> tuple[Group, ...]:
-    """The shares to draw.
+    """The shares of the ring to draw as arcs.
 
     With few members, each member has a share. Otherwise each zone has a share, or, if there is only
-    one zone, each of the largest members. A last group holds the rest.
+    one zone, each of the largest members. A last arc holds the rest.
     """
     owners = len(placement.holdings)
     if owners <= GROUPS_MAX:

@@ -54,7 +54,7 @@ def accepted_by(view: View, slot: int) -> tuple[int, ...]:
 
 
 def fixed_to(view: View) -> int:
-    """The highest slot known to be ``fixed`` (committed)."""
+    """The highest slot known to be committed."""
     return max(view.tip_slot, view.slots[-1].slot if view.slots else 0)
 
 
@@ -104,9 +104,9 @@ def _seen(slots: Sequence[SlotSeen], slot: int) -> SlotSeen | None:
 
 
 def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]:
-    """The picture of the lane with a description below, and the lane's first slot.
+    """Draw the lane (a line with one symbol for each recent slot), with a description below.
 
-    ``cursor`` is the selected slot.
+    Returns the picture and the lane's first slot. ``cursor`` is the selected slot.
     """
     newest = max(proposed_to(view), fixed_to(view))
     if not newest:

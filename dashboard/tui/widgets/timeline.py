@@ -70,8 +70,12 @@ TICKS_MS: Final = (
 def lane(
     spans: Sequence[Span], first: int, columns: int, now: int, column_ms: int
 ) -> list[Span | None]:
-    """The span that each of ``columns`` columns shows of one voter's ``spans``, starting at
-    absolute column ``first``. An open span extends to column ``now``."""
+    """For each of ``columns`` columns of a voter's timeline, the span (period in one role) to show;
+    None if there is none.
+
+    Columns last ``column_ms`` and are numbered from time 0. The result starts at column ``first``.
+    A span that has not ended extends to column ``now``.
+    """
     cells: list[Span | None] = [None] * columns
     for span in spans:
         left = max(0, span.from_ms // column_ms - first)
@@ -85,8 +89,8 @@ def lane(
 
 
 def lane_pieces(cells: Sequence[Span | None], cursor: int | None) -> Line:
-    """Render a lane, with a label inside each span that is wide enough. Column ``cursor`` is
-    highlighted."""
+    """Render one voter's line of the timeline, with a label inside each period in one role that is
+    wide enough. Column ``cursor`` is highlighted."""
     pieces: list[Piece] = []
     at = 0
     while at < len(cells):
@@ -159,8 +163,8 @@ def span_words(span: Span, now_ms: int) -> str:
 
 
 class Timeline(Lines, can_focus=True):
-    """The widget with the lanes, their time axis, and a description of the span under the
-    cursor."""
+    """The widget that shows each voter's roles over time, with a time axis and a description of the
+    period under the cursor."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1)", "Earlier", show=False),
@@ -301,7 +305,7 @@ class Timeline(Lines, can_focus=True):
 
     @property
     def span(self) -> Span | None:
-        """The span under the cursor."""
+        """The span (a period of one voter in one role) under the cursor."""
         voters = self._view.voters
         if not voters:
             return None
