@@ -669,13 +669,13 @@ def _lag(evidence: Evidence) -> Iterator[Finding]:
         if each.fixed - each.applied > BEHIND_SLOTS:
             yield Finding(
                 "lag of voters", "warn", f"voter {voter}",
-                f"it has applied {count(each.applied)} of {count(each.fixed)} fixed slots",
+                f"it has applied {count(each.applied)} of {count(each.fixed)} committed slots",
                 "Its processor is overloaded.",
             )  # fmt: skip
     worst = newest - min(each.fixed for each in known.values())
     yield Finding(
         "lag of voters", "ok", "cluster",
-        f"fixed up to slot {count(newest)}; the last voter lacks {plural(worst, 'slot')}",
+        f"committed up to slot {count(newest)}; the last voter lacks {plural(worst, 'slot')}",
     )  # fmt: skip
 
 

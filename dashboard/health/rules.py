@@ -618,7 +618,7 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
             "voter_behind",
             "behind",
             f"is {fmt.plural(voter.behind, 'slot')} behind and is catching up",
-            "Wait until it has caught up. If `fixed` does not rise, check its disk and its "
+            "Wait until it has caught up. If `committed` does not rise, check its disk and its "
             "network.",
         )
     if _has_ended(voter):

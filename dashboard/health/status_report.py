@@ -93,14 +93,14 @@ def status_rows(
                 "role": rules.LEARNER if learns else status.role,
                 "promised": str(status.promised),
                 "accepted": status.last_accepted,
-                "fixed": status.fixed,
+                "committed": status.fixed,
                 "applied": status.applied,
                 "journal": size(status.journal_bytes),
                 "fsync p50/p99": f"{status.fsync_p50_us or '-'}/{status.fsync_p99_us or '-'} µs",
             }
         else:
             row |= {"role": "silent"} | dict.fromkeys(
-                ("promised", "accepted", "fixed", "applied", "journal", "fsync p50/p99")
+                ("promised", "accepted", "committed", "applied", "journal", "fsync p50/p99")
             )
         heard_now = "now" if voter == judged.leader else heard.get(voter)
         row |= {"last heard": heard_now, "may stop": "yes" if each.may_stop else "no"}

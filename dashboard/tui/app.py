@@ -103,7 +103,7 @@ LEGEND: Final = """
 |---|---|
 | ✓ · ! ✗ | well · worth knowing · less is left to lose · does not work |
 | ━ ▒ ░ · ╳ | leads · stands · polls (asks whether others hear a leader) · follows · was not heard |
-| ○ ◔ ◑ ◕ ● | slot: proposed · accepted by few, half, most voters · fixed |
+| ○ ◔ ◑ ◕ ● | slot: proposed · accepted by few, half, most voters · committed |
 | STALE | nothing new was heard: what is shown was so when it was heard |
 """
 

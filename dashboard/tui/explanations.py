@@ -45,16 +45,16 @@ def _list(found: Sequence[Finding]) -> str:
 
 
 _ROLES: Final = {
-    "leader": "It **leads**: it alone proposes, each command in the next free slot, and counts a "
-    "slot as *fixed* once a majority has it on disk.",
-    "candidate": "It **stands for election**: it asks a majority to promise that they accept "
-    "nothing under a lower ballot, and to report what they have accepted, so that nothing fixed is "
-    "lost.",
-    "polling": "It **asks** whether the others still hear a leader. It stands for election only if "
-    "a majority does not, so a voter that is merely cut off disturbs nobody.",
-    rules.LEARNER: "It **copies the log**: its disk has no vote.",
-    "follower": "It **follows**: it writes what the leader proposes to its disk and confirms it. "
-    "Its answer counts towards the majority.",
+    "leader": "This voter **leads**: it alone proposes, each command in the next free slot, and "
+    "counts a slot as *committed* once a majority has the slot on disk.",
+    "candidate": "This voter **stands for election**: it asks a majority to promise that they "
+    "accept nothing under a lower ballot, and to report what they have accepted, so that nothing "
+    "committed is lost.",
+    "polling": "This voter **asks** whether the others still hear a leader. It stands for election "
+    "only if a majority does not, so a voter that is merely cut off disturbs nobody.",
+    rules.LEARNER: "This voter **copies the log**: its disk has no vote.",
+    "follower": "This voter **follows**: it writes what the leader proposes to its disk and "
+    "confirms the proposal. Its answer counts towards the majority.",
 }
 
 
@@ -86,19 +86,19 @@ def explain_voter(view: View, voter: int) -> str:
         lines.append(f"It has had this role for {duration}. Reason: {as_markdown(span.why)}.")
     if judged.leader == voter and digest.quorum_age_ms >= 0:
         lines.append(
-            f"A majority answered it {fmt.age(digest.quorum_age_ms)} ago. A commit takes "
+            f"A majority answered this voter {fmt.age(digest.quorum_age_ms)} ago. A commit takes "
             f"{fmt.micros(digest.commit_p50_us)} (median), {fmt.micros(digest.commit_p99_us)} "
             "(p99)."
         )
     to_tip = view.tip_slot - digest.fixed
     lines.append(
-        f"- **promised {digest.promised}**: it refuses every ballot below this one, even after a "
-        "restart. That is what makes two leaders harmless.\n"
-        f"- **accepted {fmt.count(digest.last_accepted)}**: the highest slot on its disk. A slot "
-        "that a majority has accepted is fixed.\n"
-        f"- **fixed {fmt.count(digest.fixed)}**: as far as it knows, nothing up to here can "
-        f"change any more; {fmt.plural(to_tip, 'slot')} behind the newest.\n"
-        f"- **applied {fmt.count(digest.applied)}**: its state is as of this slot.\n"
+        f"- **promised {digest.promised}**: the voter refuses every ballot below this one, even "
+        "after a restart. That is what makes two leaders harmless.\n"
+        f"- **accepted {fmt.count(digest.last_accepted)}**: the highest slot on the voter's disk. "
+        "A slot that a majority has accepted is committed.\n"
+        f"- **committed {fmt.count(digest.fixed)}**: as far as the voter knows, nothing up to here "
+        f"can change any more; {fmt.plural(to_tip, 'slot')} behind the newest.\n"
+        f"- **applied {fmt.count(digest.applied)}**: the voter's state is as of this slot.\n"
         f"- **journal {fmt.size(digest.journal_bytes)}**, {fmt.size(digest.free_bytes)} free; "
         f"the newest snapshot is at slot {fmt.count(digest.snapshot_slot)}.\n"
         f"- **sync {fmt.micros(digest.fsync_p50_us)} / {fmt.micros(digest.fsync_p99_us)}** "
@@ -141,7 +141,7 @@ def explain_ballot(view: View, ballot: str) -> str:
             f"- voter {span.voter} {verb} from {fmt.moment(span.from_ms, millis=True)} {until} "
             f"({length}){why}"
         )
-    lines.append("\n".join(story) or "No voter was seen to stand or lead under it.")
+    lines.append("\n".join(story) or "No voter was seen to stand or lead under this ballot.")
     bound = [
         each.voter for each in view.voters if each.digest and str(each.digest.promised) == ballot
     ]
@@ -149,14 +149,16 @@ def explain_ballot(view: View, ballot: str) -> str:
         they = "it refuses" if len(bound) == 1 else "they refuse"
         lines.append(f"Promised by {listed(bound)}: {they} every lower ballot.")
     if str(view.ballot) == ballot:
-        lines.append("It is the **highest** ballot that any voter reports.")
+        lines.append("This is the **highest** ballot that any voter reports.")
     elif spans and max(each.ballot for each in spans) < view.ballot:
-        lines.append(f"Ballot {view.ballot} is higher: nothing is fixed under this one any more.")
+        lines.append(
+            f"Ballot {view.ballot} is higher: nothing is committed under this one any more."
+        )
     slots = [each.slot for each in view.slots if str(each.ballot) == ballot]
     if slots:
         lines.append(
             f"Of the newest slots, {fmt.count(slots[0])} to {fmt.count(slots[-1])} were first "
-            "proposed under it."
+            "proposed under this ballot."
         )
     lines.append(
         "A ballot is the number under which a voter stands for election: era, round, voter. The "
@@ -171,32 +173,36 @@ def explain_slot(view: View, slot: int) -> str:
     lines = [f"# Slot {fmt.count(slot)}"]
     held = [each.voter for each in view.voters if each.digest and each.digest.last_accepted >= slot]
     if slot <= view.tip_slot:
-        lines.append(f"**● It is fixed.** {len(held)} of {len(view.voters)} voters have it.")
+        lines.append(
+            f"**● This slot is committed.** {len(held)} of {len(view.voters)} voters have it."
+        )
     elif held:
         lines.append(
-            f"**It is accepted by {listed(held)}.** It is fixed once "
+            f"**This slot is accepted by {listed(held)}.** It is committed once "
             f"{health_of(view).majority} of {len(view.voters)} have accepted it."
         )
     elif any(each.digest and each.digest.proposed >= slot for each in view.voters):
-        lines.append("**○ It is proposed** and on its way to the disks.")
+        lines.append("**○ This slot is proposed** and on its way to the disks.")
     else:
-        lines.append(f"It is still empty: the newest fixed slot is {fmt.count(view.tip_slot)}.")
+        lines.append(
+            f"This slot is still empty: the newest committed slot is {fmt.count(view.tip_slot)}."
+        )
     seen = next((each for each in view.slots if each.slot == slot), None)
     if seen is not None:
         about = f" of `{as_markdown(seen.key)}`" if seen.key else ""
         lines.append(
-            f"It holds **{as_markdown(seen.kind)}**{about}, {fmt.size(seen.size_bytes)}, first "
-            f"proposed under ballot {seen.ballot} by voter {seen.ballot.voter}."
+            f"The slot holds **{as_markdown(seen.kind)}**{about}, {fmt.size(seen.size_bytes)}, "
+            f"first proposed under ballot {seen.ballot} by voter {seen.ballot.voter}."
         )
         if seen.kind == "noop":
             lines.append("A no-op fills a gap after a change of leader. It changes nothing.")
     elif slot <= view.tip_slot:
-        lines.append(f"SQL shows what it holds: `SELECT * FROM commits WHERE slot = {slot}`.")
+        lines.append(f"SQL shows what the slot holds: `SELECT * FROM commits WHERE slot = {slot}`.")
     lines.append(
         "A slot holds one command, and all voters and listeners apply the slots in the same "
-        "order. It is first *proposed* (by the leader), then *accepted* (on a voter's disk), then "
-        "*fixed* (on the disks of a majority: it can never change, and only then does the client "
-        "get its answer)."
+        "order. A slot is first *proposed* (by the leader), then *accepted* (on a voter's disk), "
+        "then *committed* (on the disks of a majority: the slot can never change, and only then "
+        "does the client get its answer)."
     )
     return "\n\n".join(lines)
 
@@ -230,8 +236,9 @@ def explain_listener(view: View, name: str, instance: int) -> str:
         "since it started"
     )
     lines.append(
-        "A listener follows the stream of fixed slots and never votes: no commit waits for it, "
-        "however slow it is. It requests again what it missed (*repair*). If it is far behind, it "
-        "downloads a range of slots (*catch-up*) or starts again from a snapshot (*reset*)."
+        "A listener follows the stream of committed slots and never votes: no commit waits for a "
+        "listener, however slow. A listener requests again what it missed (*repair*). If it is far "
+        "behind, it downloads a range of slots (*catch-up*) or starts again from a snapshot "
+        "(*reset*)."
     )
     return "\n\n".join(lines)

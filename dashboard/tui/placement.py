@@ -460,8 +460,9 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     )
     if ring.members and owned > 2 * SPACE // ring.members and member.weight == 1:
         lines.append(
-            "That is more than twice an equal share. Chance does that with few tokens; a higher "
-            f"`{key_of(ring_name, 'tokens_per_weight')}` evens it out (and moves much data once)."
+            "That is more than twice an equal share. Randomness does that with few tokens; a "
+            f"higher `{key_of(ring_name, 'tokens_per_weight')}` evens the shares out (and moves "
+            "much data once)."
         )
     partners: dict[str, int] = {}
     for row in rows:

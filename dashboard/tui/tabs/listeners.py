@@ -289,22 +289,23 @@ class ListenersPane(ListPane):
     ASCENDING = ("name", "version")
     ORDER_ALIASES: ClassVar[dict[str, str]] = {"state": "lag"}
     HELP = """\
-A **listener** follows the stream of fixed slots. It never votes, and it can never slow a commit:
-what it misses, it repairs by itself. This tab shows what each one last said of itself.
+A **listener** follows the stream of committed slots. It never votes, and it can never slow a
+commit: what it misses, it repairs by itself. This tab shows what each one last said of itself.
 
 ## Reading a row
 | State | |
 |---|---|
-| `✓ at tip` | it has applied every slot that it knows to be fixed |
+| `✓ at tip` | the listener has applied every slot that it knows to be committed |
 | `· behind 80 ms` | something is missing since 80 ms: usually one lost datagram, being repaired |
 | `! behind 3.2 s` | over three seconds: it repairs much, or its machine is busy |
 | `✗ behind 12 s` | over ten seconds: repair does not help; look at its network and disk |
 | `✗ silent 48 s` | nothing was heard of it: it is stopped, or cut off |
 | `◦ starting` | in its first seconds, not yet ready |
 
-**lag** is how many slots it lacked when it last spoke; **heard** how long ago that was (`via`:
-a voter told it). Listeners share one small rate of reports, however many there are, so each speaks
-more seldom the more there are. What is old is written `~` and dimmed: it may no longer be so.
+**lag** is how many slots the listener lacked when it last spoke; **heard** how long ago that was
+(`via`: a voter passed the report on). Listeners share one small rate of reports, however many there
+are, so each speaks more seldom the more there are. What is old is written `~` and dimmed: it may no
+longer be so.
 
 ## Its counters, since it started
 - **gaps**: how often a slot was missing when a later one came. A few are normal.

@@ -33,7 +33,7 @@ COLUMNS: Final = (
     Column("role", "role", 9),
     Column("promised", "promised", 8, grows=3),
     Column("accepted", "accepted", 10, rank=3, right=True),
-    Column("fixed", "fixed", 10, right=True),
+    Column("fixed", "committed", 10, right=True),
     Column("applied", "applied", 10, rank=2, right=True),
     Column("journal", "journal", 9, rank=4, right=True),
     Column("p50", "fsync p50", 9, rank=5, right=True),
@@ -145,22 +145,23 @@ class Overview(Pane):
 
     TITLE: ClassVar[str] = "Overview"
     HELP: ClassVar[str] = """\
-**The voters.** One row each. *promised* is the highest ballot it will listen to: lower ones it
-refuses. *accepted* is the highest slot it holds on its disk, *fixed* the highest it knows to be
-decided for ever, *applied* how far its state is. *fsync* is how long its disk takes to make a vote
-durable: commits wait for the quickest majority of these. *heard* over a second and a half is
-unusual: every voter speaks each 900 ms, the leader each 80. *address*, in a wide window, is where
-clients reach it.
+**The voters.** One row each. *promised* is the highest ballot the voter will listen to: lower ones
+it refuses. *accepted* is the highest slot on the voter's disk, *committed* the highest it knows to
+be decided for ever, *applied* how far its state is. *fsync* is how long the voter's disk takes to
+make a vote durable: commits wait for the quickest majority of these. *heard* over a second and a
+half is unusual: every voter speaks each 900 ms, the leader each 80. *address*, in a wide window, is
+where clients reach the voter.
 
 **The ballot timeline.** A lane per voter, now at the right. `━ 0.17.3` leads under that ballot,
 `▒` stands, `░` asks whether others hear a leader, `·` follows, `╳` was not heard. With the keys in
 it (tab): ← → move, **p** and **n** go to the previous and next change, **[** and **]** show more or
 less time, home and end the oldest and now. The line below says who, when and why.
 
-**The slots.** The newest ones: `○` proposed, `◔ ◑ ◕` accepted by few, half, most voters, `●` fixed.
-In a healthy cluster nearly all are fixed. ← → choose one.
+**The slots.** The newest ones: `○` proposed, `◔ ◑ ◕` accepted by few, half, most voters,
+`●` committed. In a healthy cluster nearly all are committed. ← → choose one.
 
-**Rates.** Slots fixed a second, and how long from proposal to fixed (p99 drawn), by the second.
+**Rates.** Slots committed a second, and how long from proposal to commit (p99 drawn), by the
+second.
 
 **Events.** The newest at the bottom. ↑ ↓ go through them, end follows again.
 """

@@ -199,8 +199,8 @@ class SqlPane(Pane):
 
     TITLE = "SQL"
     HELP = """
-Ask the store of the dashboard's own listener: it holds everything the voters fixed, and asking it
-costs them nothing. One SELECT at a time; it can only read, and is interrupted after 10 s.
+Ask the store of the dashboard's own listener: it holds everything the voters committed, and a query
+costs them nothing. One SELECT at a time; a query can only read, and is interrupted after 10 s.
 
 - as of the newest stored slot: `members`, `config`, `leases`, `ring` (the default one)
 - all rings: `rings`, `ring_members`, `ring_ranges`, `ring_shares`

@@ -87,10 +87,10 @@ def slot_words(view: View, slot: int) -> str:
             return "proposed, not known to be accepted by anybody yet"
         names = ", ".join(map(str, voters))
         who = f"voter{'s' if len(voters) > 1 else ''} {names}"
-        return f"accepted by {len(voters)} of {len(view.voters)}: {who}; not known to be fixed"
+        return f"accepted by {len(voters)} of {len(view.voters)}: {who}; not known to be committed"
     seen = _seen(view.slots, slot)
     if seen is None:
-        return "fixed; its value did not pass here"
+        return "committed; its value did not pass here"
     parts = [seen.kind, visible(seen.key).replace("\n", "\\n") if seen.key else ""]
     what = " ".join(filter(None, parts))
     return f"{what}, {size(seen.size_bytes)}, first proposed under {seen.ballot}"

@@ -611,7 +611,7 @@ def test_a_voter_that_is_gone_says_so_first_and_what_to_do_and_what_is_left():
 
 def test_a_voter_explains_what_promised_accepted_and_fixed_mean():
     text = explanations.explain_voter(samples.healthy(), 3)
-    for word in ("leads", "promised", "accepted", "fixed", "applied", "majority", "sync"):
+    for word in ("leads", "promised", "accepted", "committed", "applied", "majority", "sync"):
         assert word in text
     assert "restart" in text
 
@@ -628,7 +628,7 @@ def test_a_slot_says_what_it_holds_and_that_it_is_fixed():
     view = samples.healthy()
     seen = view.slots[-2]
     text = explanations.explain_slot(view, seen.slot).replace("\\", "")
-    assert "fixed" in text and seen.kind in text and f"{seen.slot:,}" in text
+    assert "committed" in text and seen.kind in text and f"{seen.slot:,}" in text
     assert "proposed" in explanations.explain_slot(view, view.tip_slot + 5)
     assert "empty" in explanations.explain_slot(view, view.tip_slot + 5_000)
 

@@ -162,7 +162,7 @@ def test_the_status_fits_its_terminal_and_breaks_no_word(columns):
         lines = Cluster(changes=changes).printed(columns).splitlines()
         assert max(len(line.rstrip()) for line in lines) <= columns
         assert sum("follower" in line for line in lines) == 4 - (4 in changes)
-        assert any("promised" in line and "fixed" in line for line in lines)
+        assert any("promised" in line and "committed" in line for line in lines)
         said = " ".join(" ".join(lines).split())
         assert ("A wider terminal also shows: address" in said) == (columns < 130)
         assert "address" in said

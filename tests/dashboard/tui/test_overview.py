@@ -239,8 +239,8 @@ def test_the_sign_of_a_slot_says_how_many_accepted_it():
     view = seen(*voters, voter(5, accepted=104, proposed=105, leading=True))
     assert [slot_sign(view, slot) for slot in range(100, 106)] == list("●◕◕◑◔○")
     assert accepted_by(view, 103) == (1, 5)
-    assert slot_words(view, 103) == "accepted by 2 of 5: voters 1, 5; not known to be fixed"
-    assert slot_words(view, 104) == "accepted by 1 of 5: voter 5; not known to be fixed"
+    assert slot_words(view, 103) == "accepted by 2 of 5: voters 1, 5; not known to be committed"
+    assert slot_words(view, 104) == "accepted by 1 of 5: voter 5; not known to be committed"
     assert "not known to be accepted by anybody" in slot_words(view, 105)
 
 
@@ -248,7 +248,7 @@ def test_a_fixed_slot_is_told():
     slots = tuple(SlotSeen(slot, "config.put", "a/\x1b\n", 12, B) for slot in range(90, 101))
     view = seen(voter(1), slots=slots)
     assert slot_words(view, 95) == "config.put a/\\x1b\\n, 12 B, first proposed under 0.17.3"
-    assert slot_words(view, 80) == "fixed; its value did not pass here"
+    assert slot_words(view, 80) == "committed; its value did not pass here"
 
 
 def test_the_lane_ends_at_the_newest_proposed():
@@ -470,7 +470,7 @@ async def test_at_80_columns_the_least_telling_go_and_none_is_cut():
             "role",
             "promised",
             "accepted",
-            "fixed",
+            "committed",
             "applied",
             "fsync p99",
             "heard",
