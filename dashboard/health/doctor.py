@@ -153,8 +153,8 @@ class Evidence(msgspec.Struct, frozen=True):
     unfollowed: str = ""
     """Why the voters' stream of commits and heartbeats could not be received by unicast."""
     has_copy: bool = False
-    """True if a voter reports heartbeats in its name that it did not send, which shows that a copy
-    of the cluster runs.
+    """True if a voter, when asked, has denied sending heartbeats that came in its name. A copy of
+    the cluster then runs.
 
     The voters' count of ignored datagrams is no such proof: that count includes datagrams from
     listeners with another cluster file.
