@@ -45,3 +45,18 @@ def run_block(block: str, cwd: Path, **environment: str) -> str:
             shell.communicate()
     assert shell.returncode == 0, output
     return output
+
+
+def follow_the_ring(cwd: Path, readme: Path = README) -> str:
+    """Type the README's example in its two terminals, and return what the program has printed."""
+    (cwd / "engine.py").write_text(blocks("python", readme)[0])
+    start, program, join, stop = blocks("sh", readme)[2:]
+
+    def wait_for(lines: int) -> str:
+        return f"until [ $(wc -l <said) -ge {lines} ]; do kill -0 $!; sleep 0.05; done"
+
+    second_terminal = f"touch said; env -u TREX_CONFIG {program} >>said &"
+    stop_at_failure = "trap 'kill $(jobs -p) 2>/dev/null || :' EXIT"
+    typed = (stop_at_failure, start, second_terminal, wait_for(1), join, wait_for(2), stop)
+    run_block("\n".join(typed), cwd, TREX_DEADLINE="60")
+    return (cwd / "said").read_text().strip()

@@ -12,8 +12,10 @@ import pytest
 ROOT = Path(__file__).parent.parent
 FIRST, SECOND, THIRD, FOURTH = RELEASES = ("f5d6e4b", "e69f46a", "d46dd87", "9c56882")
 """THIRD is version 0.2.0, which knows feature levels up to 6. FOURTH is 0.3.0, which knows 7."""
-LAST = "bc410d5"
-"""The last release: version 0.4.0, which knows feature levels up to 8."""
+FIFTH = "bc410d5"
+"""Version 0.4.0, which knows feature levels up to 8."""
+LAST = FIFTH
+"""The last release."""
 WITH_SERVICES = "f08f2ac"
 """A release that runs services, and knows feature levels up to 5."""
 

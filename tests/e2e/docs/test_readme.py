@@ -17,7 +17,7 @@ import pytest
 
 import trex_paxos
 from tests.e2e.harness import LocalCluster
-from tests.readme import API, LAPTOPS, blocks, run_block, shell_blocks
+from tests.readme import API, LAPTOPS, blocks, follow_the_ring, run_block, shell_blocks
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 VENV = Path(sys.executable).parent.parent
@@ -52,19 +52,8 @@ def test_the_service_and_etcds_api(tmp_path):
 
 
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
-    """Typed in the order of the README."""
     (tmp_path / ".venv").symlink_to(VENV)
-    (tmp_path / "engine.py").write_text(blocks("python")[0])
-    start, program, join, stop = shell_blocks()[2:]
-
-    def wait_for(lines):
-        return f"until [ $(wc -l <said) -ge {lines} ]; do kill -0 $!; sleep 0.05; done"
-
-    second_terminal = f"touch said; env -u TREX_CONFIG {program} >>said &"
-    stop_at_failure = "trap 'kill $(jobs -p) 2>/dev/null || :' EXIT"
-    typed = (stop_at_failure, start, second_terminal, wait_for(1), join, wait_for(2), stop)
-    run_block("\n".join(typed), tmp_path, TREX_DEADLINE="60")
-    assert [(tmp_path / "said").read_text().strip()] == blocks("text")
+    assert [follow_the_ring(tmp_path)] == blocks("text")
 
 
 @pytest.fixture(scope="module")

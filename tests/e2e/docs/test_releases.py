@@ -11,7 +11,7 @@ import pytest
 
 import trex_paxos
 from tests.readme import blocks, run_block
-from tests.releases import FIRST, FOURTH, LAST, RELEASES, ROOT, SECOND, THIRD, check_out
+from tests.releases import FIFTH, FIRST, FOURTH, LAST, RELEASES, ROOT, SECOND, THIRD, check_out
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = pytest.mark.full
@@ -53,7 +53,7 @@ def test_the_commands_of_its_readme(releases, commit, tmp_path):
     assert commit == FIRST or "node-1 is the owner as of slot" in output
 
 
-@pytest.mark.parametrize("commit", [FOURTH, LAST])
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH])
 def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)

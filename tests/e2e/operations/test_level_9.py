@@ -19,7 +19,7 @@ from tests.e2e.harness import (
     trex,
 )
 from tests.e2e.stream.test_quiet import Monitor, listening, until
-from tests.releases import LAST, check_out, environment_of
+from tests.releases import FIFTH, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import Rejected, connect
 
@@ -29,7 +29,7 @@ HELD = f"SELECT min(slot), count(*) = max(slot), ({FORMAT}) FROM commits"
 
 @pytest.mark.full
 async def test_a_listener_of_0_4_0_gets_every_tip_until_the_raise(tmp_path, tmp_path_factory):
-    older = environment_of(check_out(LAST, tmp_path_factory.mktemp("release")))
+    older = environment_of(check_out(FIFTH, tmp_path_factory.mktemp("release")))
     with LocalCluster(tmp_path, voters=2) as cluster:
         for name in ("voter-1", "voter-2", "l"):
             await start(cluster, name, older)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.e2e.harness import Ledger
 from tests.e2e.service_voters import DEADLINE_S, three_voters
-from tests.releases import FOURTH, LAST, check_out, environment_of
+from tests.releases import FIFTH, FOURTH, check_out, environment_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 SERVICE = "orders:Orders"
@@ -49,7 +49,7 @@ class Orders:
 
 @pytest.mark.full
 @pytest.mark.parametrize("form", ["typed", "objects"])
-@pytest.mark.parametrize(("commit", "level"), [(FOURTH, 7), (LAST, 8)], ids=["0.3.0", "0.4.0"])
+@pytest.mark.parametrize(("commit", "level"), [(FOURTH, 7), (FIFTH, 8)], ids=["0.3.0", "0.4.0"])
 async def test_replicas_stay_equal_through_the_upgrade_the_raise_and_a_restart(
     tmp_path, tmp_path_factory, monkeypatch, commit, level, form
 ):

@@ -1,4 +1,4 @@
-"""The steps of docs/upgrading.md from the last release, and the way back, with the dashboard open.
+"""The steps of docs/upgrading.md from version 0.4.0, and the way back, with the dashboard open.
 The cluster has a listener, three nodes of a store, and a worker."""
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, closing
 import pytest
 
 from tests.e2e.runbooks.operating import SOON_S, blocks_in, operating, quoted_in, section
-from tests.releases import LAST, check_out, environment_of
+from tests.releases import FIFTH, check_out, environment_of
 from tests.waiting import until_async
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -22,10 +22,10 @@ WORKER = "trex partitions run cameras --count 2 -- sleep 3600"
 
 
 @asynccontextmanager
-async def on_the_last_release(folder):
-    """Yields the operator, and the command that installs the last release."""
+async def on_the_older_release(folder):
+    """Yields the operator, and the command that installs version 0.4.0."""
     (folder / "release").mkdir()
-    checkout = check_out(LAST, folder / "release")
+    checkout = check_out(FIFTH, folder / "release")
     release = environment_of(checkout)
     with closing(PortBlock()) as block:
         async with operating(folder, release=release) as operator:
@@ -77,7 +77,7 @@ async def levels(operator, show):
 
 async def test_a_cluster_is_upgraded_and_raised(tmp_path):
     check, show, raise_level = quoted_in(section("upgrading.md", "Steps"))
-    async with on_the_last_release(tmp_path) as (operator, _):
+    async with on_the_older_release(tmp_path) as (operator, _):
         await operator.type(check)
         await upgrade(operator)
         assert await levels(operator, show) == (OLD_LEVEL, [LEVEL] * 3)
@@ -88,7 +88,7 @@ async def test_a_cluster_is_upgraded_and_raised(tmp_path):
 
 async def test_a_cluster_is_upgraded_and_taken_back(tmp_path):
     show, check = quoted_in(section("upgrading.md", "Going back"))
-    async with on_the_last_release(tmp_path) as (operator, install_old):
+    async with on_the_older_release(tmp_path) as (operator, install_old):
         await upgrade(operator)
         await operator.all_agree()
         assert await levels(operator, show) == (OLD_LEVEL, [LEVEL] * 3)

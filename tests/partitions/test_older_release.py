@@ -1,4 +1,4 @@
-"""Simulated groups in which some workers run the code of the last release."""
+"""Simulated groups in which some workers run the code of version 0.4.0."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from tests.partitions.simulation.program import Worker
 from tests.partitions.simulation.test_half_working import MOVED_S, all_are_worked_on
 from tests.partitions.simulation.test_scenes import SEEDS
 from tests.partitions.simulation.world import opened
-from tests.releases import LAST, check_out
+from tests.releases import FIFTH, check_out
 
 pytestmark = [pytest.mark.computes, pytest.mark.full]
 
 
 @pytest.fixture
 def older(tmp_path):
-    with older_partitions(check_out(LAST, tmp_path / "release"), tmp_path / "modules") as modules:
+    with older_partitions(check_out(FIFTH, tmp_path / "release"), tmp_path / "modules") as modules:
         yield modules
 
 
-def test_seeds_with_workers_of_the_last_release(older):
+def test_seeds_with_workers_of_an_older_release(older):
     for seed in range(SEEDS):
         scenes.simulate(seed, older_partitions=older)
 
