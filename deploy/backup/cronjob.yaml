@@ -35,7 +35,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: trex:0.4.0
+              image: trex:0.5.0
               # 168 are those of one week.
               command: [sh, /etc/trex/script/trex-backup, /var/lib/trex, "168"]
               env:

@@ -18,7 +18,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: listener
-          image: trex:0.4.0
+          image: trex:0.5.0
           command:
             - trex-listener
             - run

@@ -51,7 +51,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: format
-          image: &image trex:0.4.0
+          image: &image trex:0.5.0
           # A volume without a journal is new, or it was lost. Only you know which: the file
           # format/POD permits formatting it. Otherwise voters that all lost their volumes would start
           # as an empty cluster, and the loss of the data would go unnoticed.
@@ -102,8 +102,9 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            # For a service, request what the voter and the trial of its snapshot need, and set an
-            # equal limit. The voter then starts no trial that would get its pod killed or evicted.
+            # For a service, request what the voter and the verification of its snapshot need, and
+            # set an equal limit. The voter then starts no verification that would get its pod
+            # killed or evicted.
             requests: {cpu: 500m, memory: 512Mi}
           volumeMounts: *mounts
       volumes:
