@@ -83,7 +83,7 @@ _FIRST: Final = (
     Metric(
         "trex_http_port_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When the certificate that its HTTP port presents ends, or an intermediate of it",
+        "When the HTTP port's certificate ends, or one of its intermediate certificates",
         lambda v, _: v.port_certificate_until_s or None,
     ),
 )
@@ -91,25 +91,34 @@ _FIRST: Final = (
 VOTER: Final = (
     *_FIRST,
     Metric("trex_info", "gauge", "1", lambda v, _: {v.status.version: 1}, "version"),
-    Metric("trex_has_leader", "gauge", "1 if it knows a leader", lambda v, _: v.status.leader > 0),
-    Metric("trex_is_leader", "gauge", "1 if it leads", lambda v, _: v.status.role == "leader"),
+    Metric(
+        "trex_has_leader",
+        "gauge",
+        "1 if the voter knows a leader",
+        lambda v, _: v.status.leader > 0,
+    ),
+    Metric(
+        "trex_is_leader", "gauge", "1 if the voter leads", lambda v, _: v.status.role == "leader"
+    ),
     Metric(
         "trex_quorum_age_seconds",
         "gauge",
-        "Time since a majority answered the leader, as far as it knows; -1: never",
+        "Time since a majority answered the leader, as far as this voter knows; -1: never",
         lambda v, _: v.quorum_age_ms / 1000 if v.quorum_age_ms >= 0 else -1,
     ),
     Metric(
         "trex_era",
         "gauge",
-        "Era of its ballot: one more for each change of the voters",
+        "Era of the voter's ballot: one more for each change of the voters",
         lambda v, _: v.status.ballot.era,
     ),
-    Metric("trex_ballot", "gauge", "Round of its ballot", lambda v, _: v.status.ballot.round),
+    Metric(
+        "trex_ballot", "gauge", "Round of the voter's ballot", lambda v, _: v.status.ballot.round
+    ),
     Metric(
         "trex_leader_changes_total",
         "counter",
-        "Changes of the leader since it started",
+        "Changes of the leader since this voter started",
         lambda v, _: v.leader_changes,
     ),
     Metric(
@@ -121,26 +130,31 @@ VOTER: Final = (
     Metric(
         "trex_committed_slot",
         "gauge",
-        "Newest slot that it knows to be committed",
+        "Newest slot that the voter knows to be committed",
         lambda v, _: v.status.fixed,
     ),
-    Metric("trex_applied_slot", "gauge", "Newest slot in its state", lambda v, _: v.status.applied),
+    Metric(
+        "trex_applied_slot",
+        "gauge",
+        "Newest slot in the voter's state",
+        lambda v, _: v.status.applied,
+    ),
     Metric(
         "trex_stored_slot",
         "gauge",
-        "Newest slot that it has accepted and written to its journal",
+        "Newest slot that the voter has accepted and written to its journal",
         lambda v, _: v.status.last_accepted,
     ),
     Metric(
         "trex_commit_seconds",
         "histogram",
-        "Time from proposing a command to its commit, while it leads",
+        "Time from proposing a command to its commit, while this voter leads",
         lambda v, _: v.commits,
     ),
     Metric(
         "trex_commit_wait_seconds",
         "gauge",
-        "Time for which it has led with open proposals, and committed none",
+        "Time for which the voter has led with open proposals, and committed none",
         lambda v, _: v.status.waits.commit_ms / 1000,
     ),
     Metric(
@@ -190,20 +204,20 @@ VOTER: Final = (
     Metric(
         "trex_snapshot_failed",
         "gauge",
-        "1 if it cannot write a snapshot, so that its journal grows",
+        "1 if the voter cannot write a snapshot, so that its journal grows",
         lambda v, _: bool(v.status.snapshot_error),
     ),
     Metric(
         "trex_diverged_slot",
         "gauge",
-        "Slot since which its results or state [differ](troubleshooting.md#replicas-differ) from "
+        "Slot since which results or state [differ](troubleshooting.md#replicas-differ) from "
         "another voter's; 0: they do not",
         lambda v, _: _differs_since(v.status.divergence, only_bytes=False),
     ),
     Metric(
         "trex_outvoted",
         "gauge",
-        "1 if it differs from a majority that agrees, and no restore of theirs can be the cause",
+        "1 if the voter differs from a majority that agrees, and no restore can explain that",
         lambda v, _: v.status.divergence is not None and v.status.divergence.outvoted,
     ),
     Metric(
@@ -228,7 +242,7 @@ VOTER: Final = (
     Metric(
         "trex_disk_free_min_bytes",
         "gauge",
-        "With less free space it accepts no writes",
+        "With less free space the voter accepts no writes",
         lambda v, _: v.free_bytes_min,
     ),
     Metric(
@@ -257,7 +271,7 @@ VOTER: Final = (
     Metric(
         "trex_lease_uncounted_seconds_total",
         "counter",
-        "Time that it did [not count](internals/protocol.md#leases) for some lease while it led",
+        "Time that the voter, as leader, did [not count](internals/protocol.md#leases) for a lease",
         lambda v, _: v.status.counters.get("lease.uncounted_ms", 0) / 1000,
     ),
     Metric(
@@ -283,7 +297,7 @@ VOTER: Final = (
     Metric(
         "trex_peer_heard_age_seconds",
         "gauge",
-        "Time since it heard from another voter; if it never did, since it started",
+        "Time since this voter heard from another; if it never did, since its start",
         lambda v, _: {
             str(peer.voter): peer.heard_ms / 1000 if peer.heard_ms >= 0 else v.status.uptime_s
             for peer in v.status.peers
@@ -293,14 +307,14 @@ VOTER: Final = (
     Metric(
         "trex_events_total",
         "counter",
-        "All that it counts, by name",
+        "All events that the voter counts, by name",
         lambda v, _: v.status.counters,
         "event",
     ),
     Metric(
         "trex_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When its certificate ends",
+        "When the voter's certificate ends",
         lambda v, _: v.status.certificate_until_s,
     ),
     Metric(
@@ -328,10 +342,12 @@ SERVICE: Final = (
         "Size of the encoded state, with the keys, when it was last checked; missing until then",
         lambda v, _: v.service.state_bytes or None,
     ),
-    _by_method("calls_total", "Calls run here: commands, and queries while it leads", "calls"),
-    _by_method("errors_total", "Those that raised, or whose result was lost", "errors"),
-    _by_method("call_seconds_total", "Time that it spent in these calls", "time_us", 1e6),
-    _by_method("longest_call_seconds", "Time of the longest since it started", "longest_us", 1e6),
+    _by_method(
+        "calls_total", "Calls run here: commands, and queries while this voter leads", "calls"
+    ),
+    _by_method("errors_total", "Calls that raised, or whose result was lost", "errors"),
+    _by_method("call_seconds_total", "Time spent in the service's calls", "time_us", 1e6),
+    _by_method("longest_call_seconds", "Longest call since the voter started", "longest_us", 1e6),
     Metric(
         "trex_service_read_replicas",
         "gauge",
@@ -354,32 +370,34 @@ LISTENER: Final = (
     Metric(
         "trex_committed_slot",
         "gauge",
-        "Newest slot that it knows to be committed",
+        "Newest slot that the listener knows to be committed",
         lambda v, _: v.tip,
     ),
-    Metric("trex_applied_slot", "gauge", "Newest slot in its memory", lambda v, _: v.applied),
+    Metric(
+        "trex_applied_slot", "gauge", "Newest slot in the listener's memory", lambda v, _: v.applied
+    ),
     Metric(
         "trex_stored_slot",
         "gauge",
-        "Newest slot in its tables; -1: it keeps none",
+        "Newest slot in the listener's tables; -1: it keeps none",
         lambda v, _: v.stored,
     ),
     Metric(
         "trex_listener_lag_slots",
         "gauge",
-        "Committed slots that it has not applied",
+        "Committed slots that the listener has not applied",
         lambda v, _: v.tip - v.applied,
     ),
     Metric(
         "trex_listener_lag_seconds",
         "gauge",
-        "For how long it has lacked slots",
+        "For how long the listener has lacked slots",
         lambda v, _: v.behind_ms / 1000,
     ),
     Metric(
         "trex_voter_heard_age_seconds",
         "gauge",
-        "Time since it heard from a voter; missing: never",
+        "Time since the listener heard from a voter; missing: never",
         lambda v, _: v.heard_ms / 1000 if v.heard_ms >= 0 else None,
     ),
     Metric(
@@ -394,25 +412,25 @@ LISTENER: Final = (
     Metric(
         "trex_store_failed",
         "gauge",
-        "1 if it cannot store now, for example because its disk is full",
+        "1 if the listener cannot write its DuckDB store, for example because the disk is full",
         lambda v, _: v.store_error is not None,
     ),
     Metric(
         "trex_store_size_bytes",
         "gauge",
-        "Size of its store on the disk",
+        "Size of the listener's DuckDB store on the disk",
         lambda v, _: v.store and v.store.size_bytes,
     ),
     Metric(
         "trex_store_free_bytes",
         "gauge",
-        "Free space on the disk of its store",
+        "Free space on the disk of the listener's store",
         lambda v, _: v.store and v.store.free_bytes,
     ),
     Metric(
         "trex_store_reserve_bytes",
         "gauge",
-        "Free space that its store leaves for a voter, by dropping history or by not storing",
+        "Free space that the listener leaves for a voter, by dropping history or by not storing",
         lambda v, _: v.store and v.store.reserve_bytes,
     ),
     Metric(
@@ -424,7 +442,7 @@ LISTENER: Final = (
     Metric(
         "trex_history_missing_slots",
         "gauge",
-        "Slots in the gaps of its history",
+        "Slots in the gaps of the listener's history",
         lambda v, _: v.store and v.store.missing_slots,
     ),
     Metric(
@@ -436,19 +454,19 @@ LISTENER: Final = (
     Metric(
         "trex_diverged_slot",
         "gauge",
-        "Slot since which its results differ from the voters'; 0: they do not",
+        "Slot since which the listener's results differ from the voters'; 0: they do not",
         lambda v, _: v.differs_since,
     ),
     Metric(
         "trex_nack_sent_total",
         "counter",
-        "Requests for missing slots that it sent",
+        "Requests for missing slots that the listener sent",
         lambda v, _: v.counters.get("repair_requested", 0),
     ),
     Metric(
         "trex_nack_suppressed_total",
         "counter",
-        "Requests that it did not send, because another listener had asked",
+        "Requests that the listener did not send, because another listener had asked",
         lambda v, _: v.counters.get("repair_suppressed", 0),
     ),
     Metric(
@@ -461,14 +479,14 @@ LISTENER: Final = (
     Metric(
         "trex_events_total",
         "counter",
-        "All that it counts, by name",
+        "All events that the listener counts, by name",
         lambda v, _: v.counters,
         "event",
     ),
     Metric(
         "trex_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When its certificate ends",
+        "When the listener's certificate ends",
         lambda v, _: v.certificate_until_s,
     ),
     Metric(
@@ -507,7 +525,7 @@ LISTENER: Final = (
     _by_group("deaths", "Workers that have lately died one after another", lambda g: g.deaths),
     _by_group(
         "overdue",
-        "Functions that were told to stop, and have not within their time",
+        "Functions that were asked to stop, and have not within their time",
         lambda group: group.overdue,
     ),
 )
@@ -590,7 +608,7 @@ ETCD: Final = (
     Metric(
         "trex_etcd_read_only",
         "gauge",
-        "1 if it has no credentials with which it can write",
+        "1 if the endpoint has no credentials with which it can write",
         lambda v, _: v.state in (EtcdState.ONLY_READS, EtcdState.BAD_CREDENTIALS),
     ),
     Metric(
@@ -603,7 +621,7 @@ ETCD: Final = (
     Metric(
         "trex_etcd_call_seconds",
         "histogram",
-        "Time that it took to answer calls that do not stream",
+        "Time to answer calls that do not stream",
         lambda v, _: v.durations,
         "method",
     ),
@@ -615,35 +633,35 @@ ETCD: Final = (
         "reason",
     ),
     Metric("trex_etcd_streams", "gauge", "Open streams", lambda v, _: v.streams),
-    Metric("trex_etcd_watchers", "gauge", "Watchers on those streams", lambda v, _: v.watchers),
+    Metric("trex_etcd_watchers", "gauge", "Watchers on the open streams", lambda v, _: v.watchers),
     Metric(
         "trex_etcd_watchers_compacted_total",
         "counter",
-        "Watchers that were cancelled, because they needed changes that it does not keep",
+        "Watchers that were cancelled, because they needed changes that are not kept",
         lambda v, _: v.watchers_lost,
     ),
     Metric(
         "trex_etcd_history_changes",
         "gauge",
-        "Changes that it keeps for watchers and old revisions",
+        "Changes that the endpoint keeps for watchers and old revisions",
         lambda v, _: v.history_changes,
     ),
     Metric(
         "trex_etcd_history_bytes",
         "gauge",
-        "Their size, which `--etcd-history` limits",
+        "Size of the kept changes, which `--etcd-history` limits",
         lambda v, _: v.history_bytes,
     ),
     Metric(
         "trex_etcd_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When the certificate with which it writes ends",
+        "When the certificate with which the endpoint writes ends",
         lambda v, _: v.certificate_until_s or None,
     ),
     Metric(
         "trex_etcd_port_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When the certificate that its port presents ends, or an intermediate of it",
+        "When the etcd port's certificate ends, or one of its intermediate certificates",
         lambda v, _: v.port_certificate_until_s or None,
     ),
 )
