@@ -41,13 +41,15 @@ def require_add_on(name: str) -> None:
 
 
 def load_add_on(name: str) -> Any:  # noqa: ANN401 - the caller states the type of what it takes
-    """Import the module ``trex_paxos.NAME`` of an add-on. Raises :class:`AddOnMissingError`."""
+    """Import and return the module ``trex_paxos.NAME`` of an add-on. Raises
+    :class:`AddOnMissingError` if the add-on is not installed."""
     require_add_on(name)
     return import_module(f"trex_paxos.{name}")
 
 
 def service_machine_for(cls: type) -> BaseServiceMachine:
-    """A new state machine for the user's class ``cls``. Raises ``ServiceError``."""
+    """A new state machine for the user's class ``cls``. Raises ``ServiceError`` if the class cannot
+    be a service."""
     machine: BaseServiceMachine = load_add_on("service.shards.machine").machine_for(cls)
     return machine
 

@@ -50,7 +50,8 @@ class _AliasFinder:
 
 def stand_for(alias: str) -> None:
     """Replace the module ``alias``, which is being imported, with the matching ``trex_paxos``
-    package."""
+    package. If the user has a module of that name, that module is loaded instead. Under
+    ``python -m``, the package is run as the program."""
     if alias == "__main__":  # python -m voters
         spec = sys.modules[alias].__spec__
         assert spec is not None
@@ -69,7 +70,8 @@ def stand_for(alias: str) -> None:
 
 def _users_own(alias: str) -> ModuleSpec | None:
     """The user's own module or package ``alias``, which Python has passed over: an editable install
-    comes later on ``sys.path`` or ``sys.meta_path``, and a folder may lack ``__init__.py``."""
+    comes later on ``sys.path`` or ``sys.meta_path``, and a folder may lack ``__init__.py``. None if
+    the user has no such module."""
     path = [each for each in sys.path if not _is_ours(PathFinder.find_spec(alias, [each]))]
     for finder in sys.meta_path:
         found = finder.find_spec(alias, path if finder is PathFinder else None)

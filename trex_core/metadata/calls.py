@@ -275,7 +275,8 @@ def is_service(data: bytes) -> bool:
 
 
 def is_for_admins(data: bytes) -> bool:
-    """True if a request of a service changes the shards or reads a bucket's data."""
+    """True if a request of a service changes the shards or reads a bucket's data. Also true for a
+    request that is nested too deeply to decode here; false for any other invalid bytes."""
     if data[2:4] in (b"\x94\x01", b"\x95\x01"):  # a call, which need not be decoded
         return False
     try:
@@ -293,7 +294,7 @@ def encode_request(request: ServiceRequest) -> bytes:
 
 
 def decode_request(data: bytes) -> ServiceRequest:
-    """Decode what :func:`is_service` accepts. Raises ``CommandError``."""
+    """Decode what :func:`is_service` accepts. Raises ``CommandError`` for invalid bytes."""
     request: ServiceRequest = _decoded(_request, data[2:])
     return request
 
@@ -304,7 +305,7 @@ def encode_call_result(result: CallResult) -> bytes:
 
 
 def decode_call_result(data: bytes) -> CallResult:
-    """Decode the result of a request. Raises ``CommandError``."""
+    """Decode the result of a request. Raises ``CommandError`` for invalid bytes."""
     result: CallResult = _decoded(_result, data)
     return result
 
@@ -361,8 +362,9 @@ def joined_state(
 
 
 def split_state(data: bytes) -> tuple[StateHead | None, bytes, bytes]:
-    """The inverse of :func:`joined_state`. A state without a service gives (None, ``data``, b"").
-    Raises ``StateError``."""
+    """Split a snapshot into (head, the metadata's bytes, the service's bytes): the inverse of
+    :func:`joined_state`. A state without a service gives (None, ``data``, b""). Raises
+    ``StateError`` if the head is invalid, or the metadata is cut off."""
     if not data.startswith(_STATE_MARK):
         return None, data, b""
     pieces = pieces_in(memoryview(data)[len(_STATE_MARK) :])

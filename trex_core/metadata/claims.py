@@ -53,9 +53,10 @@ NO_CLAIMS: Final = Claims(Map(), Map(), NOTHING, Map())
 
 
 def claimed(claims: Claims, slot: int, put: ClaimPut) -> tuple[Claims, Claim]:
-    """Add the claim that ``put`` requests in ``slot``. The claim is granted if it is compatible
-    with the holders and no other claim is waiting. ``put`` must be valid and name a live lease.
-    Raises :class:`Rejection`."""
+    """Add the claim that ``put`` requests in ``slot``, and return all claims and the new one. The
+    claim is granted if it is compatible with the holders and no other claim is waiting; else the
+    claim waits. ``put`` must be valid and name a live lease. Raises :class:`Rejection` if a limit
+    on claims is reached, or the other claims of the name have a different number of permits."""
     place = put.kind, put.name
     names = claims.names
     queue = claims.queues.get(place)
@@ -91,7 +92,8 @@ def claimed(claims: Claims, slot: int, put: ClaimPut) -> tuple[Claims, Claim]:
 
 def ended(claims: Claims, slot: int, gone: Sequence[Claim]) -> tuple[Claims, list[Change]]:
     """Remove the claims ``gone``, which must share one lease, and grant in ``slot`` the claims that
-    now fit. The changes list the ended claims first, then the granted ones."""
+    now fit. Returns the remaining claims and the changes, which list the ended claims first, then
+    the granted ones."""
     rows, queues = claims.rows, claims.queues
     by_place: dict[tuple[str, str], list[Claim]] = {}
     changes = []

@@ -74,7 +74,8 @@ def may_take_long(state: MetadataState, command: bytes) -> bool:
 
 
 def _further_rows(state: MetadataState, part: object) -> int:
-    """The rows that ``part`` may touch without naming them. Counting may stop above QUICK_ROWS."""
+    """The number of rows that ``part``, a command or one comparison or operation of a transaction,
+    may touch without naming them. Counting may stop above QUICK_ROWS."""
     match part:
         case ConfigRangeCompare() | ConfigRange() | ConfigDeleteRange():
             return state.keys.count(part.start, part.end or None, QUICK_ROWS)

@@ -67,8 +67,8 @@ def piece_of(*parts: bytes) -> bytes:
 
 
 def state_from(data: bytes) -> MetadataState:
-    """Decode a state from the concatenated chunks. Raises :class:`StateError`, or :class:`TooOld`
-    if this program does not support the state's feature level."""
+    """Decode a state from the concatenated chunks. Raises :class:`StateError` for invalid bytes, or
+    :class:`TooOld` if this program does not support the state's feature level."""
     try:
         bodies = pieces_in(data)
         level, slot = _head.decode(next(bodies, b""))

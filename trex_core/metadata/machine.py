@@ -97,7 +97,8 @@ class MetadataMachine:
 
     def _collect(self, slot: int, key: str, value: str) -> bool:
         """Buffer the write of a key and return True, unless the write involves a lease, a binary
-        value, the ring or a limit."""
+        value, the ring or a limit. Then return False: nothing is buffered, and the caller must
+        apply the command in the ordinary way."""
         written, config = self._written, self._state.config
         grown = len(value) if value.isascii() else len(value.encode())
         if grown > limits.CONFIG_VALUE_BYTES_MAX or key.startswith(_SPECIAL):
@@ -129,7 +130,8 @@ class MetadataMachine:
         return True
 
     def apply(self, slot: int, command: bytes) -> bytes:
-        """Apply ``command`` in ``slot``, and return the encoded result. Raises only ``TooOld``."""
+        """Apply ``command`` in ``slot``, and return the encoded result. Raises only ``TooOld``, for
+        a command of a feature level that this program does not know."""
         put = plain_put(command)
         if put is not None and self._collect(slot, put.key, put.value):
             return _encoder.encode(Done(slot))
@@ -151,7 +153,7 @@ class MetadataMachine:
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
         """For a command that may take long, return a function that computes the command's effect on
         the current state, so that :meth:`apply` is quick. Any thread may call that function, which
-        changes no state."""
+        changes no state. Returns None for a quick command."""
         if is_put(command) or not may_take_long(self.state, command):
             return None
         state = self.state
@@ -187,7 +189,8 @@ class MetadataMachine:
         return self.kept_ring.of(self.state)
 
     def ring_named(self, name: str) -> Ring:
-        """A ring at the newest state; "" is the default one. Raises ``KeyError``."""
+        """A ring at the newest state; "" is the default one. Raises ``KeyError`` for an unknown
+        name."""
         kept = self.kept_rings.named(self.state, name)
         if kept is None:
             raise KeyError(name)
@@ -207,7 +210,8 @@ class MetadataMachine:
         self._decoded = None if data is None else (data, state_from(data))
 
     def restore(self, data: bytes) -> None:
-        """Replace the state. Raises :class:`StateError`, and then leaves the state unchanged."""
+        """Replace the state with the snapshot ``data``. Raises :class:`StateError` for invalid
+        bytes, or ``TooOld`` for an unknown feature level, and then leaves the state unchanged."""
         decoded, self._decoded = self._decoded, None
         self.state = decoded[1] if decoded is not None and decoded[0] is data else state_from(data)
         self.changes = ()

@@ -136,7 +136,7 @@ class Ordered(Generic[T]):
 
 
 def sorting(items: Iterable[T]) -> Generator[None, None, Ordered[T]]:
-    """Sort distinct ``items`` in short steps, and yield after each.
+    """Sort distinct ``items`` in short steps, and yield after each. Returns the sorted items.
 
     The function sorts runs of STEP_ITEMS, cuts all runs at the same evenly spaced samples, and
     sorts each part (sorting by regular sampling). So a part is small for any distribution of the

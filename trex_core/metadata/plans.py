@@ -189,7 +189,8 @@ def member_after(
 
 
 def plan_of(entry: ConfigEntry) -> Plan:
-    """The plan that a configuration key holds. Raises :class:`PlanError`."""
+    """The plan that a configuration key holds. Raises :class:`PlanError` if the value is no plan
+    that this version can read."""
     try:
         plan = _decoded(entry.raw)
         if plan.of_nodes:
@@ -223,9 +224,9 @@ def _decoded(text: bytes) -> Plan:
 
 
 def _check_places(plan: Plan) -> None:
-    """Raise unless members could have the zones, weights and tokens that ``plan`` gives. Any writer
-    can put any text into a plan's key, and every node and listener builds the ring that follows
-    from the plan."""
+    """Raise ``ValueError`` or :class:`PlanError` unless members could have the zones, weights and
+    tokens that ``plan`` gives. Any writer can put any text into a plan's key, and every node and
+    listener builds the ring that follows from the plan."""
     for zone, weight, tokens in {(each.zone, each.weight, each.tokens) for each in plan.places}:
         member_after(None, MemberJoin("any", zone=zone, weight=weight))
         if tokens is not None and not _are_tokens(tokens, plan):
@@ -340,7 +341,7 @@ class KeptPlans:
         self._plans: tuple[Plan, ...] = ()
 
     def of(self, state: MetadataState) -> tuple[Plan, ...]:
-        """The plans of ``state``, by member."""
+        """The plans of ``state``, by member. Keys that hold no readable plan are left out."""
         if state.config is not self._config:
             self._config = state.config
             read = {}

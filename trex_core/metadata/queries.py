@@ -206,7 +206,8 @@ def _batches(
     ring: Ring, settings: RingSettings, changes: Iterable[Change]
 ) -> list[list[Change]] | None:
     """``changes`` in batches that are each quick to apply to ``ring``; None if the ring should be
-    rebuilt."""
+    rebuilt, because too many tokens change, or the new ``settings`` have another number of tokens
+    per weight."""
     if settings.tokens_per_weight != ring.settings.tokens_per_weight:
         return None
     batches: list[list[Change]] = []
@@ -308,7 +309,8 @@ _R = TypeVar("_R", ConfigEntry, Member, Lease, Claim)
 
 
 def _page(rows: Iterator[_R], limit: int) -> tuple[tuple[_R, ...], bool]:
-    """At most ``limit`` of ``rows`` (1 .. PAGE_ROWS_MAX), and whether there are more."""
+    """At most ``limit`` of ``rows`` (1 .. PAGE_ROWS_MAX), and whether there are more. The page also
+    ends before exceeding PAGE_BYTES_MAX, but always takes the first row."""
     limit = max(1, min(limit, limits.PAGE_ROWS_MAX))
     page: list[_R] = []
     size = 0

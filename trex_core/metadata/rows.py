@@ -44,8 +44,9 @@ def value_of(entry: ConfigEntry) -> str | bytes:
 
 
 def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> Applied:
-    """Write a key. From level 4 on, the key's version counts the slots that have written the
-    key."""
+    """Write a key, on ``lease`` (0: on none), and return the new state and the change. From feature
+    level 4 on, the key's version counts the slots that have written the key. Raises
+    :class:`Rejection` above a quota, or for an invalid change of a named ring."""
     old = state.config.get(key)
     if old is None or state.level < ETCD_LEVEL:
         new = entry_of(key, value, state.slot, lease)
@@ -88,7 +89,9 @@ def check_room_on_lease(state: MetadataState, lease: int, key: str) -> None:
 
 
 def with_lease(state: MetadataState, ttl_ms: int, alias: int = 0) -> Applied:
-    """Grant a lease. ``alias`` is a free etcd id for the lease (0: any)."""
+    """Grant a lease, whose id is ``state.slot``, and return the new state and the change. ``alias``
+    is a free etcd id for the lease (0: any). Raises :class:`Rejection` above the quota of leases or
+    bytes."""
     if len(state.leases) >= limits.LEASES_MAX:
         raise Rejection(Reason.QUOTA, f"over {limits.LEASES_MAX} leases")
     slot, aliases = state.slot, state.aliases
@@ -117,7 +120,8 @@ def merge_changes(merged: dict[tuple[str, str], Change], changes: Iterable[Chang
 
 
 def without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> Applied:
-    """Delete keys."""
+    """Delete the existing keys ``gone``, and return the new state and the changes. Raises
+    :class:`Rejection` if that deletes a ring that has members, or leads to too many ring tokens."""
     config, leased, bytes_ = state.config, state.leased, state.row_bytes
     by_lease: dict[int, list[str]] = {}
     for old in gone:
@@ -169,7 +173,8 @@ def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataS
 
 def without_lease(state: MetadataState, lease: int) -> Applied:
     """End a lease, and remove the members, keys and claims on that lease. A node of a data store
-    goes down instead."""
+    goes down instead. Returns the new state and the changes. Raises :class:`Rejection` if there is
+    no such lease."""
     old = state.leases.get(lease)
     if old is None:
         raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")
@@ -201,21 +206,24 @@ def without_lease(state: MetadataState, lease: int) -> Applied:
 
 
 def without_claims(state: MetadataState, gone: list[Claim]) -> Applied:
-    """End claims, and grant the claims that waited for them."""
+    """End claims, and grant the claims that waited for them. Returns the new state and the
+    changes."""
     claims, changes = ended(state.claims, state.slot, gone)
     bytes_ = state.row_bytes - sum(map(row_bytes, gone))
     return msgspec.structs.replace(state, claims=claims, row_bytes=bytes_), tuple(changes)
 
 
 def check_tokens(before: MetadataState, after: MetadataState) -> None:
-    """Reject a change that leads to too many tokens."""
+    """Raise :class:`Rejection` if the members have more than TOKENS_MAX ring tokens in ``after``,
+    and more than in ``before``."""
     count = tokens_of(after)
     if count > limits.TOKENS_MAX and count > tokens_of(before):
         raise Rejection(Reason.QUOTA, f"over {limits.TOKENS_MAX} tokens of all members")
 
 
 def bytes_after(state: MetadataState, grown: int) -> int:
-    """The size of all rows after growing by ``grown`` bytes. Shrinking never exceeds the quota."""
+    """The size of all rows after growing by ``grown`` bytes. Raises :class:`Rejection` if the rows
+    grow beyond STATE_BYTES_MAX. Shrinking never exceeds the quota."""
     if grown > 0 and state.row_bytes + grown > limits.STATE_BYTES_MAX:
         raise Rejection(Reason.QUOTA, f"over {limits.STATE_BYTES_MAX} bytes of state")
     return state.row_bytes + grown

@@ -76,7 +76,9 @@ def transact(
     state: MetadataState, txn: Txn, carry_out: CarryOut
 ) -> tuple[MetadataState, TxnDone, tuple[Change, ...]]:
     """The state after ``txn`` in ``state.slot``, the result, and one change for each row that was
-    written. Raises :class:`Rejection`."""
+    written. ``carry_out`` applies one write. Raises :class:`Rejection` if any part is rejected or a
+    limit is exceeded; then nothing is written. A comparison that does not hold only selects
+    ``txn.otherwise``."""
     for part, given, most in (
         ("compare", txn.compare, limits.TXN_COMPARES_MAX),
         ("then", txn.then, limits.TXN_OPERATIONS_MAX),
@@ -126,7 +128,8 @@ class _Work:
     # --- comparisons ---
 
     def holds(self, compare: Compare) -> bool:
-        """True if the comparison holds."""
+        """True if the comparison holds. Raises :class:`Rejection` if the comparison has no
+        condition, or the transaction has visited too many rows."""
         state = self.state
         match compare:
             case LeaseCompare(lease=lease, alive=alive):
@@ -164,7 +167,8 @@ class _Work:
     # --- operations ---
 
     def result_of(self, operation: Operation) -> OperationResult:
-        """Run one operation and return the result."""
+        """Run one operation and return the result. Raises :class:`Rejection` if the operation is
+        refused, or the transaction exceeds its limit of rows or of bytes in results."""
         self._count_bytes(limits.TXN_RESULT_BYTES)
         state = self.state
         match operation:
@@ -213,7 +217,9 @@ class _Work:
         return len(changes)
 
     def _listed(self, rows: Iterator[_Read], limit: int) -> tuple[tuple[_Read, ...], bool]:
-        """The first ``limit`` of ``rows`` (0: all), and whether there are more."""
+        """The first ``limit`` of ``rows`` (0: all), and whether there are more. Raises
+        :class:`Rejection` for a negative ``limit``, or if the transaction exceeds its limit of rows
+        or of bytes in results."""
         if limit < 0:
             raise Rejection(Reason.INVALID, "limit: must be 0 (all) or more")
         found: list[_Read] = []

@@ -85,8 +85,9 @@ def apply(
 ) -> tuple[MetadataState, bytes, tuple[Change, ...]]:
     """Apply the command in ``slot``. Return the new state, the encoded result and the changed rows.
 
-    Total and deterministic. Raises only :class:`trex_core.machine.TooOld`; the replica must then
-    stop.
+    Total and deterministic. Raises only :class:`trex_core.machine.TooOld`, for a feature level that
+    this program does not know; the replica must then stop. An invalid or refused command changes no
+    row, and its result says why.
     """
     before = msgspec.structs.replace(state, slot=slot)
     try:
@@ -121,7 +122,9 @@ def apply(
 def _of_later_level(
     state: MetadataState, needed: int, command: Command
 ) -> tuple[MetadataState, Done | KvDone, tuple[Change, ...]]:
-    """Like :func:`apply`, for a command that needs a level above 1. Raises :class:`Rejection`."""
+    """Apply a command that needs the feature level ``needed``, which is above 1. Returns the new
+    state, the result and the changed rows. Raises :class:`Rejection` if the cluster is below that
+    level, or the command is refused."""
     result = Done(state.slot)
     if isinstance(command, LevelRaise):
         if state.level < ETCD_LEVEL <= command.level:
@@ -152,7 +155,8 @@ def _of_later_level(
 
 
 def _apply_write(state: MetadataState, command: Write) -> Applied:  # noqa: C901 - a case for each
-    """Apply one write, alone or as part of a transaction."""
+    """Apply one write, alone or as part of a transaction. Returns the new state and the changed
+    rows. Raises :class:`Rejection` if the write is refused."""
     match command:
         case ConfigPut(key=key, value=value):
             return _config_put(state, key, value)

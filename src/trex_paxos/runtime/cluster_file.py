@@ -37,7 +37,7 @@ def read_cluster(
     """Read the cluster file at ``path``, or else at ``TREX_CONFIG``, or else ``cluster.toml`` in
     the current folder. Returns the configuration and the file's folder. Such a pair is also
     accepted as ``path``, and returned unchanged. The folder of a pipe or of ``-`` is the current
-    one. Raises :class:`ConfigError`."""
+    one. Raises :class:`ConfigError` if the file is unreadable or invalid."""
     if isinstance(path, tuple):
         return path
     file = Path(path or os.environ.get("TREX_CONFIG") or "cluster.toml")
@@ -89,7 +89,8 @@ def find_cluster(
 
     ``cluster`` is a configuration, a result of :func:`read_cluster`, the path of a cluster file, or
     None for the default of :func:`read_cluster`. ``credentials`` and ``name`` are as in
-    :func:`credentials_folder`. Raises :class:`ConfigError`.
+    :func:`credentials_folder`. Raises :class:`ConfigError` if the cluster file is unreadable or
+    invalid.
     """
     base = Path()
     if not isinstance(cluster, ClusterConfig):

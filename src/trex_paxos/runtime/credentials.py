@@ -107,7 +107,9 @@ class Credentials:
 
     def refresh(self, *, same_name: bool = False) -> bool:
         """Reload the folder if the files changed, and return True if they did. The TLS contexts
-        stay the same objects. Raises :class:`ConfigError`, and then keeps the old credentials."""
+        stay the same objects. Raises :class:`ConfigError` if the new files are invalid, are of
+        another role or another voter, or, with ``same_name``, have another holder's name. The
+        object then keeps the old credentials."""
         stamp = self._file_stamps()
         if stamp == self._stamp:
             return False
@@ -130,7 +132,9 @@ class Credentials:
 
     def reload(self, logger: logging.Logger, process: str, **fields: object) -> bool:
         """Call :meth:`refresh`, and log ``PROCESS.credentials.read`` or
-        ``PROCESS.credentials.refused``. Returns True if new credentials are in use."""
+        ``PROCESS.credentials.refused``. Returns True if new credentials are in use. Refused files
+        raise nothing. ``process`` begins the event's name, and ``fields`` are logged with the
+        event."""
         try:
             if not self.refresh():
                 return False
@@ -213,7 +217,8 @@ def etcd_hosts(
 
 def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) -> Holder:
     """The holder of the peer's certificate on a TLS connection. TLS has already verified the
-    issuer. Raises :class:`ConfigError` if the certificate does not belong to this cluster."""
+    issuer. Raises :class:`ConfigError` if the peer has shown no certificate, or the certificate
+    does not belong to this cluster."""
     certificate = session.getpeercert(binary_form=True) if session is not None else None
     if not certificate:
         raise ConfigError("no certificate was shown")

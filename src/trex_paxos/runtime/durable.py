@@ -35,7 +35,9 @@ def write_whole(
 
     The file gets ``mode`` less the umask, or the owner, group and mode of ``like``. With
     ``only_writer``, the temporary file always has the same name, so crashes do not pile such files
-    up. ``synced=False`` is for a file that is written every few seconds and that no start reads.
+    up. ``synced=False`` does not wait for the disk, and is for a file that is written every few
+    seconds and that no start reads. Raises ``FileExistsError`` if ``path`` is something else than a
+    regular file.
     """
     if path.exists() and not path.is_file():
         raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))

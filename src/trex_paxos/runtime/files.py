@@ -96,7 +96,8 @@ def read_file(path: Path, bytes_max: int, check: Callable[[bytes], object] | Non
 
 def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
     """The content and status of a small file that is read again after each change, such as a key.
-    Raises ``OSError``, also for a pipe or a device."""
+    Raises ``OSError``, also for a pipe or a device, a file above SETTINGS_BYTES_MAX, and TOML that
+    is nested too deeply."""
     why = "it is read more than once, so it must be a regular file and not `-`, a pipe or a device"
     if is_stream(path):
         raise OSError(errno.ESPIPE, why)
@@ -113,7 +114,9 @@ def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
 @contextmanager
 def rereadable(path: Path) -> Iterator[Path]:
     """A path from which this process and its children can read ``path`` more than once. A pipe, a
-    device or ``-`` is copied to a temporary file. Raises ``OSError``."""
+    device or ``-`` is copied to a temporary file. The copy lasts until the block ends. Raises
+    ``OSError`` if such an input is unreadable, is too large, or begins with nothing but zero
+    bytes."""
     import tempfile
 
     if not is_stream(path):
@@ -183,7 +186,8 @@ def check_depth(text: str) -> None:
 
 
 def check_toml(text: str, parts_max: int) -> None:
-    """Like :func:`check_depth`, but also limit the tables: the parser needs up to 1 kB for each."""
+    """Raise ``ValueError`` if TOML is nested too deeply (:func:`check_depth`), or has more than
+    ``parts_max`` tables, lists and dots: the parser needs up to 1 kB for each table."""
     if sum(map(syntax_of(text).count, "[{.")) > parts_max:
         raise ValueError(
             f"it has more than {parts_max:,} tables, lists and dots. Split it, or write it as JSON"

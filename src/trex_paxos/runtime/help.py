@@ -84,7 +84,8 @@ def _argument(argument: Any) -> str:  # noqa: ANN401
 
 
 def _option(flags: str, text: str) -> tuple[str, str]:
-    """The row of an option, from the row that any version of typer has written."""
+    """The (flags, description) of an option in the help, made the same whichever version of typer
+    has written ``flags`` and ``text``."""
     flags = re.sub(_TYPE, _value, flags)
     flags = re.sub(r" FLOAT\b", " NUMBER", flags.removesuffix(" RANGE"))  # click's names of types
     return flags, text.replace("\\[", "[")  # typer 0.20.0 and older escape "[" for Rich

@@ -30,7 +30,8 @@ lock."""
 
 @contextmanager
 def keeping(cluster_id: bytes, lease: int) -> Iterator[None]:
-    """A block during which this process keeps ``lease`` of that cluster alive."""
+    """Record, for :func:`is_kept`, that this process keeps ``lease`` of that cluster alive during
+    the block. The caller does the renewing."""
     process, key = os.getpid(), (cluster_id, lease)
     leases = _by_process.setdefault(process, _Leases())
     with leases.lock:

@@ -201,8 +201,8 @@ def log_uncaught(error: BaseException | None) -> None:
 
 
 def log_line(logger: logging.Logger, line: bytes, fields: Mapping[str, object]) -> None:
-    """Log a line from the standard error of a child process, as the event that the line
-    describes."""
+    """Log a line from the standard error of a child process, as the event that the line describes.
+    ``fields`` are added to the event. Any other line is logged as a warning."""
     try:
         entry = dict(json.loads(line))
         level, event = logging.getLevelNamesMapping()[entry.pop("level")], entry.pop("event")

@@ -135,14 +135,15 @@ def missing(error: BaseException | None) -> Missing | None:
 
 
 def start_wait_s(parent: int, environment: Mapping[str, str]) -> float:
-    """Seconds that a start waits, given the parent's process id and the environment."""
+    """Seconds for which a start waits for a missing resource, such as the network: SERVICE_WAIT_S
+    if the parent's process id and the environment show a service of systemd, else START_WAIT_S."""
     is_service = parent == 1 and "INVOCATION_ID" in environment
     return SERVICE_WAIT_S if is_service else START_WAIT_S
 
 
 async def look_up(cluster: ClusterConfig, host: str = "") -> None:
     """Check that ``host``, on which the process will listen, can be resolved, and also the
-    interface of a multicast stream. Raises :class:`AddressError`.
+    interface of a multicast stream. Raises :class:`AddressError` if either is missing.
 
     An unresponsive name server blocks for many seconds. The lookup therefore runs in a daemon
     thread, so that SIGTERM can end the process meanwhile.

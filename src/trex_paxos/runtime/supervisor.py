@@ -62,8 +62,8 @@ class Supervisor:
         self._write_line()
 
     def report(self, line: bytes) -> None:
-        """Write ``line`` once. Drop the line if earlier lines are still buffered: another will
-        follow."""
+        """Write ``line`` once to the child's standard input. Drop the line if no child runs, or
+        earlier lines are still buffered: another will follow."""
         pipe = self._open_pipe()
         if pipe is not None and not pipe.transport.get_write_buffer_size():
             pipe.write(line)

@@ -67,7 +67,7 @@ class BlockingCluster(Closable):
     def close(self) -> None:
         """Close what the cluster has opened, stop the voters, and delete the files. A second call
         does nothing. Raises ``VoterFailedError`` if a voter has stopped itself, and
-        ``NotRestorable``."""
+        ``NotRestorable`` if a snapshot cannot bring back the service's state."""
         self._opened.close()
 
     def credentials(self, name: str = ADMIN) -> Path:
@@ -112,8 +112,9 @@ class BlockingCluster(Closable):
     def _keep(
         self, opener: Callable[..., AbstractContextManager[T]], name: str, options: Options
     ) -> T:
-        """Open something with the credentials ``name``, and keep it open until the cluster
-        closes."""
+        """Call ``opener`` with the cluster file, the credentials ``name`` and ``options``, and
+        return what it opens. That stays open until the cluster closes. Raises ``RuntimeError`` if
+        the cluster is closed."""
         if not self._thread.running:
             raise RuntimeError("This cluster is closed. Open a new one.")
         options.setdefault("credentials", self.credentials(name))

@@ -103,7 +103,7 @@ class _Services(Protocol):
 
 def _services() -> _Services:
     """Load the part of the service add-on that a cluster with a service needs. Raises
-    ``AddOnMissingError``."""
+    ``AddOnMissingError`` if the add-on is not installed."""
     module: _Services = load_add_on("service.testing.cluster")
     return module
 
@@ -228,8 +228,8 @@ class InProcessCluster:
     async def _keep(
         self, opener: Callable[..., AbstractAsyncContextManager[T]], name: str, options: Options
     ) -> T:
-        """Open something with the credentials ``name``, and keep it open until the cluster
-        closes."""
+        """Call ``opener`` with the cluster's configuration, the credentials ``name`` and
+        ``options``, and return what it opens. That stays open until the cluster closes."""
         self._check_open()
         options.setdefault("credentials", self.credentials(name))
         return await self._opened.enter_async_context(opener(self._config, **options))
@@ -285,7 +285,7 @@ class InProcessCluster:
         """End a lease now. ``lease`` is an id, or the object that ``lease()``, ``lock()`` or
         ``election()`` yields. The keys, members and locks on the lease are removed too. A holder
         that uses a client from :meth:`client` knows at once, and any other holder by its next
-        renewal. Rejected: lease_not_found."""
+        renewal. Raises Rejected with the reason lease_not_found if there is no such lease."""
         number = lease_id(lease)
         await self._leader()
         async with connect(self._config, self.credentials(), deadline_s=self.deadline_s) as admin:
@@ -301,7 +301,9 @@ class InProcessCluster:
 
     @asynccontextmanager
     async def _change(self, voters: Iterable[int]) -> AsyncIterator[None]:
-        """A block that changes ``voters``. Afterwards, wait until the cluster has settled."""
+        """A block that starts, stops or otherwise changes ``voters``. Only one such block runs at a
+        time. Afterwards, wait until the cluster has settled. Raises ``ValueError`` for an unknown
+        voter."""
         for voter in voters:
             if voter not in self.voter_ids:
                 known = ", ".join(map(str, self.voter_ids))
@@ -365,7 +367,8 @@ class InProcessCluster:
             )
 
     def _raise_fault(self) -> None:
-        """Raise the fault that the check of the state has found. A fault is raised only once."""
+        """Raise :class:`NotRestorable` if the check has found a state that a snapshot cannot bring
+        back. A fault is raised only once."""
         __tracebackhide__ = True
         if self._faults:
             raise NotRestorable(
@@ -425,7 +428,7 @@ def _is_at(voter: Voter, slot: int) -> bool:
 
 
 def lease_id(lease: int | HeldLease | HeldClaim) -> int:
-    """The id of a lease, or of the lease of a lock. Raises ``TypeError``."""
+    """The id of a lease, or of the lease of a lock. Raises ``TypeError`` for any other argument."""
     if isinstance(lease, HeldClaim):
         lease = lease._lease  # noqa: SLF001
     if isinstance(lease, HeldLease):

@@ -105,7 +105,8 @@ class VoterGroup:
         return leaders[0] if all(each.state.leader == ballot for each in self.connected) else None
 
     async def leader(self) -> Voter:
-        """Wait until all connected voters follow one leader, and slot 1 is committed."""
+        """Wait until all connected voters follow one leader, and slot 1 is committed. Returns that
+        leader. Raises ``TimeoutError`` at the group's deadline."""
         await self.until(lambda: (led := self.leading()) is not None and led.state.fixed > 0)
         found = self.leading()
         assert found is not None
@@ -113,7 +114,7 @@ class VoterGroup:
 
     async def until(self, holds: Callable[[], bool]) -> None:
         """Wait until ``holds()``, which is called after the turns of the voters' main loops. Raises
-        ``TimeoutError``, or the error of a voter that has failed."""
+        ``TimeoutError`` at the group's deadline, or the error of a voter that has failed."""
         async with asyncio.timeout(self._deadline_s):
             while not holds():
                 if not self.running:

@@ -36,7 +36,8 @@ class _Keys(Protocol):
 
 
 def config_key(key: bytes) -> str | None:
-    """The configuration key that holds etcd's ``key``; None if the key is hidden."""
+    """The configuration key that holds etcd's ``key``; None if the key is hidden from etcd's
+    clients."""
     if key.startswith(_HIDDEN_BYTES):
         return None
     try:
@@ -58,13 +59,14 @@ def etcd_key(name: str) -> bytes | None:
 
 def strays_in(keys: Ordered[str]) -> frozenset[str]:
     """The keys below BYTES_PREFIX that stand for no key of etcd. An admin could write them before
-    level 4. They are hidden."""
+    feature level 4. They are hidden."""
     below = takewhile(lambda name: name.startswith(BYTES_PREFIX), keys.since(BYTES_PREFIX))
     return frozenset(name for name in below if etcd_key(name) is None)
 
 
 def entries_in(state: _Keys, key: bytes, end: bytes) -> Iterator[tuple[bytes, ConfigEntry]]:
-    """The keys of a range with their entries, ascending."""
+    """The etcd keys from ``key`` up to but excluding ``end``, with their entries, ascending. An
+    empty ``end`` means only ``key``, and TO_LAST means no upper bound."""
     if not end:
         name = config_key(key)
         entry = None if name is None else state.config.get(name)
@@ -76,7 +78,8 @@ def entries_in(state: _Keys, key: bytes, end: bytes) -> Iterator[tuple[bytes, Co
 
 
 def count_in(state: _Keys, key: bytes, end: bytes, enough: int = 1 << 62) -> int:
-    """The number of keys in a range, without visiting each. Counting may stop above ``enough``."""
+    """The number of etcd keys from ``key`` up to but excluding ``end`` (empty: only ``key``;
+    TO_LAST: no upper bound), without visiting each. Counting may stop above ``enough``."""
     if not end:
         return sum(1 for _ in entries_in(state, key, end))
     first, beyond = _binary_span(key, end)

@@ -59,7 +59,8 @@ def lease_named(state: MetadataState, etcd_id: int) -> int:
 
 
 def check_readable(state: MetadataState, revision: int) -> None:
-    """Raise :class:`Rejection` unless a client may read at ``revision`` (0 or less: now)."""
+    """Raise :class:`Rejection` if ``revision`` is in the future or was compacted, so that a client
+    cannot read there. A revision of 0 or less means now."""
     if revision > state.revision:
         raise Rejection(Reason.FUTURE, f"the newest revision is {state.revision}")
     if 0 < revision < state.compacted:
@@ -69,8 +70,9 @@ def check_readable(state: MetadataState, revision: int) -> None:
 def apply_kv(
     state: MetadataState, command: Level4
 ) -> tuple[MetadataState, KvDone, tuple[Change, ...]]:
-    """The state after ``command`` in ``state.slot``, the result and the changes. The caller sets
-    the state's revision. Raises :class:`Rejection`."""
+    """Apply a command of etcd's API in ``state.slot``, and return the new state, the result and the
+    changes. The caller sets the state's revision. Raises :class:`Rejection` if the command is
+    refused, for example for a missing lease or a compacted revision."""
     if isinstance(command, KvPut):  # the most frequent command needs no plan of steps
         if command.lease:
             _lease(state, command.lease)  # outside of a transaction, etcd checks this first
@@ -109,7 +111,8 @@ class KvWork:
 
     def steps_of(self, operation: KvOperation) -> list[KvPut | KvDelete | KvRead]:
         """Decide all comparisons, and return what is to run, in order. As in etcd, the puts are
-        checked first, then the reads."""
+        checked first, then the reads. Raises :class:`Rejection` if a check fails, or a transaction
+        is too large."""
         if isinstance(operation, KvTxn):
             _check_size(operation)
         steps = list(self._chosen(operation))
@@ -122,7 +125,8 @@ class KvWork:
         return steps
 
     def run(self, step: KvPut | KvDelete | KvRead) -> tuple[Change, ...]:
-        """Run one step, and return the changes."""
+        """Apply one put or delete to ``self.state``, and return the changes. A read changes
+        nothing. Raises :class:`Rejection` for an invalid put, or above a limit."""
         changes: tuple[Change, ...] = ()
         if isinstance(step, KvPut):
             self.state, changes = _put(self.state, step)
@@ -172,7 +176,9 @@ class KvWork:
 
 
 def _put_of(state: MetadataState, put: KvPut) -> tuple[str, str | bytes, int]:
-    """The configuration key, the value and the lease's slot that ``put`` writes."""
+    """The configuration key, the value and the lease's slot that ``put`` writes. Raises
+    :class:`Rejection` for an invalid or hidden key, a missing lease, or a missing key whose value
+    or lease the put should keep."""
     if not 0 < len(put.key) <= limits.KEY_BYTES_MAX:
         raise Rejection(Reason.INVALID, KEY_LIMIT)
     if (name := config_key(put.key)) is None:

@@ -65,7 +65,8 @@ def asking(
     specs: RingSpecs, ring: str, now: RingSettings, wanted: RingSettings
 ) -> tuple[ConfigPut, ConfigPut]:
     """The two writes that request the settings ``wanted`` for ``ring``. One stores the request. The
-    other writes the present replication factor again, to prove the right to change the settings."""
+    other writes the replication factor of the present settings ``now`` again, to prove the right to
+    change the settings."""
     return (
         ConfigPut(asked_key(settings_id(specs, ring)), text_of(wanted)),
         ConfigPut(proof_key(ring), str(now.replication_factor)),
@@ -82,7 +83,9 @@ def proven(config: Mapping[str, ConfigEntry], specs: RingSpecs, ring: str) -> st
 
 
 def writes_of(state: MetadataState, key: str) -> list[tuple[str, str]]:
-    """The keys and values that a ``SettingsApply`` of ``key`` writes. Raises :class:`Rejection`."""
+    """The keys and values that a ``SettingsApply`` of ``key`` writes. Raises :class:`Rejection`
+    unless ``key`` holds a request for ring settings from an earlier slot, with proof of the
+    sender's right to change them."""
     ring = ring_name_of(state.rings, key.removeprefix(_KEY_PREFIX))
     values = proven(state.config, state.rings, ring).split(" ")
     is_own_key = key == asked_key(settings_id(state.rings, ring))

@@ -59,7 +59,9 @@ class CopyTask(msgspec.Struct, frozen=True):
 
 
 def task_of(view: NodeRing, name: str) -> CopyTask | None:
-    """What the live node ``name`` has to copy now, if anything."""
+    """The ranges that the live node ``name`` has to copy now: all its ranges if the node is back
+    after being down, else those that the node gains by the started ring change. None if there is
+    nothing left to copy."""
     member, plan = view.members[name], view.started
     if status_of(member) == "returning":
         return CopyTask(member, view.layout.ranges_of(name))
@@ -90,8 +92,8 @@ def copies_of(
     view: NodeRing, task: CopyTask, have: TokenRanges, failures: Mapping[str, int] = NO_FAILURES
 ) -> tuple[dict[str, TokenRanges], Obstacle | None]:
     """The ranges of ``task`` that the node does not ``have`` yet, by the member to copy them from,
-    and the obstacle to copying the other ranges. The source with the fewest ``failures`` is chosen,
-    so each source is tried again in turn."""
+    and the obstacle to copying the other ranges (None if there is no obstacle). The source with the
+    fewest ``failures`` is chosen, so each source is tried again in turn."""
     name = task.member.id
     may_lose = state_of_node(task.member).accepts_loss
     if task.plan is not None:

@@ -77,7 +77,8 @@ def fault_of(view: NodeRing, name: str) -> Fault | None:
 
 
 def fault_in(entry: ConfigEntry) -> Fault:
-    """The report that ``entry`` holds."""
+    """The fault report on a node that ``entry`` holds. An unreadable value gives a report that says
+    so."""
     try:
         fault = msgspec.json.decode(entry.raw, type=Fault)
     except (ValueError, RecursionError):  # any writer can put any text there
@@ -142,14 +143,16 @@ def has_copies(view: NodeRing) -> bool:
 
 
 def pause_ms(view: NodeRing, name: str, fault: Fault) -> int:
-    """How long the node ``name`` stays down after ``fault``."""
+    """How long the node ``name`` stays down after ``fault``: longer after repeated faults, but at
+    most NEEDED_PAUSE_MS if writes need the node."""
     pause = PAUSES_MS[min(max(fault.times, 1), len(PAUSES_MS)) - 1]
     return min(pause, NEEDED_PAUSE_MS) if is_needed(view, name) else pause
 
 
 def report_on(view: NodeRing, member: Member, by: str, why: str, now_ms: int) -> Fault:
     """A new report by ``by`` that the node ``member`` does not work. If an operator holds the node
-    out of service, that record is returned unchanged instead."""
+    out of service, that record is returned unchanged instead. ``times`` in the report counts the
+    leases on which the node was reported."""
     known = fault_of(view, member.id)
     if known is not None and known.is_held:
         return known

@@ -145,7 +145,8 @@ def crowded_share(view: NodeRing) -> float:
 
 
 def other_zones(view: NodeRing) -> dict[str, str]:
-    """The nodes that run in another zone than their own, each with that zone."""
+    """The nodes that were started in another zone than the ring records for them, each with the
+    zone in which the node runs."""
     zones = ((each.id, notes.other_zone_of(view, each)) for each in view.nodes)
     return {name: zone for name, zone in zones if zone}
 
@@ -253,7 +254,8 @@ def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:
 
 
 def kept_nodes(view: NodeRing, now_ms: int) -> dict[str, list[str]]:
-    """The nodes whose automatic removal is due and held back, by the reason."""
+    """The ids of the dead nodes whose automatic removal from the ring is due but held back, grouped
+    by the sentence that says why."""
     alike: dict[str, list[str]] = {}
     for member in view.nodes:
         if why := why_not_removed(view, member, now_ms):
@@ -289,7 +291,7 @@ def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
 def report_of(view: NodeRing, name: str) -> faults.Fault | None:
     """The fault report on the node ``name``, if the report matters to an operator. A node that has
     become current again since counts as healthy, although the old report is still stored. Without a
-    report, this returns one writer's complaint against the node."""
+    report, this returns one writer's complaint against the node, or else None."""
     fault, member = faults.fault_of(view, name), view.members.get(name)
     is_current = member is not None and member.state == "up"
     if fault is None or (

@@ -23,7 +23,8 @@ def status_of(member: Member) -> NodeStatus:
 
 
 def state_of_node(member: Member) -> NodeState:
-    """What the log knows of ``member``, which must be a node."""
+    """The node's part of the row ``member``, such as when its status began and whether it has its
+    data. ``member`` must be a node of a data store."""
     assert member.node is not None, f"{member.id} is no node"
     return member.node
 
@@ -43,8 +44,8 @@ def in_status(member: Member, slot: int, state: str, lease: int, node: NodeState
 
 
 def gone_down(member: Member, slot: int) -> Member | None:
-    """``member`` after its lease has ended in ``slot``; None if the member leaves. A node that owns
-    ranges keeps them (rule 1)."""
+    """``member`` after its lease has ended in ``slot``; None if the member leaves, as an ordinary
+    member or a joining node does. A node that owns ranges keeps them (rule 1)."""
     node = member.node
     if node is None or member.state == "joining":
         return None

@@ -99,7 +99,8 @@ def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
 
 
 def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
-    """The next step while ``plan`` is started."""
+    """The next step for the started ring change ``plan``: finish the plan, put the plan back into
+    the queue, or let another plan pass. None if there is nothing to do but wait."""
     has_lost_a_node = not all(_is_node(view, place.id) for place in plan.places)
     if has_lost_a_node or _renamed_place(view, plan) is not None:
         return PlanStep(Txn(cancellation(plan).compare, _put_back(plan)))
@@ -123,7 +124,9 @@ def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
 
 
 def _is_turn_over(view: NodeRing, plan: Plan, names: tuple[str, ...], now_ms: int) -> bool:
-    """True if ``plan``, which waits for the nodes ``names`` to copy, must let another plan pass."""
+    """True if ``plan``, which waits for the nodes ``names`` to copy, must let another plan pass.
+    That is so when the copy has shown no progress for a time, which doubles each time the plan has
+    let others pass."""
     has_failed = any(failure_key(name) in view.config for name in names)
     turn_ms = FAILING_TURN_MS if has_failed else SILENT_TURN_MS
     working = (name for name in names if failure_key(name) not in view.config)
@@ -135,8 +138,9 @@ def _is_turn_over(view: NodeRing, plan: Plan, names: tuple[str, ...], now_ms: in
 
 
 def _next_start(view: NodeRing, now_ms: int, first: tuple[Operation, ...]) -> PlanStep | None:
-    """The step for the first waiting plan that can go on. The operations ``first`` end the turn of
-    the started plan."""
+    """The step that starts the first waiting plan that can go on; None if no plan can. The
+    operations ``first`` run before that, in the same transaction, and end the turn of the started
+    plan."""
     for plan in waiting(view):
         if obstacle_of(view, plan) is None:
             if _renamed_place(view, plan) is not None:
@@ -208,7 +212,8 @@ def fetching(view: NodeRing, plan: Plan) -> tuple[str, ...]:
 
 
 def obstacle_of(view: NodeRing, plan: Plan) -> Obstacle | None:
-    """What keeps ``plan`` from finishing, beside the nodes that are still fetching."""
+    """What keeps ``plan`` from finishing, beside the nodes that are still fetching. None if nothing
+    does."""
     if plan.successor and not plan.places:
         return Obstacle((plan.successor,), f"{plan.successor} is not running. Start it")
     if plan.settings is not None and (obstacle := _against_settings(view, plan.settings)):
@@ -386,8 +391,9 @@ def why_not_removed(view: NodeRing, member: Member, now_ms: int) -> str:
 
 
 def _why_kept(view: NodeRing, member: Member) -> str:
-    """Why the ring may not remove ``member``, however long the member is down. If many nodes are
-    down, the cause is rarely in the nodes, and moving their data would overload the others."""
+    """Why the ring may not remove ``member``, however long the member is down; "" if the ring may.
+    If many nodes are down, the cause is rarely in the nodes, and moving their data would overload
+    the others."""
     if _is_held(view, member.id):
         return "An operator holds it out"
     ring = view.layout.ring
@@ -541,7 +547,7 @@ def _its_turn(view: NodeRing, plan: Plan) -> tuple[Compare, ...]:
 def _rename(view: NodeRing, plan: Plan, first: tuple[Operation, ...]) -> Txn:
     """The transaction that gives a replaced node's ranges to the successor that has the same disk.
     No node needs to see the plan beforehand: the old node is down, and the new node catches up as
-    the old one would."""
+    the old one would. The operations ``first`` run first, and end the turn of the started plan."""
     same = NodesCompare((plan.member, plan.successor), view.slot)
     then = NodeRename(plan.successor, plan.member), *_leaving(plan.member)
     return Txn((*_its_turn(view, plan), same), (*first, *then, *cancellation(plan).then))

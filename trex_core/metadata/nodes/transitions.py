@@ -60,7 +60,9 @@ def has_nodes(state: MetadataState, ring: str) -> bool:
 
 
 def joined(state: MetadataState, member: Member, hold: NodeHold) -> Member:
-    """The new ``member`` as a node."""
+    """The new ``member`` as a node of a data store, with the disk that the command ``hold`` names.
+    Raises :class:`Rejection` if ordinary members own the ring's ranges, or, from feature level 8
+    on, if the cluster has no room for the node or its tokens."""
     ring = ring_name_of(state.rings, member.id)
     if not has_nodes(state, ring) and any(map(place_of, members_of(state, ring))):
         raise Rejection(
@@ -96,7 +98,8 @@ def _check_capacity(state: MetadataState, member: Member, ring: str) -> None:
 def returned(old: Member, hold: NodeHold, slot: int) -> Member:
     """The node ``old``, which was down, as it comes back on the lease of ``hold``. The node is now
     returning: it has to copy the writes that it has missed, in an epoch that begins at ``slot``
-    (rule 4)."""
+    (rule 4). Raises :class:`Rejection` if ``old`` is no node or is still on a lease, or if the new
+    lease is not newer than the node's last epoch."""
     node = old.node
     if node is None or old.lease:
         why = "the node is on another lease" if node else "a member with this id is not a node"
@@ -121,7 +124,8 @@ def _new_disk(hold: NodeHold) -> str:
 def renamed(state: MetadataState, old: Member, new: Member) -> Member:
     """The joining node ``new`` with the zone, weight and tokens of ``old``, whose disk it has. The
     effect is as if ``old`` had come back, so others may copy exactly the same ranges from that disk
-    as before (rule 5)."""
+    as before (rule 5). Raises :class:`Rejection` unless ``old`` is down, ``new`` is joining, and
+    both have the same disk and ring; also if ``old`` has too many tokens."""
     was, node, ring = old.node, new.node, ring_name_of(state.rings, new.id)
     if was is None or node is None or (status_of(old), status_of(new)) != ("down", "joining"):
         raise Rejection(Reason.INVALID, "only a joining node can get the place of one that is down")
@@ -136,7 +140,8 @@ def renamed(state: MetadataState, old: Member, new: Member) -> Member:
 
 
 def after_event(old: Member, event: NodeEvent, slot: int) -> Member | None:
-    """The node ``old`` after ``event``; None if the node leaves."""
+    """The node ``old`` after ``event``; None if the node leaves. Raises :class:`Rejection` if
+    ``old`` is no node, or has no lease and the event is not "no_source"."""
     node = old.node
     if node is None:
         raise Rejection(Reason.INVALID, "this member is not a node of a store")

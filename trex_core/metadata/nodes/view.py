@@ -115,7 +115,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     def runner(self) -> str | None:
         """The node that takes the plans through their steps: the node that has been live longest,
         and preferably has a listener. Any client may take the steps too, but hundreds would only
-        get in each other's way."""
+        get in each other's way. None if no node is live."""
         names = self.census.names
         return next(chain(names(self.name, "listening"), names(self.name, "deaf")), None)
 
@@ -270,12 +270,13 @@ class KeptViews:
         self._views: dict[str, tuple[MetadataState, NodeRing]] = {}
 
     def jump(self, state: MetadataState) -> None:
-        """Take note of ``state``, without knowing the changes that have led there."""
+        """Rebuild the index of nodes from ``state``. Use this when the changes that have led to
+        ``state`` are not known."""
         self._count(Census(), state.nodes, state)
 
     def follow(self, state: MetadataState, changes: Sequence[Change]) -> None:
-        """Take note of the ``changes`` of one slot, which have led to ``state``. A slot may be left
-        out if none of them :func:`concerns_nodes`."""
+        """Update the index of nodes with the ``changes`` of one slot, which have led to ``state``.
+        A slot may be left out if none of them :func:`concerns_nodes`."""
         _, census = self._newest
         assert census is not None, "a listener begins with a jump"
         if any(map(concerns_nodes, changes)):

@@ -33,8 +33,9 @@ def assign(
 ) -> Assignment:
     """The assignment of ``partitions`` to the workers in ``weights`` that follows ``before``.
 
-    Workers that are ``away`` keep their share, but get no new partition, which would lie idle
-    (rule 5). ``before`` may name other workers and partitions, or a partition twice.
+    Workers that are ``away`` keep their share, but get no new partition, which would lie idle (rule
+    5). ``before`` may name other workers and partitions, or a partition twice. ``room`` limits how
+    many partitions certain workers get.
     """
     wanted = frozenset(partitions)
     held = held_by(wanted, weights, before)
@@ -77,7 +78,8 @@ def _limited_shares(
     count: int, weights: Mapping[str, int], held: Assignment, room: Room
 ) -> dict[str, int]:
     """How many of ``count`` partitions each worker gets, by weight. What exceeds a worker's limit
-    in ``room`` is shared by the others."""
+    in ``room`` is shared by the others. ``held`` has the partitions that each worker has now. A
+    limit is never below that number."""
     most = {worker: max(limit, len(held[worker])) for worker, limit in room.limits.items()}
     full: dict[str, int] = {}
     while True:
@@ -96,7 +98,8 @@ def _limited_shares(
 
 
 def _shares(count: int, weights: Mapping[str, int], held: Assignment) -> dict[str, int]:
-    """How many of ``count`` partitions each worker gets, sorted by worker."""
+    """How many of ``count`` partitions each worker gets by weight, sorted by worker. ``held`` has
+    the partitions that each worker has now; shares are rounded so that few of them move."""
     total = sum(weights.values())
     shares, remainders = {}, {}
     for worker in sorted(weights):

@@ -48,7 +48,8 @@ class Notice(NamedTuple):
 
 
 def probation_s(deaths: Deaths | None) -> float:
-    """How long a worker that joins now must live before taking partitions from others."""
+    """How long a worker that joins now must live before taking partitions from others. The time
+    doubles with each of the group's recent ``deaths``, up to a limit, and is 0 without any."""
     if deaths is None:
         return 0.0
     return min(PROBATION_S_MIN * (1 << min(deaths.count - 1, 16)), PROBATION_S_MAX)

@@ -53,7 +53,8 @@ class Streak(NamedTuple):
 
 def after_failure(before: Streak | None, error: str, lasted_s: float, now_s: float) -> Streak:
     """A partition's record of consecutive failures, after a call of the worker's function that has
-    failed with ``error``, and has lasted ``lasted_s``."""
+    failed with ``error``, and has lasted ``lasted_s``. ``before`` is the record so far; None at the
+    first failure. Failures that go on for GIVE_UP_S mark the partition as given up."""
     if before is None:
         return Streak(error, 1, now_s, lasted_s if lasted_s <= SLOW_FAILURE_S else 0.0)
     keeps_failing = before.is_given_up or now_s - before.since_s >= GIVE_UP_S  # rule 8
@@ -85,7 +86,9 @@ class Pace:
         self._step_at_s = 0.0
 
     def gave_up(self, kept: int, lasted_s: float, now_s: float) -> None:
-        """Record that the worker has given up partitions whose calls lasted ``lasted_s``."""
+        """Record that the worker has given up partitions whose calls lasted ``lasted_s``. The
+        worker is then limited to the ``kept`` partitions that it still has, for a rest that doubles
+        if this happens again soon."""
         if not self._is_resting:  # partitions that fail together lengthen the rest only once
             is_repeated = now_s - self._gave_up_s < FORGET_S
             self._rest_s = min(2 * self._rest_s, REST_S_MAX) if is_repeated else REST_S_MIN

@@ -245,7 +245,8 @@ def text_of(record: msgspec.Struct) -> str:
 
 
 def record_of(entry: ConfigEntry | None, kind: type[R]) -> R | None:
-    """The record in ``entry``; None if there is none. Any writer may have put anything there."""
+    """The JSON in ``entry``, decoded as ``kind``; None if there is no entry, or the value is not
+    such a record. Any writer may have put anything there."""
     if entry is None:
         return None
     try:

@@ -52,7 +52,8 @@ def _keys_in(state: MetadataState) -> Iterator[str]:
 
 
 def _timed(info: GroupInfo, before: GroupInfo, now_ms: int) -> GroupInfo:
-    """``info``, in which each partition without an owner has the time when that was first seen."""
+    """``info``, in which each partition without an owner has the time when that was first seen.
+    ``before`` is the same group as last seen."""
     listed = {each.name: each for each in before.partitions}
     untouched = (each for each in before.partitions if not (each.owner or each.assigned))
     unlisted = min(untouched, key=lambda each: each.since_ms) if before.unlisted else None

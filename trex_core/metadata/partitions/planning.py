@@ -111,7 +111,8 @@ def _assignments(
     seen: Seen, takers: Mapping[str, Assigned], before: Mapping[str, Sequence[str]]
 ) -> tuple[Assignment, Assignment]:
     """Two assignments to the ``takers``: of the partitions that some worker has given up (the
-    suspects), and of all other partitions."""
+    suspects), and of all other partitions. ``takers`` are the workers that get a share, and
+    ``before`` has each worker's partitions so far."""
     weights = {worker: record.weight for worker, record in takers.items()}
     away = [worker for worker, record in takers.items() if record.is_away]
     intakes = {worker: _intake(seen, worker) for worker in takers if worker in seen.workers}
@@ -132,7 +133,8 @@ def _intake(seen: Seen, worker: str) -> Intake:
 
 
 def _reserves(intakes: Mapping[str, Intake]) -> list[str]:
-    """The workers that are the most likely to do the work for which nobody has room."""
+    """The workers that get the partitions for which no worker has room: those most likely to do the
+    work, judged by what each has reported (``intakes``)."""
 
     def promise(intake: Intake) -> tuple[bool, bool, bool]:
         return not intake.is_broken, intake.is_proven, intake.limit != 0

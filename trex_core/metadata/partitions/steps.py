@@ -100,7 +100,8 @@ def naming(
 ) -> Txn:
     """The transaction that adds and removes up to BATCH named partitions, if the group is still
     ``entry``. The ``added`` names must be absent, and the ``removed`` names present. Raises
-    :class:`Rejection`."""
+    :class:`Rejection` if ``entry`` is not a group of named partitions, or the names would exceed
+    the limits."""
     group = resized(checked_group(keys, entry, 0, time_ms), added, removed)
     operations: list[Operation] = [ConfigPut(keys.group, text_of(group)), _changed(keys, time_ms)]
     operations += [ConfigPut(keys.names + name, text_of(Mark(time_ms))) for name in added]
@@ -147,7 +148,8 @@ def joining(
     """The transaction by which ``worker`` joins, and creates the group if there is none. ``group``
     and ``workers`` are the entries that the worker has read. An entry of ``worker`` among them must
     be from the same worker's earlier lease. A worker that joins on probation also passes what is
-    ``assigned`` to that name. Raises :class:`Rejection`."""
+    ``assigned`` to that name. Raises :class:`Rejection` if the group is full, or does not have
+    ``count`` partitions (0: the partitions have names)."""
     key, time_ms = keys.workers + worker, presence.since_ms
     record = checked_group(keys, group, count, time_ms)
     own = next((entry for entry in workers if entry.key == key), None)
@@ -231,7 +233,8 @@ def reporting_failures(
 def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_names: bool) -> Txn:
     """The transaction that takes up to BATCH ``partitions``, all or none. The transaction's slot is
     their fencing token (rule 2). If the transaction does not hold, pass the results to
-    :func:`obstacles`."""
+    :func:`obstacles`. With ``has_names``, for a group of named partitions, each name must also
+    still exist."""
     owner_keys = [keys.owners + partition for partition in partitions]
     # A record may be older than the removal of a name.
     name_keys = [keys.names + partition for partition in partitions if has_names]
@@ -295,7 +298,8 @@ def deleting(keys: Keys) -> Txn:
 
 
 def draining(keys: Keys, worker: str, is_drained: bool, time_ms: int) -> Txn:
-    """The step that keeps all work away from ``worker``, or ends the drain."""
+    """The transaction that keeps all work away from ``worker`` if ``is_drained``, and else ends the
+    drain. The transaction does not hold if the worker is in that state already."""
     key = keys.drained + worker
     mark = ConfigPut(key, text_of(Mark(time_ms))) if is_drained else ConfigDelete(key)
     return Txn((ConfigCompare(key, exists=not is_drained),), (mark, _changed(keys, time_ms)))

@@ -18,7 +18,8 @@ ATTEMPTS_MAX: Final = 8
 
 def with_attempt(before: Failure | None, intake: Intake, lasted_s: float) -> Failure:
     """The failure record of a partition after the worker with ``intake`` has given the partition
-    up."""
+    up. ``before`` is the record so far, if any, and ``lasted_s`` is how long the failed calls
+    lasted."""
     before = before or Failure((), 0)
     attempts = (*before.attempts, intake.attempt)[-ATTEMPTS_MAX:]
     return Failure(attempts, max(before.lasted_ms, round(lasted_s * 1000)))
@@ -54,7 +55,8 @@ def placed(
 ) -> Assignment:
     """Assign the partitions in ``failures``, which some worker has given up, to workers. ``held``
     has all partitions of each worker so far. Such a partition moves only if the present worker has
-    given up, and a worker with room has yet to try the partition."""
+    given up, and a worker with room has yet to try the partition. ``intakes`` has what each running
+    worker has reported about its room. Returns only these partitions, by worker."""
     suspects: dict[str, list[str]] = {worker: [] for worker in held}
     given_up: list[tuple[str, str]] = []
     kept = {worker: len(names) for worker, names in held.items()}

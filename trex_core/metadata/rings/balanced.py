@@ -118,8 +118,9 @@ class BalancedWalk:
         self, here: Entry, looked: int, chosen: list[str], full: set[str | None]
     ) -> list[Entry] | None:
         """The rest of a walk that has reached ``here``: the next entry of each member that the walk
-        can still take, in order. None while the jump would cost more than the walk has cost so
-        far."""
+        can still take, in order. None while the jump would cost more than the walk has cost so far.
+        The walk has passed ``looked`` entries and taken the members ``chosen``, and the zones in
+        ``full`` can take no more copies."""
         if self._index is None:
             self._index = _ZoneIndex(self._members)
         if looked < self._index.cost(chosen, full):

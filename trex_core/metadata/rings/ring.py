@@ -100,7 +100,8 @@ def setting_fault(key: str, value: str) -> str:
 
 
 def integer_fault(value: str, maximum: int, minimum: int = 1) -> str:
-    """What is wrong with ``value`` as a positive number from ``minimum`` to ``maximum``."""
+    """What is wrong with ``value`` as a positive number from ``minimum`` to ``maximum``; empty if
+    nothing is."""
     is_short = len(value) <= len(str(maximum))  # int() raises for thousands of digits
     whole = is_short and value.isascii() and value.isdigit() and value[0] != "0"
     if whole and minimum <= int(value) <= maximum:
@@ -560,10 +561,10 @@ class Ring:
 
     def _rare(self, at: int, looked: int, seen: list[str]) -> tuple[tuple[Entry, ...], int] | None:
         """A shortcut for a long walk that has ``looked`` at so many entries and reached chunk
-        ``at``. Returns the entries at which the walk will meet the members that are still needed,
-        and the walk's length without these entries. Returns None if walking on is cheaper. Without
-        this shortcut, finding a member with one token among heavy members would pass all their
-        tokens."""
+        ``at``, and has met the members ``seen``. Returns the entries at which the walk will meet
+        the members that are still needed, and the walk's length without these entries. Returns None
+        if walking on is cheaper. Without this shortcut, finding a member with one token among heavy
+        members would pass all their tokens."""
         if looked <= self.tokens - sum(map(self.tokens_held, seen)):
             return None
         here = self._entries.chunks[at][0]
@@ -751,7 +752,8 @@ def built(settings: RingSettings, members: Iterable[Member]) -> Ring:
 
 
 def building(settings: RingSettings, given: Map[str, Member]) -> Generator[None, None, Ring]:
-    """Build the ring of the members ``given`` by id, and yield after each short step."""
+    """Build the ring of the members ``given`` by id, and yield after each short step. Returns the
+    ring."""
     all_placed: Map[str, _Placed] = Map()
     zones: Map[str, int] = Map()
     source = iter(given.items())

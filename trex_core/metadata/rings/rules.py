@@ -26,7 +26,9 @@ from trex_paxos.core.metadata.state import MetadataState
 
 def with_rings(state: MetadataState, keys: Iterable[str]) -> MetadataState:
     """``state``, in which ``keys`` were just written or deleted, with ``rings`` updated to match
-    the keys. Raises :class:`Rejection`."""
+    the keys. Raises :class:`Rejection` if a deleted ring has members, a ring's prefix changes,
+    there are too many rings, or a new ring's prefix overlaps another or matches existing
+    members."""
     names = _names(keys)
     if not names:
         return state

@@ -211,7 +211,8 @@ def ring_specs(state: _Rings) -> RingSpecs:
 
 
 def ring_name_of(specs: RingSpecs, member_id: str) -> str:
-    """The name of the ring that a member belongs to, or would belong to after joining."""
+    """The name of the ring that a member belongs to, or would belong to after joining. The default
+    ring has the name ""."""
     at = bisect_right(specs.prefixes, member_id) - 1
     return specs.by_prefix[at].name if at >= 0 and member_id.startswith(specs.prefixes[at]) else ""
 
@@ -264,7 +265,8 @@ def infos_of(state: _Rings) -> tuple[RingInfo, ...]:
 def info_of(
     config: Mapping[str, ConfigEntry], name: str, prefix: str, settings: RingSettings, members: int
 ) -> RingInfo:
-    """The description of a ring that a client gets."""
+    """The description of a ring that a client gets. ``members`` is the number of the ring's
+    members, and ``prefix`` is how their ids begin."""
     entries = (config.get(key_of(name, part)) for part in (PREFIX, *SETTINGS))
     versions = {entry.key: entry.slot for entry in entries if entry is not None}
     factor, spread, tokens = msgspec.structs.astuple(settings)

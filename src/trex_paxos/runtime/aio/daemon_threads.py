@@ -73,7 +73,7 @@ class DaemonExecutor(ThreadPoolExecutor):
         self._busy: set[threading.Thread] = set()
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Start the call at once."""
+        """Start the call at once in a new daemon thread, and return the future of its result."""
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()
 

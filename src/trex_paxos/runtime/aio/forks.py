@@ -40,8 +40,8 @@ _NOTICE_BYTES_MAX: Final = 4096
 
 
 def why_not_here(what: str, process: int) -> str:
-    """Why ``what``, opened in ``process``, cannot be used in this process; "" if nothing prevents
-    that."""
+    """Why ``what``, such as "client", cannot be used here: this process is a fork of the process
+    that opened it, whose id is ``process``. Returns "" in that process itself."""
     if process == _here:
         return ""
     return (
@@ -97,8 +97,8 @@ class EndNotice:
             self._sender.send(why.encode(errors="replace")[:_NOTICE_BYTES_MAX] or b"\0")
 
     def read(self, timeout_s: float | None = 0) -> str | None:
-        """The reason for the end; None if no end is reported within ``timeout_s`` seconds (None: no
-        limit)."""
+        """The reason for the end ("" for an end without a failure); None if no end is reported
+        within ``timeout_s`` seconds (None: no limit)."""
         poll = select.poll()
         poll.register(self._receiver, select.POLLIN)
         if not poll.poll(None if timeout_s is None else min(max(0, timeout_s) * 1000, 2**31 - 1)):

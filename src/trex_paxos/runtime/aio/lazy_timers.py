@@ -74,7 +74,8 @@ def run_due_timers() -> None:
 
 
 def call_about(interval_s: float, callback: Callable[[], object]) -> LazyTimer:
-    """Call ``callback`` after about ``interval_s`` seconds: up to a quarter sooner or later."""
+    """Call ``callback`` after about ``interval_s`` seconds: up to a quarter sooner or later. The
+    returned timer can cancel the call."""
     return LazyTimer(EARLY * interval_s, (2 - EARLY) * interval_s, callback)
 
 

@@ -128,8 +128,9 @@ class LoopThread(Generic[T_co]):
 
     def run(self, work: Callable[[], Awaitable[R]]) -> R:
         """Run ``work`` on the loop and wait for the result. Raises the exception of ``work``, the
-        exception that ended the loop, or :class:`LoopEndedError`. Interrupting the wait cancels the
-        work."""
+        exception that ended the loop, or :class:`LoopEndedError` if the loop is closed or this
+        process is a fork. Raises ``RuntimeError`` if called from the loop's own thread.
+        Interrupting the wait cancels the work."""
         self.check()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
@@ -187,7 +188,8 @@ class LoopThread(Generic[T_co]):
     async def leave(
         self, manager: AbstractAsyncContextManager[Any], error: BaseException | None
     ) -> None:
-        """Exit ``manager``, unless the loop's shutdown has already done so."""
+        """Exit ``manager``, unless the loop's shutdown has already done so. ``error`` is the
+        exception that ended the block, if any."""
         if manager in self._entered:
             self._entered.remove(manager)
             kind, traceback = (type(error), error.__traceback__) if error else (None, None)

@@ -81,7 +81,8 @@ class Guarded:
                 await admit(scope, receive, send)
 
     async def _authenticated(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request if the client has access and no limit is reached."""
+        """Answer a request if the client has access and no limit is reached. Otherwise send the
+        refusal. The paths in OPEN_PATHS are answered without these checks."""
         if scope["path"] in OPEN_PATHS:
             await self._app(scope, receive, send)
             return
@@ -105,8 +106,9 @@ class Guarded:
             self._count(kind, caller.name, shown.address, -1)
 
     async def _caller(self, shown: Presented) -> Admitted:
-        """The admitted caller of a request, as :meth:`Guard.admit` returns it. If the listener has
-        just started and does not know the revoked certificates yet, wait for them first."""
+        """The admitted caller of a request, who has presented the credentials ``shown``. Raises
+        :class:`RefusedError` if the caller has no access. If the listener has just started and does
+        not know the revoked certificates yet, wait for them first."""
         try:
             return self._guard.admit(shown)
         except RefusedError as refusal:
@@ -120,7 +122,8 @@ class Guarded:
     ) -> None:
         """Answer a request, unless the client loses access meanwhile. Then a read that has no
         answer yet is refused. Any other request is broken off: a refusal would say that nothing was
-        done."""
+        done. Access is checked again from the credentials ``shown``, and must still give the rights
+        of ``caller``."""
         request = anyio.CancelScope()
         refusals: list[RefusedError] = []
         has_begun = False
@@ -163,7 +166,8 @@ class Guarded:
 
     def _check_limits(self, kind: str, name: str, address: str) -> None:
         """Raise :class:`RefusedError` if too many requests of ``kind`` are being answered, for this
-        client or in all."""
+        client or in all. The client is the caller ``name`` at ``address``. A caller without a name
+        has no limit of its own."""
         if name and self._asking[kind, name, address] >= CLIENT_REQUESTS_MAX:
             why = f"{CLIENT_REQUESTS_MAX} {kind} of yours are being answered"
             raise RefusedError(429, "too_many_requests", why)

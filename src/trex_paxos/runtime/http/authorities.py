@@ -61,7 +61,8 @@ class Authorities:
         self._by_client: dict[bytes, tuple[ChainLink, ...]] = {}
 
     def trusted(self) -> frozenset[bytes]:
-        """The current certificates of the authorities, as DER."""
+        """The current certificates of the authorities, as DER. The file is read again after a
+        change. The set is empty while the file is unusable."""
         stamp = stamp_of(self._file)
         if self._trouble or stamp != self._stamp:
             self._stamp = stamp
@@ -69,8 +70,8 @@ class Authorities:
         return self._trusted
 
     def until_s(self, session: ssl.SSLObject) -> float:
-        """Until when the authorities vouch for the client of ``session``; 0 if none of them
-        does."""
+        """Until when, in seconds since 1970, the authorities vouch for the client of ``session``; 0
+        if none of them does."""
         return _vouched_until_s(self.chain_of(session), self.trusted())
 
     def chain_of(self, session: ssl.SSLObject) -> tuple[ChainLink, ...]:
@@ -100,7 +101,7 @@ class Authorities:
 
 
 def certificates_in(pem: bytes) -> list[bytes]:
-    """The certificates in ``pem``, as DER. Raises ``ValueError``."""
+    """The certificates in ``pem``, as DER. Raises ``ValueError`` for invalid Base64."""
     return [base64.b64decode(each) for each in _BLOCK.findall(_without_comments(pem))]
 
 
@@ -162,8 +163,9 @@ def _vouched_until_s(chain: tuple[ChainLink, ...], trusted: frozenset[bytes]) ->
 
 
 def _stands_in_until_s(authority: bytes, issuer: bytes, issued: bytes) -> float:
-    """When ``authority`` expires, if that certificate can take the place of ``issuer``; else 0. So
-    no connection ends because an authority was renewed with the same key."""
+    """When ``authority`` expires, if that certificate can take the place of ``issuer`` as the
+    signer of ``issued``; else 0. All three are DER. So no connection ends because an authority was
+    renewed with the same key."""
     with suppress(*UNREADABLE, TypeError, InvalidSignature, UnsupportedAlgorithm):
         new, old, below = map(x509.load_der_x509_certificate, (authority, issuer, issued))
         below.verify_directly_issued_by(new)

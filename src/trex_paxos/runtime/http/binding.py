@@ -77,8 +77,9 @@ class Site(msgspec.Struct, frozen=True):
 
 @contextmanager
 def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> Iterator[Site]:
-    """Open the sockets of ``options`` for the duration of the block. ``credentials`` is the node's
-    credentials folder. Raises :class:`ConfigError`."""
+    """Open the sockets of ``options`` for the duration of the block, and yield their descriptors
+    with the server's settings. ``credentials`` is the node's credentials folder. Raises
+    :class:`ConfigError` if an option or a file is invalid, or an address cannot be listened on."""
     with ExitStack() as stack:
         site = Site(
             token=str(options.token or ""),
@@ -100,8 +101,10 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
 def proofs(
     site: Site, sock: socket.socket, cluster: ClusterConfig, credentials: Path
 ) -> tuple[Tokens | None, Tls | None]:
-    """The bearer tokens and TLS settings for serving ``site`` on ``sock``. TLS is used if other
-    machines can reach the socket, or a certificate is named. Raises :class:`ConfigError`."""
+    """The bearer tokens and TLS settings for serving ``site`` on ``sock``, each None if not used.
+    TLS is used if a certificate is named, or if other machines can reach the socket and the
+    operator has not allowed plain text. Raises :class:`ConfigError` for unusable tokens or
+    certificates, and for a certificate on a Unix socket."""
     tokens = Tokens(Path(site.token)) if site.token else None
     certificate = Path(site.certificate) if site.certificate else None
     if certificate is None and (is_local(sock) or site.callers.is_insecure):
@@ -135,7 +138,9 @@ def is_exposed(option: str, address: str) -> bool:
 
 
 def allowed_host(option: str, text: str) -> str:
-    """The name in a value of ``option``, which allows a host. Raises :class:`ConfigError`."""
+    """The host name or address in ``text``, in lower case and without a port. ``text`` is a value
+    of the command-line ``option`` that allows a host. Raises :class:`ConfigError` unless ``text``
+    is one name or address."""
     found = re.fullmatch(_HOST_AND_PORT, text.lower())
     if found is None:
         raise ConfigError(f"{option} {text}: write one name or address, such as trex.example.com")
@@ -144,7 +149,8 @@ def allowed_host(option: str, text: str) -> str:
 
 def _allowed_origin(text: str) -> str:
     """A value of ``--http-allow-origin``, in the form that browsers send. Raises
-    :class:`ConfigError`."""
+    :class:`ConfigError` unless the value is the scheme and host of one site, with an optional
+    port."""
     found = re.fullmatch(rf"(?P<scheme>https?)://{_HOST_AND_PORT}/?", text.lower())
     if found is None:
         raise ConfigError(
@@ -170,7 +176,8 @@ def _parsed(option: str, address: str) -> Path | tuple[str, int]:
 @contextmanager
 def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
     """Listen on ``address``, the value of the command-line ``option``. Yields the socket and the
-    host ("": a unix socket). Raises :class:`ConfigError`."""
+    host ("": a unix socket). Raises :class:`ConfigError` if the address is invalid or cannot be
+    listened on."""
     where, inode = _parsed(option, address), 0
     try:
         if isinstance(where, Path):

@@ -10,7 +10,8 @@ from trex_paxos.runtime.http.errors import RefusedError
 
 async def body_of(request: Request, bytes_max: int, wait_s: float) -> bytes:
     """The whole body, which must have at most ``bytes_max`` bytes and arrive within ``wait_s``
-    seconds. Raises :class:`RefusedError`."""
+    seconds. Raises :class:`RefusedError` with 413 if the body is larger, 408 if it is late, and 400
+    if the client disconnects."""
     body = bytearray()
     try:
         with anyio.move_on_after(wait_s):

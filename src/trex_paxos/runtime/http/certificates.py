@@ -29,7 +29,8 @@ class Foreigner(NamedTuple):
 def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> Foreigner | None:
     """The foreign holder of ``certificate`` (DER); None if the cluster's ``authority`` (PEM) has
     signed the certificate. Only that signature counts: another authority can write any issuer.
-    Raises :class:`ConfigError`."""
+    Raises :class:`ConfigError` if the certificate is unreadable, or is of another authority but
+    names a role of this cluster."""
     try:
         read = x509.load_der_x509_certificate(certificate)
         names = read.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)

@@ -91,7 +91,8 @@ class Connection(H11Protocol):
         super().resume_writing()
 
     def send_400_response(self, msg: str) -> None:
-        """Reply to malformed HTTP with a JSON error."""
+        """Reply to malformed HTTP with a JSON error. Then close the connection. If another answer
+        is in progress, abort without a reply."""
         if self._requests:  # the connection is in the middle of another answer
             self.abort()
             return

@@ -50,7 +50,8 @@ class Tokens:
         return tokens
 
     def current(self) -> list[bytes]:
-        """The tokens now."""
+        """The bearer tokens that the file holds now. If the file is unusable, log that once and
+        return no tokens."""
         try:
             tokens = self._read()
         except ConfigError as error:
@@ -84,9 +85,11 @@ class Tls:
         *,
         is_named: bool = False,
     ) -> None:
-        """``option`` is the command-line option that opened the port. ``is_named`` is true if the
-        operator has named ``credentials`` as the port's certificate. Raises
-        :class:`ConfigError`."""
+        """``certificate`` is a PEM file with the port's certificate and key; None: use those of
+        ``credentials``. ``client_ca`` is a file of further authorities for clients, or "".
+        ``option`` is the command-line option that opened the port. ``is_named`` is true if the
+        operator has named ``credentials`` as the port's certificate. Raises :class:`ConfigError` if
+        the certificate or the authorities are unusable."""
         self.option: Final = option
         self.has_tls12: Final = is_named or certificate is not None
         self._credentials = credentials
@@ -101,8 +104,9 @@ class Tls:
         them."""
 
     def _load(self) -> tuple[ssl.SSLContext, Validity]:
-        """Build a new context. The context of ``credentials`` is never used, so nothing here
-        changes what nodes accept."""
+        """Build a new TLS context, and return it with the certificate's dates. Raises
+        :class:`ConfigError` if the certificate or key is unusable. The context of ``credentials``
+        is never used, so nothing here changes what nodes accept."""
         context, folder = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self._credentials.folder
         versions = ssl.TLSVersion
         context.minimum_version = versions.TLSv1_2 if self.has_tls12 else versions.TLSv1_3
@@ -137,7 +141,8 @@ class Tls:
         return stamp, self.authorities.trusted() if self.authorities else frozenset()
 
     def refresh(self) -> None:
-        """Load renewed certificates. Raises :class:`ConfigError`, and then keeps the old ones."""
+        """Load renewed certificates. Raises :class:`ConfigError` if they are unusable, and then
+        keeps the old ones."""
         sources = self._sources()
         if self._credentials.refresh() or sources != self._loaded:
             self._loaded = sources  # first, so that a fault is reported only once

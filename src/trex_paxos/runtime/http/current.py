@@ -10,7 +10,8 @@ from trex_paxos.runtime.files import read_regular
 
 
 def stamp_of(file: Path) -> tuple[int, ...]:
-    """Numbers that change when ``file`` is written or replaced, even if its date is preserved."""
+    """Numbers that change when ``file`` is written or replaced, even if its date is preserved.
+    Empty if the file is missing or cannot be reached."""
     try:
         status = file.stat()
     except OSError:

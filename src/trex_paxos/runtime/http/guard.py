@@ -111,7 +111,9 @@ class Guard:
     refusals: RefusalLog = field(default_factory=RefusalLog)
 
     def admit(self, shown: Presented) -> Admitted:
-        """The caller of a request. Raises :class:`RefusedError`, whose ``reason`` is the cause."""
+        """Authenticate a request from what it has presented (``shown``), and return the caller's
+        name and rights. If the caller has no access, log that and raise :class:`RefusedError`,
+        whose ``reason`` is the cause."""
         self.check_page(shown)
         try:
             caller = self._caller(shown)
@@ -122,7 +124,9 @@ class Guard:
 
     async def with_token(self, shown: Presented) -> Presented:
         """``shown`` with the user's login token in place of a password of HTTP's Basic, so that
-        :meth:`admit` need not wait. Raises :class:`RefusedError`."""
+        :meth:`admit` need not wait. Without such a password, or without a file of users, ``shown``
+        is returned unchanged. Raises :class:`RefusedError` if the password is wrong, may not be
+        tried, or cannot be checked now."""
         scheme, _, encoded = shown.authorization.partition(" ")
         if self.users is None or scheme.lower() != "basic":
             return shown
@@ -160,7 +164,8 @@ class Guard:
 
     def _certified(self, shown: Presented) -> Grant | Foreigner | None:
         """The holder of the caller's certificate, which is valid now; None if the caller shows no
-        certificate."""
+        certificate. Raises :class:`RefusedError` if the certificate is not accepted, or the port
+        requires a certificate and there is none."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
             return self._foreigner(certificate, shown.session) or self._grant(certificate)
         if self.needs_certificate:
@@ -191,7 +196,10 @@ class Guard:
     def _user(self, authorization: str, foreigner: Foreigner | None) -> Grant | None:
         """The rights of the user that the ``authorization`` header names, or else that
         ``foreigner``, the holder of a ``--client-ca`` certificate, names. As in etcd, a login token
-        counts before a certificate's common name."""
+        counts before a certificate's common name. Without a file of users, any ``foreigner`` is an
+        admin. Otherwise returns None for an unknown token or if nobody is named, and raises
+        :class:`RefusedError` if the common name is no user, or that user must also send a
+        password."""
         if self.users is None:  # the write credentials limit every role
             return Grant(foreigner.name or "unnamed", "admin") if foreigner else None
         if authorization:
@@ -212,7 +220,9 @@ class Guard:
         raise RefusedError(403, "forbidden", why)
 
     def _foreigner(self, certificate: bytes, session: ssl.SSLObject) -> Foreigner | None:
-        """The holder of a certificate of ``--client-ca``; None for a certificate of the cluster."""
+        """The holder of a certificate of ``--client-ca``; None for a certificate of the cluster.
+        Raises :class:`RefusedError` if the certificate is invalid or has expired, or no trusted
+        authority vouches for it now."""
         if self.authorities is None:
             return None
         try:
@@ -291,7 +301,9 @@ class Guard:
         return True
 
     def _grant(self, certificate: bytes) -> Grant:
-        """The grant of a certificate that the cluster's authority has signed."""
+        """The name and rights in a certificate that the cluster's authority has signed. Raises
+        :class:`RefusedError` if the certificate is invalid, expired or revoked, or the revocations
+        are not known yet."""
         try:
             holder = _holder_of(certificate, self.cluster_id)
         except ConfigError as error:

@@ -58,28 +58,35 @@ class Logins:
         self._read()
 
     def is_usable(self) -> bool:
-        """True if the file can be used now."""
+        """True if the file of users can be used now. The file is read again after a change or a
+        fault."""
         if self._trouble or stamp_of(self._file) != self._stamp:
             self._read()
         return not self._trouble
 
     def named(self, name: str) -> Grant | None:
-        """The rights of the user ``name``, if there is one."""
+        """The rights of the user ``name``, if there is one. Raises :class:`RefusedError` while the
+        file of users is unusable."""
         self._refresh()
         return self._grants.get(name)
 
     def has_password(self, name: str) -> bool:
-        """True if ``name`` is a user with a password."""
+        """True if ``name`` is a user with a password. Raises :class:`RefusedError` while the file
+        of users is unusable."""
         self._refresh()
         return name in self._passwords
 
     def bearer(self, authorization: str) -> Grant | None:
-        """The rights of the user whose login token is in that header, with or without a scheme."""
+        """The rights of the user whose login token is in the ``authorization`` header, with or
+        without a scheme; None for an unknown token. Raises :class:`RefusedError` while the file of
+        users is unusable."""
         self._refresh()
         return self._by_token.get(_digest(authorization.rpartition(" ")[2]))
 
     async def token_for(self, name: str, password: bytes, address: str) -> str:
-        """The login token of ``name``, if ``password`` is right. The caller is at ``address``."""
+        """The login token of ``name``, if ``password`` is right. The caller is at ``address``.
+        Raises :class:`RefusedError` with 401 for a wrong name or password, 429 if the check has not
+        ended within LOGIN_S, and 503 while the file of users is unusable."""
         self._refresh()
         try:
             async with asyncio.timeout(LOGIN_S):
@@ -126,8 +133,9 @@ class Logins:
     async def _is_right(
         self, name: str, known: Password | None, password: bytes, address: str
     ) -> bool:
-        """True if ``password`` is right. A password is hashed once, however many machines send it
-        at the same time. An unknown name takes as long as a wrong password."""
+        """True if ``password`` matches ``known``, the stored hash of the user ``name`` (None if
+        there is none). A password is hashed once, however many machines send it at the same time.
+        An unknown name takes as long as a wrong password."""
         fast = self._fast(name, known, password)
         if fast in self._proven:
             return True

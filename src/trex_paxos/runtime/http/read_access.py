@@ -57,7 +57,8 @@ class ReadAccess:
 
     def has_row(self, kind: str, name: str) -> bool:
         """True if the request may read a row. The ``name`` of a claim is the name of the lock or
-        election."""
+        election. A row of another ``kind`` than key, member or claim needs the right to read all
+        names."""
         return self.has(name if kind in ("config", "member", "claim") else "")
 
     def shows(self, change: Change) -> bool:

@@ -27,8 +27,9 @@ class RefusalLog:
 
     def add(self, option: str, cause: str, address: str, why: str) -> None:
         """Log that the port of ``option`` refused the caller at ``address``. ``cause`` is one of a
-        few fixed words. ``why`` names the option that would admit the caller, and holds no
-        secret."""
+        few fixed words. ``why`` names the option that would admit the caller, and holds no secret.
+        Each cause is logged at most once in QUIET_S, with the number of refusals since its last
+        line."""
         now_s = time.monotonic()
         self._times[cause] += 1
         if now_s >= self._next_s.get(cause, now_s):
@@ -39,7 +40,9 @@ class RefusalLog:
 
 
 def why_no_handshake(error: ssl.SSLError, option: str, *, has_tls12: bool) -> tuple[str, str]:
-    """The ``cause`` and ``why`` of a handshake that has failed at the port of ``option``."""
+    """A fixed word for the cause, and a sentence with advice, for a TLS handshake that has failed
+    at the port of the command-line ``option``. ``has_tls12`` is true if that port accepts TLS
+    1.2."""
     name, fault = f"{error.reason or error}".replace("_", " ").lower(), tls_fault(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         why = f"its certificate is refused ({error.verify_message})"

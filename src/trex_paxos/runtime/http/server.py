@@ -58,7 +58,8 @@ class _RenewedAcceptor(Acceptor):
         self._use_context()
 
     def refresh(self) -> None:
-        """Load renewed certificates for new connections. Raises :class:`ConfigError`."""
+        """Load renewed certificates for new connections. Raises :class:`ConfigError` if they are
+        unusable; the old ones then stay in use."""
         if self._tls is not None:
             self._tls.refresh()
             self._use_context()
@@ -100,7 +101,8 @@ async def _refresh(state: ServerState, acceptor: _RenewedAcceptor) -> None:
 async def serving(
     app: ASGIApp, sock: socket.socket, tls: Tls | None = None, shared: SharedPort | None = None
 ) -> AsyncIterator[None]:
-    """Serve ``app`` on ``sock`` until the block ends."""
+    """Serve ``app`` on ``sock`` until the block ends. ``shared`` lets another protocol use the same
+    socket beside HTTP/1."""
     config = Config(
         app,
         http=Connection,

@@ -16,7 +16,8 @@ class Shares:
         self._held: Counter[Hashable] = Counter()
 
     def has_room(self, who: Hashable, limit: int) -> bool:
-        """True if ``who`` may take another place."""
+        """True if ``who`` may take another place. There are ``limit`` places for all callers
+        together, and a quarter more for callers that hold less than 1/32 of ``limit``."""
         return self.total < limit + (limit // 4 if self._held[who] < limit // 32 else 0)
 
     def add(self, who: Hashable, places: int) -> None:

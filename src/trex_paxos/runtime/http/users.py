@@ -73,7 +73,8 @@ def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _user(name: str, entry: dict[str, object]) -> User:
-    """The user that ``entry`` describes. Raises ``ValueError``, which names the user."""
+    """The user that ``entry`` describes. Raises ``ValueError``, which names the user, if the entry
+    is invalid."""
     try:
         user = msgspec.convert(entry, User)
         user.grant(name)
@@ -85,7 +86,8 @@ def _user(name: str, entry: dict[str, object]) -> User:
 
 
 def read_users(file: Path) -> dict[str, User]:
-    """The users in ``file``, by name. Raises :class:`ConfigError`."""
+    """The users in ``file``, by name. Raises :class:`ConfigError` if the file is unreadable, not
+    secret or damaged, or two users have the same password hash."""
     try:
         data, status = read_current(file)
     except OSError as error:

@@ -200,7 +200,8 @@ class TlsAcceptor(Acceptor):
         self._refused = refused
 
     async def pause(self) -> None:
-        """Enforce the limits."""
+        """Drop the oldest unfinished handshake if there are too many, and wait until the rate limit
+        allows the next handshake."""
         if self._pending_max is not None and len(self.new) > self._pending_max:
             self.drop_oldest()
             self._count("too_many_greetings")

@@ -44,7 +44,7 @@ async def connect_checked(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
     """Open a TLS connection, and return the streams and the holder of the server's certificate.
     Raises ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if the certificate is
-    rejected."""
+    rejected. ``check`` returns why that certificate is rejected, or ""."""
     async with asyncio.timeout(timeout_s):
         reader, writer = await open_tls(await resolved(host), port, context)
     try:
@@ -112,7 +112,8 @@ class CatchupLink:
         on_read: Callable[[int], None] = lambda _size: None,
     ) -> Frame:
         """Send ``request`` and return the frame of the answer. ``on_read`` gets the size of each
-        read. Raises ``OSError`` (including ``TimeoutError``) or :class:`FrameError`."""
+        read. Raises ``OSError`` if the connection fails or closes, ``TimeoutError`` after
+        ``timeout_s``, and :class:`FrameError` unless the answer is one valid frame."""
         # No drain(): a request is small, and a server that has refused and closed the connection
         # has left a reason to be read.
         if not self._writer.is_closing():

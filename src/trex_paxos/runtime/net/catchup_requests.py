@@ -18,8 +18,8 @@ def request_reader() -> asyncio.StreamReader:
 
 
 async def read_request(reader: asyncio.StreamReader, cluster_id: bytes) -> CatchupMessage | None:
-    """Read the next request; None at the end of the connection. Raises ``FrameError``, or
-    ``IncompleteReadError`` if the connection ends within a request."""
+    """Read the next request; None at the end of the connection. Raises ``FrameError`` for invalid
+    data, or ``IncompleteReadError`` if the connection ends within a request."""
     try:
         header = await reader.readexactly(HEADER_BYTES)
     except asyncio.IncompleteReadError as error:

@@ -36,7 +36,7 @@ class CatchupService(Protocol):
     """The parts in which catch-up servers differ."""
 
     async def admit(self, session: CatchupPeer) -> bool:
-        """Register a new session, or send a refusal and return False."""
+        """Register a new session and return True, or send a refusal and return False."""
         ...
 
     def request_timeout_s(self, session: CatchupPeer) -> float:

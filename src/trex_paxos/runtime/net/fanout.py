@@ -107,7 +107,9 @@ def _carried(
     are_details: bool = False,
     is_quiet: bool = False,
 ) -> Iterator[bytes]:
-    """Frames that hold ``datagrams``; if there are none, one empty frame that renews the lease."""
+    """Frames that hold ``datagrams``; if there are none, one empty frame that renews the lease.
+    ``are_details`` marks datagrams that only monitors need. With ``is_quiet``, a follower asks not
+    to get such datagrams."""
     for at in range(0, max(1, len(datagrams)), CARRIED_MAX):
         some = Carried(tuple(map(bytes, datagrams[at : at + CARRIED_MAX])), are_details, is_quiet)
         yield frame(identity, Channel.CATCHUP, encode_body(some))
@@ -143,7 +145,10 @@ class _Follower:
         self.up: Final = TokenBucket(UP_PER_S_MAX, UP_PER_S_MAX, now_s)
 
     def write(self, data: bytes, now_s: float) -> str:
-        """Send ``data`` unless the buffer is full. Returns the counter to increment, or ""."""
+        """Send ``data`` to the follower, or drop ``data`` if the buffer is full. Returns the name
+        of the counter to increment: "follower.lost" for dropped data, or "follower.stuck" if the
+        buffer has been full for STUCK_S, which also ends the connection. Returns "" if the data was
+        sent, or the connection is closing."""
         if self._transport.is_closing():
             return ""
         if self._transport.get_write_buffer_size() + len(data) <= FOLLOWER_BYTES_MAX:
@@ -216,7 +221,8 @@ class Fanout:
         return sum(each.follow.own == own for each in self._followers)
 
     def _why_not(self, follow: Follow, path: tuple[int, ...] | None) -> str:
-        """Why this follower is refused; "" if the follower is accepted."""
+        """Why this follower is refused; "" if the follower is accepted. ``path`` is this node's
+        route to the voters; None while the node gets no stream."""
         if path is None:
             return "it gets no stream itself now"
         if follow.instance in path:
@@ -233,8 +239,9 @@ class Fanout:
         may: Callable[[], bool] = lambda: True,
     ) -> None:
         """Forward the stream to the sender of ``follow`` until that follower leaves, or ``may``
-        returns False at a renewal. The caller must then close the connection. Raises ``FrameError``
-        on invalid data, ``TimeoutError`` when the lease expires, or ``OSError``."""
+        returns False at a renewal. A follower that is refused is told why, and which relays to try.
+        The caller must then close the connection. Raises ``FrameError`` on invalid data,
+        ``TimeoutError`` when the lease expires, or ``OSError``."""
         if writer.is_closing():
             return
         path = self._path()
@@ -350,7 +357,9 @@ class FollowerFeed:
         """Datagrams that arrived together with the first answer."""
 
     async def begin(self, follow: Follow) -> None:
-        """Send ``follow`` and wait for the answer. Raises ``ConnectionError``."""
+        """Send the request ``follow``, and wait until the other node accepts. Raises
+        :class:`AskedOtherError` if that node refuses, and ``ConnectionError`` if the connection
+        fails or the answer is invalid."""
         self._writer.write(frame(self._identity, Channel.CATCHUP, encode_body(follow)))
         while not self.path:
             self._first += await self._read()

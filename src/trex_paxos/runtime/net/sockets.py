@@ -72,7 +72,8 @@ def addresses_of(host: str) -> list[str]:
 
 
 def _looked_up(host: str, family: socket.AddressFamily) -> tuple[list[str], str]:
-    """The addresses of one family, or the reason why there are none."""
+    """The pair (addresses of ``host`` in one family, ""), or ([], the reason) if the lookup
+    fails."""
     try:
         answers = socket.getaddrinfo(host, None, family)
     except OSError as error:
@@ -218,8 +219,8 @@ def _ipv6_interfaces() -> list[tuple[str, str]]:
 
 def stream_address(cluster: ClusterConfig) -> str:
     """The current address of the interface that ``[stream] interface`` selects on this machine, in
-    the group's address family. Raises :class:`AddressError`, which lists the interfaces. For "auto"
-    this blocks like :func:`addresses_of`."""
+    the group's address family. Raises :class:`AddressError`, which lists the interfaces, if there
+    is no such address. For "auto" this blocks like :func:`addresses_of`."""
     wanted, group = cluster.stream.interface, cluster.stream.group
     if wanted in (ANY_INTERFACE, _ANY_IPV6):
         if not is_ipv6(group) and _has_route(group):
@@ -273,8 +274,8 @@ def source_towards(address: str) -> str:
 
 def way_to_voters(cluster: ClusterConfig) -> str:
     """The local address of the route to the first voter on another machine; a loopback address only
-    if all voters are on this machine. Raises :class:`AddressError`. Blocks like
-    :func:`addresses_of`."""
+    if all voters are on this machine. Raises :class:`AddressError` if a voter has no address or
+    route, and no other voter is found on another machine. Blocks like :func:`addresses_of`."""
     local, trouble = "", ""
     for host in [voter.host for voter in cluster.voters]:
         try:
@@ -322,7 +323,8 @@ def join(sock: socket.socket, group: str, address: str) -> bool:
 
 def join_again(sock: socket.socket, group: str, before: str, address: str) -> bool:
     """Like :func:`join`, for a socket that joined when the address was ``before``. Joins on a
-    recreated interface, and does nothing on an unchanged interface."""
+    recreated interface, and does nothing on an unchanged interface. Returns True if the socket has
+    joined anew."""
     if not join(sock, group, address):
         return False
     # The kernel keeps the membership of an interface that is gone, and allows a socket only 20.

@@ -11,7 +11,8 @@ from pathlib import Path
 
 def private_socket(path: Path, waiting_max: int) -> tuple[socket.socket, int]:
     """Open a listening socket that only the owner can use. Returns the socket and the inode of the
-    socket file. Replaces a stale socket file that no process listens on. Raises ``OSError``."""
+    socket file. Replaces a stale socket file that no process listens on. ``waiting_max`` is the
+    backlog. Raises ``OSError``, also if a process listens there already."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
