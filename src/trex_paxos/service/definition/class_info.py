@@ -137,8 +137,9 @@ class ClassInfo:
     def kept(self, names: Iterable[str], *, keeps_caches: bool) -> list[str]:
         """The attributes among ``names`` that a snapshot stores, in the order of writing.
 
-        A class with fields gets the order of the typed form, so that the bytes do not depend on the
-        order in which the attributes were set.
+        The values of cached properties are among them only with ``keeps_caches``. A class with
+        fields gets the order of the typed form, so that the bytes do not depend on the order in
+        which the attributes were set.
         """
         dropped = _NOT_KEPT if keeps_caches else _NOT_KEPT | self.caches
         kept = [name for name in names if name not in dropped]
@@ -201,7 +202,10 @@ class_info_of: Final[Callable[[type], ClassInfo]] = lru_cache(maxsize=4096)(Clas
 
 
 def items_of(base: str, value: Any) -> list[Any]:  # noqa: ANN401
-    """The items of a container. For a dict, keys and values alternate."""
+    """The items of a container. For a dict, keys and values alternate.
+
+    ``base`` names the container's built-in class, as a key of BASES.
+    """
     cls = BASES[base]
     if not issubclass(cls, dict):
         return list(cls.__iter__(value))
@@ -224,7 +228,7 @@ def set_option(base: str, empty: Any, option: Any) -> None:  # noqa: ANN401
 
 
 def add_items(base: str, value: Any, items: list[Any]) -> None:  # noqa: ANN401
-    """The inverse of :func:`items_of`, for a container that can change."""
+    """Add ``items``, as :func:`items_of` lists them, to the mutable container ``value``."""
     cls = BASES[base]
     for at in range(0, len(items), _ADDED_AT_ONCE):
         some = items[at : at + _ADDED_AT_ONCE]

@@ -135,7 +135,8 @@ def _calls_left() -> c_int:
     """CPython's count of the nested calls that this thread may still make.
 
     The counter's address differs by version, so the counter is found by behaviour: it precedes the
-    recursion limit in memory, and each nested call decrements it.
+    recursion limit in memory, and each nested call decrements it. Raises ``RuntimeError`` if no
+    such counter is found.
     """
     import ctypes
 

@@ -75,8 +75,8 @@ def begun(databases: Sequence[Connection]) -> None:
 def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVICES_LEVEL) -> None:
     """Commit the transactions that a command has left open if ``is_kept``, and else roll them back.
 
-    Below SERVICES_LEVEL they are always committed. A commit that fails raises, and leaves no
-    transaction open.
+    If the feature ``level`` is below SERVICES_LEVEL, they are always committed. A commit that fails
+    raises, and leaves no transaction open.
     """
     is_old = level < SERVICES_LEVEL
     for database in databases if level >= BEGINS_AGAIN_LEVEL else ():
@@ -128,7 +128,11 @@ def size_of(connection: Connection) -> int:
 
 
 def load_pages(connection: Connection, image: bytes) -> None:
-    """Replace the main database, and keep the pragmas that ``deserialize`` alone would reset."""
+    """Replace the main database with the serialised database ``image``.
+
+    An open transaction is committed first. The pragmas that ``deserialize`` alone would reset are
+    kept.
+    """
     with _outside_a_transaction(connection), _asking(connection) as ask:
         before = {name: ask(f"pragma main.{name}") for name in _RESET_BY_LOADING}
         connection.deserialize(image)
@@ -230,7 +234,11 @@ def _asking(connection: Connection) -> Iterator[_Ask]:
 
 
 def _contents(ask: _Ask, schema: str, title: str) -> Iterator[tuple[str, object]]:
-    """The tables, indexes, views and triggers of a database, with a digest of each table's rows."""
+    """The tables, indexes, views and triggers of a database, with a digest of each table's rows.
+
+    Yields (label, (SQL, digest)) for each. The label is ``title``, formatted with the kind (such as
+    "table"), followed by the name. ``ask`` runs SQL.
+    """
     schema = _quoted(schema)
     for kind, name, sql in ask(f"select type, name, sql from {schema}.sqlite_master"):  # noqa: S608
         rows = []
@@ -250,7 +258,7 @@ def _outline(value: object, depth: int = _DEPTH_MAX) -> object:
     """A copy of ``value`` that is equal for the values that two calls of ``__init__`` create.
 
     An object that can only be compared by identity, such as a lock, is replaced by the name of its
-    type.
+    type. Containers are entered down to ``depth`` levels.
     """
     if isinstance(value, FunctionType | MethodType):
         return getattr(value, "__code__", None)

@@ -194,7 +194,7 @@ def reached(
     """The ``roots`` and all objects that they hold, by id.
 
     The search leaves out the ``stops``, and does not enter the ``lasts`` or the globals of a
-    function.
+    function. The search stops without an error once ``limit`` objects are found.
     """
     stop_ids, last_ids = set(map(id, stops)), set(map(id, lasts))
     found: dict[int, object] = {}
@@ -212,7 +212,10 @@ def reached(
 
 
 def _paths_in(value: object, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
-    """The paths to the defaultdicts in ``value`` that lead through attributes alone."""
+    """The paths to the defaultdicts in ``value`` that lead through attributes alone.
+
+    Each result begins with ``path``, the attribute names that lead to ``value``.
+    """
     if isinstance(value, defaultdict):
         yield path
     elif len(path) < _PATH_DEPTH_MAX and can_change(value):

@@ -144,7 +144,10 @@ def source_of(module: types.ModuleType) -> bytes:
 
 
 def _codes_in(module: types.ModuleType, sequences: tuple[type, ...]) -> Iterator[types.CodeType]:
-    """The code of each function that ``module`` defines, at any depth."""
+    """The code of each function that ``module`` defines, at any depth.
+
+    ``sequences`` are the classes, such as tuple, whose items are searched too.
+    """
     todo: list[Any] = list(vars(module).values())
     met: set[int] = set()
     for each in todo:  # the list grows meanwhile

@@ -113,7 +113,10 @@ class Names:
         return any(f"{name}.".startswith(f"{each}.") for name in names for each in self._packages)
 
     def name_of(self, thing: Any) -> str:  # noqa: ANN401
-        """The name of a class or function. Raises :class:`UnlistedError`."""
+        """The name under which a snapshot stores a class or function.
+
+        Raises :class:`UnlistedError` if a state may not name ``thing``.
+        """
         if thing not in self._names:
             self._names[thing] = self._new_name(thing)
         return self._names[thing]
@@ -136,7 +139,10 @@ class Names:
         return {base.__module__ for cls in classes for base in cls.__mro__}
 
     def find(self, name: str) -> Any:  # noqa: ANN401
-        """The class or function with this name. Raises :class:`UnlistedError`."""
+        """The class or function that a snapshot stores under ``name``.
+
+        Raises :class:`UnlistedError` if there is none, or if a state may not name it.
+        """
         if name in self._known:
             return self._known[name]
         if name.endswith(_ANNOTATE):
@@ -156,11 +162,17 @@ class Names:
         return found
 
     def constant_name(self, module: str, path: str) -> str:
-        """The name for a variable of a listed module, or of a class in such a module."""
+        """The name under which a snapshot refers to a variable of a listed module.
+
+        ``path`` is the variable's dotted name within ``module``, and may lead through classes.
+        """
         return self._name_in(module, path)
 
     def find_constant(self, name: str) -> object:
-        """The value for a :meth:`constant_name`, or None. Raises :class:`UnlistedError`."""
+        """The value of the variable that a :meth:`constant_name` names, or None if there is none.
+
+        Raises :class:`UnlistedError` if the variable's module is not listed.
+        """
         module, path = self._parts(name)
         if not self.is_listed(module):
             raise self._unlisted(module, path)
@@ -181,7 +193,8 @@ class Names:
     def names_of_code(self, function: types.FunctionType) -> tuple[str, str]:
         """The name of a lambda or inner function, and the checksum of the function's source.
 
-        Raises :class:`UnlistedError`.
+        Raises :class:`UnlistedError` if the function's module is not listed, or if the function
+        cannot be found in that module.
         """
         module = function.__globals__.get("__name__", "")
         if not self.is_listed(module):
@@ -194,7 +207,10 @@ class Names:
         return self._name_in(module, names[0]), names[1]
 
     def find_code(self, name: str, checksum: str) -> tuple[types.CodeType, dict[str, Any]]:
-        """The code and the globals for :meth:`names_of_code`. Raises :class:`UnlistedError`."""
+        """The code and the globals of the function that :meth:`names_of_code` has named.
+
+        Raises :class:`UnlistedError` if the module is not listed, or no longer has such a function.
+        """
         module, path = self._parts(name)
         if not self.is_listed(module):
             raise self._unlisted(module, path)
@@ -293,7 +309,10 @@ def _private_end(path: str) -> str:
 
 
 def _within(module: types.ModuleType, path: str) -> object:
-    """Look ``path`` up in a module, through classes alone. No hook of those classes runs."""
+    """Look ``path`` up in a module, through classes alone. No hook of those classes runs.
+
+    Returns None if nothing is found.
+    """
     first, *steps = path.split(".")
     found = vars(module).get(first)
     for step in steps:

@@ -40,7 +40,11 @@ _KEY_TYPES: Final = (str, bytes, int, UUID)
 
 
 def codec_for(what: str, annotation: object, *, is_argument: bool = False) -> Codec:
-    """The codec of ``what``, an attribute or argument. Raises :class:`ServiceError`."""
+    """The codec for the type ``annotation``.
+
+    ``what`` names the attribute or argument in messages. Raises :class:`ServiceError` if the type
+    cannot be replicated.
+    """
     try:
         return Codec(annotation, is_argument=is_argument)
     except (TypeError, NameError, RecursionError) as error:
@@ -48,7 +52,11 @@ def codec_for(what: str, annotation: object, *, is_argument: bool = False) -> Co
 
 
 def _sent_codec(what: str, annotation: object, *, is_argument: bool = False) -> Codec:
-    """As :func:`codec_for`, for an argument or a result."""
+    """As :func:`codec_for`, for an argument or a result.
+
+    Also raises :class:`ServiceError` if the type holds a lock, a logger or a table of SQLAlchemy,
+    which a call cannot carry.
+    """
     codec = codec_for(what, annotation, is_argument=is_argument)
     for kind in codec.kind.within():
         if isinstance(kind, LocalKind):
@@ -67,7 +75,8 @@ def _sent_codec(what: str, annotation: object, *, is_argument: bool = False) -> 
 def hints_of(what: str, annotated: object, names: dict[str, Any]) -> dict[str, Any]:
     """The evaluated annotations of a class or function.
 
-    The annotations may use ``names`` as well as the module's globals. Raises :class:`ServiceError`.
+    The annotations may use ``names`` as well as the module's globals. Raises :class:`ServiceError`
+    if one cannot be evaluated. ``what`` names ``annotated`` in that message.
     """
     try:
         return get_type_hints(annotated, localns=names or None, include_extras=True)
@@ -198,7 +207,10 @@ class Method:
         return encode_request(ServiceCall(self.name, self.level, arguments, bucket))
 
     def parse_call(self, texts: Sequence[str], named: Mapping[str, str]) -> bytes:
-        """As :meth:`encode_call`, for the words of a command line."""
+        """As :meth:`encode_call`, for the words of a command line.
+
+        ``texts`` are the arguments by position, and ``named`` are those by name.
+        """
         values = {}
         for name, text in self._bound(texts, named):
             try:
@@ -224,8 +236,9 @@ class Method:
     ) -> tuple[list[Any], dict[str, Any]]:
         """The arguments of ``call``, by position and by name.
 
-        Raises ``TypeError``. If ``is_logged``, the call was already accepted into the log, so no
-        newer limit applies.
+        Raises ``TypeError`` if an argument is unknown, missing or invalid. If ``is_logged``, the
+        call was already accepted into the log, so no newer limit applies. ``is_below_6`` decodes by
+        the rules below feature level 6.
         """
         if is_logged or sum(map(len, call.arguments.values())) <= HARMLESS_BYTES:
             return self._decoded(call, is_logged=is_logged, is_below_6=is_below_6)
@@ -261,7 +274,8 @@ class Method:
     def masked(self, result: CallResult) -> CallResult:
         """Convert ``result`` for a caller without the class: hide what pydantic would hide.
 
-        That is secrets and excluded fields. Returns ``Lost`` if the value cannot be converted.
+        That is secrets and excluded fields. Returns ``Lost`` if the value cannot be converted. A
+        result other than ``Returned`` is returned unchanged.
         """
         if not isinstance(result, Returned):
             return result

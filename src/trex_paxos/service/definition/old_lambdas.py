@@ -64,10 +64,11 @@ def named_as_on_3_11(
     functions: Iterable[tuple[Function, types.CodeType]],
     checksum_of: Callable[[types.CodeType], int],
 ) -> Iterator[tuple[str, int, types.CodeType]]:
-    """The path and the checksum of each code object, as on Python 3.11.
+    """Yield (path, checksum, code) for each of ``functions``, as on Python 3.11.
 
-    An inner ``def`` gets the checksum of the current bytecode: such a function usually has a unique
-    name, and is then found without a checksum.
+    The path is the qualified name with the outer variables. An inner ``def`` gets the checksum of
+    the current bytecode, from ``checksum_of``: such a function usually has a unique name, and is
+    then found without a checksum.
     """
     qualified = dict(_qualified_names(tree, ""))
     for node, code in functions:
@@ -83,7 +84,10 @@ def named_as_on_3_11(
 
 
 def _class_of(qualified: str, code: types.CodeType) -> str:
-    """The class whose name Python puts before private names, as in ``_Shop__rate``."""
+    """The prefix that Python puts before private names in ``code``: ``_Shop`` in ``_Shop__rate``.
+
+    ``qualified`` is the function's qualified name. Returns "" if ``code`` uses no private name.
+    """
     prefixes = [f"_{step.lstrip('_')}" for step in reversed(qualified.split("."))]
     used = (it for it in prefixes for name in code.co_names if name.startswith(f"{it}__"))
     return next(used, "")
@@ -201,7 +205,10 @@ class _Scope:
 
 
 def _stored(nodes: Iterable[ast.AST], kind: type[ast.NamedExpr | ast.comprehension]) -> list[str]:
-    """The variables that the loops or the ``:=`` in ``nodes`` set."""
+    """The variables that the loops or the ``:=`` in ``nodes`` set.
+
+    ``kind`` says which of the two.
+    """
     within = nodes if kind is ast.comprehension else (it for one in nodes for it in ast.walk(one))
     return [name for each in within if isinstance(each, kind) for name in _names_in(each.target)]
 

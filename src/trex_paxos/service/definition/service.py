@@ -200,8 +200,11 @@ _service_of: Final = functools.lru_cache(maxsize=64)(Service)
 
 
 def load_service(path: str) -> type:
-    """Import and check the class ``MODULE:CLASS``. The module may be in the current folder. Raises
-    :class:`ServiceError`."""
+    """Import and check the class that ``path`` names as ``MODULE:CLASS``, and return the class.
+
+    The module may be in the current folder. Raises :class:`ServiceError` if the class cannot be
+    imported, or cannot work as a service.
+    """
     module, _, name = path.partition(":")
     if not all(part.isidentifier() for part in (*module.split("."), *name.split("."))):
         raise ServiceError(
@@ -343,7 +346,7 @@ def why_unannotated(instance: object, known: Collection[str]) -> list[str]:
 def _unannotated_in(cls: type, not_state: Collection[str]) -> list[str]:
     """As :func:`why_unannotated`, for a class that is refused anyway.
 
-    The author then learns all faults at once.
+    The author then learns all faults at once. Returns no messages if ``cls()`` raises.
     """
     try:
         return why_unannotated(cls(), (*_hints_of_state(cls, not_state), *not_state))

@@ -74,7 +74,10 @@ class _Repeated(dict[str, Any]):
 
 
 def _object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """A JSON object. ``json`` alone would silently drop the first value of a repeated key."""
+    """A JSON object from its ``pairs``, as a dict that remembers a repeated key, if there is one.
+
+    ``json`` alone would silently drop the first value of a repeated key.
+    """
     entries = dict(pairs)
     if len(entries) == len(pairs):
         return entries
@@ -85,7 +88,10 @@ def _object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def parsed(data: bytes) -> object:
-    """Parse JSON in UTF-8, 16 or 32. :class:`JsonReader` later reports repeated keys and NaN."""
+    """Parse JSON in UTF-8, 16 or 32. :class:`JsonReader` later reports repeated keys and NaN.
+
+    Raises :class:`DumpError` if ``data`` is not JSON.
+    """
     try:
         return json.loads(data, object_pairs_hook=_object_of)
     except UnicodeDecodeError as error:
@@ -125,7 +131,9 @@ class JsonReader:
     ) -> dict[str, Any]:
         """The ``known`` entries of ``value``, which must be a JSON object.
 
-        Records a fault for a repeated key, each unknown key, and each missing ``required`` key.
+        Records a fault for a repeated key, each unknown key, and each missing ``required`` key. If
+        ``known`` is None, every key is known. For a value that is no object, records a fault and
+        returns an empty dict.
         """
         if not isinstance(value, dict):
             self._misfit(place, "an object", value)
@@ -148,7 +156,11 @@ class JsonReader:
         return {key: item for key, item in value.items() if key in known}
 
     def value(self, kind: ValueKind, value: object, place: Place) -> Any:  # noqa: ANN401
-        """The value of the type ``kind`` that the JSON stands for."""
+        """The value of the type ``kind`` that the JSON stands for.
+
+        If the JSON does not fit, records a fault and returns None. ``place`` is the path of
+        ``value`` in the dump.
+        """
         faults_before = len(self.faults)
         with unpacking_state():
             wire = self._wire(kind, value, place)
@@ -255,8 +267,11 @@ class JsonReader:
         return wires
 
     def _check_distinct(self, kind: ValueKind, wires: list[Any], places: Iterable[Place]) -> None:
-        """Note each key or item that a dict or set would silently drop. Different JSON can give
-        equal values, such as the decimals "1.0" and "1.00", so the values are compared."""
+        """Record a fault for each key or item in ``wires`` that a dict or set would silently drop.
+
+        ``places`` has the path of each. Different JSON can give equal values, such as the decimals
+        "1.0" and "1.00", so the values are compared.
+        """
         seen = set()
         for value, place in zip(kind.unpack(wires), places, strict=True):
             if value in seen:
@@ -292,7 +307,10 @@ class JsonReader:
         return dict(zip(keys, items, strict=True))
 
     def _from_pairs(self, kind: DictKind, value: dict[str, Any], place: Place) -> _DictColumns:
-        """The entries of ``{"$pairs": [[key, value], ...]}``."""
+        """The paths, keys and values of the entries of ``{"$pairs": [[key, value], ...]}``.
+
+        Raises ``ValueError`` if ``$pairs`` is not a list of pairs.
+        """
         given = self.entries(value, place, known=("$pairs",))
         pairs = given.get("$pairs", [])
         if type(pairs) is not list or not all(map(_is_pair, pairs)):
@@ -308,7 +326,11 @@ class JsonReader:
     def _from_texts(
         self, kind: DictKind, value: dict[str, Any], place: Place, *, is_number: bool
     ) -> _DictColumns:
-        """The entries of a plain JSON object. ``value`` is emptied on the way, to free memory."""
+        """The paths, keys and values of the entries of a plain JSON object.
+
+        ``is_number`` means that the keys stand for integers. ``value`` is emptied on the way, to
+        free memory.
+        """
         places: list[Place] = []
         keys = []
         items = []
@@ -430,9 +452,10 @@ def _members_of(union: ValueKind) -> dict[ValueKind, ValueKind]:
 
 
 def _member_for(value: object, members: Collection[ValueKind]) -> ValueKind:
-    """The member of a union that JSON of this shape stands for. Raises ``ValueError``.
+    """The member of a union that JSON of this shape stands for.
 
-    No member needs to be tried: an annotation is refused unless the union's members differ in JSON.
+    Raises ``ValueError`` if none fits. No member needs to be tried: an annotation is refused unless
+    the union's members differ in JSON.
     """
     if type(value) is list:
         fitting = [kind for kind in members if type(kind) in (ItemsKind, TupleKind)]
@@ -450,7 +473,10 @@ def _member_for(value: object, members: Collection[ValueKind]) -> ValueKind:
 
 
 def _members_for_map(value: dict[str, Any], members: Collection[ValueKind]) -> list[ValueKind]:
-    """The members that a JSON object may stand for. ``$type`` is needed only if there is doubt."""
+    """The members that a JSON object may stand for. ``$type`` is needed only if there is doubt.
+
+    Raises ``ValueError`` if the union has classes, and the JSON does not select exactly one member.
+    """
     objects = {_type_of(kind): kind for kind in members if isinstance(kind, ObjectKind)}
     maps = [kind for kind in members if type(kind) in (DictKind, TypedDictKind, DequeKind)]
     fitting: list[ValueKind]
@@ -493,7 +519,10 @@ def _is_pair(value: object) -> bool:
 
 
 def _key_in(text: str, *, is_number: bool) -> object:
-    """Convert the key of a JSON object to the JSON that the same value has outside a key."""
+    """Convert the key of a JSON object to the JSON that the same value has outside a key.
+
+    ``is_number`` means that the dict's keys are integers.
+    """
     if is_number and _INTEGER.fullmatch(text):
         return {"$int": text}
     if not _is_mark(text):
@@ -503,7 +532,7 @@ def _key_in(text: str, *, is_number: bool) -> object:
 
 
 def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
-    """Convert a scalar value. Raises ``ValueError``.
+    """Convert a JSON scalar to the type ``kind``. Raises ``ValueError`` if it does not fit.
 
     This function first reads the forms that msgspec cannot read, and refuses numbers that may have
     been rounded. Then msgspec converts the value, and checks the type and the limits.
@@ -553,7 +582,10 @@ def _from_text(text: str, classes: tuple[Any, ...]) -> object:
 
 
 def _marked(value: dict[str, Any]) -> object:
-    """The value of an object with one of :data:`_MARKS`, such as ``{"$int": "1"}``."""
+    """The value of an object with one of :data:`_MARKS`, such as ``{"$int": "1"}``.
+
+    Raises ``ValueError`` for any other object, or if the text under the mark is invalid.
+    """
     mark, text = next(iter(value.items()), ("", ""))
     if mark not in _MARKS:
         # This may be a user's key, which _key_in has mistaken for a mark.

@@ -164,7 +164,8 @@ class ServiceDump:
         """Take the buckets that are still missing from one backup of each group.
 
         Returns the buckets that are still missing afterwards. Those buckets may have moved between
-        two of the backups.
+        two of the backups. Raises :class:`DumpError` if several ``sources`` are not the groups of
+        one sharded service.
         """
         if len(sources) > 1 and not _are_one_service(sources):
             names = ", ".join(source.name for source in sources)
@@ -179,7 +180,10 @@ class ServiceDump:
         return self._missing()
 
     def text(self, attribute: str | None = None) -> Iterator[str]:
-        """The JSON of one attribute, or of everything, in pieces. Raises :class:`DumpError`."""
+        """The JSON of one attribute, or of the whole dump if ``attribute`` is None, in pieces.
+
+        Raises :class:`DumpError` if there is no such attribute, or if the state is damaged.
+        """
         names = self._names()
         if attribute is not None and attribute not in names:
             raise DumpError(f"there is no attribute {attribute!r}. There are: {', '.join(names)}")
@@ -249,7 +253,10 @@ class ServiceDump:
     def _by_bucket(
         self, name: str, held: list[tuple[int, SavedService]], place: Place, indent: bytes
     ) -> Iterator[tuple[str, Iterator[bytes]]]:
-        """The number of each bucket as a key, with the JSON of the bucket's value."""
+        """The number of each bucket as a key, with the JSON of the bucket's value.
+
+        The value is that of the attribute ``name``. ``held`` pairs each bucket with its backup.
+        """
         for bucket, source in held:
             key = str(bucket)
             parts = self._shown(name, bucket, source, (place, key))
@@ -367,7 +374,11 @@ def _mark_of_items(part: list[Any] | dict[str, Any]) -> str | None:
 
 
 def _brackets(first: Any, mark: str | None) -> tuple[bytes, bytes]:  # noqa: ANN401
-    """The JSON text before the first item, and the text after the last item."""
+    """The JSON text before the first item, and the text after the last item.
+
+    ``first`` is the value's first part. ``mark`` is the key under which that part wraps its items,
+    or None.
+    """
     if mark:
         empty_wrapper = _json(first | {mark: []})
         return empty_wrapper.removesuffix(b"]}"), b"]}"

@@ -66,7 +66,8 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
     """The bytes of a seed (a backup from which a cluster starts) with the state of a dump.
 
     ``document`` is the dump's parsed JSON, and is emptied on the way. ``metadata_of`` chooses the
-    cluster whose metadata is kept, counted from 1. Raises :class:`DumpError` and ``ServiceError``.
+    cluster whose metadata is kept, counted from 1. Raises :class:`DumpError` if the dump is invalid
+    or does not fit ``cls``, and ``ServiceError`` if ``cls`` cannot work as a service.
     """
     machine = machine_for(cls)
     service = machine.service
@@ -121,7 +122,8 @@ def _top_entries(reader: JsonReader, document: object) -> dict[str, Any]:
 def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> dict[str, Any]:
     """A dump's entries beside the state, such as the service's name, checked against the class.
 
-    Also gives ``reader`` the paths of the values whose JSON hides their class.
+    Faults are recorded in ``reader``. Also gives ``reader`` the paths of the values whose JSON
+    hides their class.
     """
     paths = given.get(EXACT, [])
     exact = reader.value(Codec(list[str]).kind, paths, (None, EXACT))
@@ -147,7 +149,8 @@ def _read_head(reader: JsonReader, given: dict[str, Any], service: Service) -> d
 def _carried(texts: list[str], chosen: int | None) -> _Carried:
     """Decode the backups under a dump's ``clusters``, and return what the new cluster takes over.
 
-    ``chosen`` is the cluster whose metadata the user wants to keep, counted from 1.
+    ``chosen`` is the cluster whose metadata the user wants to keep, counted from 1. Raises
+    :class:`DumpError` if a backup cannot be read, or if a needed choice is missing or out of range.
     """
     try:
         seeds = [decode_seed("", base64.b64decode(text, validate=True)) for text in texts]
@@ -170,7 +173,8 @@ def _carried(texts: list[str], chosen: int | None) -> _Carried:
 def _index_of_kept(states: list[MetadataState], chosen: int | None) -> int:
     """The index of the group whose metadata is kept.
 
-    If data would be lost, the user must choose.
+    ``chosen`` is the user's choice, counted from 1. Raises :class:`DumpError` if the choice is too
+    large, or if there is none and several groups have keys, members or leases.
     """
     used = [
         number
@@ -201,7 +205,10 @@ class _StateReader:
         self._loaded: dict[int, dict[str, Any]] = defaultdict(dict)
 
     def read(self, given: object) -> dict[int, dict[str, Any]]:
-        """The attributes of each instance. A class without keys has only bucket 0."""
+        """The attributes of each instance, by bucket, from ``given``, the dump's JSON of the state.
+
+        A class without keys has only bucket 0. Faults are recorded in the reader.
+        """
         codecs: dict[str, Codec | None] = self._service.attributes or {OWN: None}
         attributes = self._reader.entries(given, STATE_PLACE, known=codecs, required=codecs)
         for name in list(attributes):
@@ -241,7 +248,11 @@ class _StateReader:
             attributes[name] = reader.value(kind, given, (inner_place, number))
 
     def _spread(self, name: str, kind: DictKind, entries: dict[Any, Any], place: Place) -> None:
-        """Put each entry of a dict into the bucket that the entry's key belongs to."""
+        """Put each entry of a dict into the bucket that the entry's key belongs to.
+
+        Records a fault if a key cannot be hashed to a bucket, or if the service was not sharded
+        before and no method has a key of that type.
+        """
         is_newly_spread = bool(entries) and not self._was_sharded
         if is_newly_spread and kind.key.classes[0] not in _key_classes(self._service):
             why = f"no method has a key of the type {kind.key.name}, so no call would find"
@@ -276,7 +287,10 @@ def _key_classes(service: Service) -> set[type]:
 
 
 def _instance(service: Service, values: dict[str, Any]) -> object:
-    """An instance with these attributes. Raises :class:`DumpError`."""
+    """A new instance with the attributes ``values``.
+
+    Raises :class:`DumpError` if the class cannot load them, for example a damaged database.
+    """
     # Typed values have been checked. What can still fail is what came as bytes: a database, or the
     # class's own snapshot.
     unchecked = [name for name in values if not service.attributes.get(name)]
@@ -327,7 +341,10 @@ def _table_for_all_buckets(carried: _Carried) -> GroupTable:
 
 
 def _written_state(machine: ServiceMachine, feature_level: int) -> bytes:
-    """The service's part of the machine's snapshot."""
+    """The service's part of the machine's snapshot, written at ``feature_level`` or above.
+
+    Raises :class:`DumpError` if the state cannot be written.
+    """
     if feature_level > machine.level:  # the level decides which forms the state may have
         machine.apply(1, machine.level_command(feature_level))
     try:

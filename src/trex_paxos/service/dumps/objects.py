@@ -43,7 +43,11 @@ class ObjectView:
         """The keys of rows that were nested too deeply, and are still to be shown."""
 
     def attribute(self, name: str) -> object:
-        """The value of an attribute, including every object that the value refers to."""
+        """The value of an attribute, including every object that the value refers to.
+
+        The result is ready for JSON. If objects are nested too deep, the result has the value under
+        ``$value`` and those objects under ``$deeper``.
+        """
         self._shown = {(OBJECT, 0)}  # a reference to the service must not show the whole state
         value = self._part(self.attributes[name], 0)
         deeper = []
@@ -78,7 +82,11 @@ class ObjectView:
                 yield from _keys_in(row)
 
     def _part(self, part: Any, depth: int) -> object:  # noqa: ANN401
-        """A value within a stored object as JSON: a scalar, a nested object, or a ``$ref``."""
+        """A value within a stored object as JSON: a scalar, a nested object, or a ``$ref``.
+
+        ``depth`` is the nesting so far. An object gets a ``$ref`` if it was shown before, or if
+        ``depth`` has reached DEPTH_MAX.
+        """
         if type(part) is str:  # JSON cannot hold a lone surrogate
             return part.encode(errors="backslashreplace").decode()
         if type(part) is not list:

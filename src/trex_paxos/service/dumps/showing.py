@@ -270,10 +270,11 @@ class JsonView:
     def parts(
         self, name: str, stored: Iterable[bytes], place: Place, paths: list[str]
     ) -> Iterator[object]:
-        """Show the parts of the attribute at ``place``.
+        """Yield each ``stored`` part of the attribute ``name`` as a value that JSON can hold.
 
-        A database has only one part, as do the bytes from a class's own ``snapshot``. The paths of
-        values whose JSON hides their class are added to ``paths``.
+        ``place`` is the attribute's path in the dump. A database has only one part, as do the bytes
+        from a class's own ``snapshot``. The paths of values whose JSON hides their class are added
+        to ``paths``.
         """
         items_before = 0
         for data in stored:

@@ -57,7 +57,10 @@ def has_unusual_zone(text: str) -> bool:
 
 
 def time_in(text: str, *, fold: int = 0) -> AnyTime:
-    """The time, or date and time, that a text stands for. Raises ``ValueError``."""
+    """The time, or date and time, that an ISO 8601 text stands for. A zone may follow in brackets.
+
+    Raises ``ValueError`` if the text is invalid, or if its offset contradicts its zone.
+    """
     iso, bracket, rest = text.partition("[")
     cls = dt.datetime if "T" in iso else dt.time
     given = cls.fromisoformat(iso).replace(fold=fold)
@@ -75,7 +78,10 @@ def time_in(text: str, *, fold: int = 0) -> AnyTime:
 
 
 def _zone_in(brackets: str, offset: dt.timedelta | None) -> StoredZone:
-    """The zone named by the brackets after a time. All but a ``ZoneInfo`` need ``offset``."""
+    """The zone named by the brackets after a time. All but a ``ZoneInfo`` need ``offset``.
+
+    Raises ``ValueError`` if a needed offset is None, or if the brackets have an unknown form.
+    """
     name = brackets.removeprefix("[").removesuffix("]")
     if "=" not in name:
         return StoredZone("ZoneInfo", name=name)

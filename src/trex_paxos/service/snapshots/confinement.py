@@ -29,9 +29,11 @@ def is_deployed(file: str, since_s: float) -> bool:
 def confine(
     since_s: float, on_write: Callable[[str], None], on_import: Callable[[str], None]
 ) -> None:
-    """From now on, call ``on_write`` before this process changes a file, except a temporary file
-    that the process has created. Call ``on_import`` before the process runs a file that was
-    deployed after ``since_s``.
+    """From now on, report what this process must not do to the two callbacks.
+
+    ``on_write`` is called before the process changes a file, except a temporary file that the
+    process has created. ``on_import`` is called before the process runs a file that was deployed
+    after ``since_s``. Both get the file's path. The operation goes ahead if the callback returns.
     """
     pid, own = os.getpid(), [os.devnull]
     sys.dont_write_bytecode = True

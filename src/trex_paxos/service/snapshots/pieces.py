@@ -44,13 +44,16 @@ def piece(name: str, data: bytes, fields: Iterable[str] = ()) -> bytes:
 def named_pieces(data: bytes) -> Iterator[NamedPiece]:
     """Split a stored state into its pieces, each as (name, data, names of fields).
 
-    Raises ``StateError`` or ``ValueError``.
+    Raises ``StateError`` or ``ValueError`` if ``data`` is damaged.
     """
     return map(_piece.decode, pieces_in(data))
 
 
 def unwritable(service: Service, name: str, fault: str, error: BaseException) -> StateUnwritable:
-    """The error for an ``error`` in the attribute or method ``name``."""
+    """The error to raise for an ``error`` in the service's attribute or method ``name``.
+
+    ``fault`` follows the name in the message, as in "cannot be written".
+    """
     path = f"{service.cls.__name__}.{name}".rstrip(".")
     return StateUnwritable(f"{path} {fault}: {type(error).__name__}: {error}")
 
@@ -58,7 +61,9 @@ def unwritable(service: Service, name: str, fault: str, error: BaseException) ->
 def image_of(service: Service, name: str, database: Any) -> bytes:  # noqa: ANN401 - of sqlite3
     """The bytes of a SQLite database, or b"" for an empty database, which cannot be serialised.
 
-    Call this in the thread of the connection. Raises ``StateUnwritable``.
+    Call this in the thread of the connection. Raises ``StateUnwritable`` if the database cannot be
+    read, or if a restore would lose a setting of the connection. ``name`` is the attribute that
+    holds the connection.
     """
     path = f"{service.cls.__name__}.{name}"
     try:
@@ -74,7 +79,10 @@ def image_of(service: Service, name: str, database: Any) -> bytes:  # noqa: ANN4
 
 
 def database_pieces(service: Service, name: str, image: bytes) -> Iterator[bytes]:
-    """The chunks that store an ``image`` from :func:`image_of`."""
+    """The chunks that store an ``image`` from :func:`image_of`.
+
+    ``name`` is the database's attribute. Raises ``StateUnwritable`` if the image is damaged.
+    """
     try:
         for scrubbed in scrubbing(image):
             if scrubbed is not None:

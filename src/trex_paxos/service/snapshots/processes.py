@@ -184,7 +184,10 @@ class Channel:
         return message
 
     def receive(self) -> Any:  # noqa: ANN401
-        """The next message."""
+        """Wait for the next message, and return it.
+
+        A message that is a ``StateUnwritable`` is raised.
+        """
         steps = self.receiving()
         while True:
             try:
@@ -359,8 +362,9 @@ def _leave_parent(keep: Collection[int]) -> None:
 def _has_reopened(descriptor: int) -> bool:
     """Reopen a file that ``__init__`` may read, so that the child has a separate offset and locks.
 
-    Returns False for logs and write-only files, and for a voter's files, whose space must be free
-    once the voter deletes them.
+    Returns True if the file was reopened under the same ``descriptor``. Returns False if that
+    fails, for anything but a regular file, for logs and write-only files, and for a voter's files,
+    whose space must be free once the voter deletes them.
     """
     try:
         flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
@@ -411,7 +415,8 @@ def _answering(channel: Channel, work: Callable[[], object]) -> None:
 def _confine(channel: Channel, since_s: float) -> None:
     """Make this process exit before it changes a file or imports newly deployed code.
 
-    An exception would not do, because the user's code could catch the exception.
+    Code is new if it was deployed after ``since_s``. The reason is sent on ``channel`` first. An
+    exception would not do, because the user's code could catch the exception.
     """
 
     def end(error: TrialAborted) -> None:
@@ -441,6 +446,7 @@ class Worker(Child):
         """Run ``function(subject, *args)`` in the worker's process, and return the result.
 
         The subject is the object that the :class:`Template` was given. Everything else is pickled.
+        If the call fails, the worker is closed and ``StateUnwritable`` is raised.
         """
         try:
             deque(self._starting(), 0)  # sending to a worker that never starts would block
@@ -512,7 +518,11 @@ class Template:
         return Child.forked(when_asked, [process.socket.fileno()])
 
     def run_unforked(self, work: Callable[[], object]) -> None:
-        """Do ``work`` in a thread of this process, and wait for at most UNFORKED_S."""
+        """Do ``work`` in a thread of this process, and wait for at most UNFORKED_S.
+
+        Raises what ``work`` raises. Raises :class:`TrialAborted` if the time runs out, in which
+        case the thread goes on, or if the thread of an earlier call is still running.
+        """
         result: Future[object] = Future()
 
         def run() -> None:

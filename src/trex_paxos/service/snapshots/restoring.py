@@ -92,7 +92,9 @@ def decoding(
 ) -> Steps[Loaded]:
     """Decode a state, in any thread.
 
-    Raises ``StateError``. For a bucket in the log, ``bucket_level`` is the feature level of the
+    Each yield lets the caller pause. Raises ``StateError`` if the state is damaged, does not fit
+    the class, or needs a higher feature level. ``is_newer`` means that the writer knew a higher
+    level of the service. For a bucket in the log, ``bucket_level`` is the feature level of the
     group that takes it. A snapshot has the ``layout`` in the head, and a bucket has the layout in a
     piece. ``is_of_level_9`` means that the snapshot was written at feature level 9 or later.
     """
@@ -175,7 +177,10 @@ def _from_objects(service: Service, stored: StoredObjects, new: object) -> Steps
 def _read_objects(
     migrator: Migrator, stored: StoredObjects, new: object = None
 ) -> Steps[tuple[object, bytes]]:
-    """A restored instance, and a hash of the state if the migration hook was called."""
+    """A restored instance, and a hash of the state if the migration hook was called.
+
+    Otherwise the hash is b"". ``new`` is the instance to fill, or None to create one.
+    """
     service = migrator.service
     instance = service.cls() if new is None else new
     for name, image in stored.images.items():

@@ -53,7 +53,7 @@ def least_bytes(service: Service, instances: Iterable[object], level: int) -> in
 
 
 def items_in(service: Service, instance: object) -> list[object]:
-    """The items of an instance's large collections.
+    """The items of an instance's large collections, with both the keys and the values of dicts.
 
     The list keeps the items alive, so that the instance itself is freed quickly.
     """

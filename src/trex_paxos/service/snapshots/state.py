@@ -87,7 +87,7 @@ class StateWriter:
 
         Any thread may read the iterators, in the order of the list. Reading raises
         ``StateUnwritable`` unless the chunks restore the same state. An empty chunk lets the reader
-        pause.
+        pause. ``is_bucket`` means that the state is a bucket that moves to another group.
         """
         if not instances:
             return []
@@ -113,7 +113,7 @@ class StateWriter:
         """Run ``function(service, *args)`` in a new process, and return the result.
 
         That process is as the replica was before any command, so a restore there cannot reach live
-        objects. Raises ``TrialAborted``.
+        objects. Raises ``TrialAborted`` if the process fails.
         """
         worker = worker_of(self._template.process())
         try:
@@ -224,7 +224,9 @@ def _in_turn(
 ) -> list[Iterator[bytes]]:
     """Wrap ``sources``, so that reading the first source lets ``child`` begin.
 
-    The child ends with the last source, or when the reader stops.
+    The child ends with the last source, or when the reader stops. Each wrapper ends with a
+    ``WorkChunk``, the time spent waiting for ``child``. If the state cannot be captured in a fork,
+    the reason is recorded in ``template``.
     """
 
     def read(source: Iterator[bytes]) -> Iterator[bytes]:
@@ -301,7 +303,7 @@ def why_not_restorable(
     """Why a snapshot in the class's chosen form would not restore ``instance`` exactly, or "".
 
     With ``may_fall_back``, the object form is accepted too. ``losses`` gets the warnings about copy
-    hooks. Raises ``TrialAborted``.
+    hooks. Raises ``TrialAborted`` if the verification itself fails, as for lack of memory.
     """
     writer = StateWriter(service, Notices(), losses)
     writer.may_fall_back = may_fall_back
@@ -363,8 +365,10 @@ def decoded(
 ) -> Loaded:
     """Decode a state, in any thread.
 
-    Raises ``StateError``. ``is_newer`` means that the writer knew a higher level of the service.
-    For a bucket in the log, ``bucket_level`` is the feature level of this group.
+    Raises ``StateError`` if the state is damaged, or does not fit the class. ``is_newer`` means
+    that the writer knew a higher level of the service. For a bucket in the log, ``bucket_level`` is
+    the feature level of this group. ``layout`` describes the types with which a snapshot was
+    written, and ``is_of_level_9`` means that it was written at feature level 9 or later.
     """
     if service.has_own_snapshot:
         return data

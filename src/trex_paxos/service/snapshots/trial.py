@@ -149,7 +149,9 @@ def _new_instance(service: Service) -> object:
     """An instance to restore into.
 
     ``__init__`` may open logs, start threads, or need the program's connections and pools. So a
-    worker first takes its copy of the unused instance that the replica created at startup.
+    worker first takes its copy of the unused instance that the replica created at startup. If
+    ``__init__`` fails, raises ``TrialAborted``, or ``_NoInstanceLeft`` if a new worker would have
+    an unused instance.
     """
     instance = service.initial.instance
     has_unused = is_in_worker() and not service.has_own_snapshot
@@ -176,7 +178,12 @@ def _lacks_a_socket(error: BaseException | None) -> bool:
 def _verify(
     service: Service, chunks: list[bytes], given: Sequence[str], record: Record, level: int
 ) -> Findings:
-    """Restore ``chunks``, and compare the result with ``record``. Raises ``StateUnwritable``."""
+    """Restore ``chunks``, and compare the result with ``record``, the live instance's record.
+
+    Returns the differences that are tolerated at the feature ``level``. Raises ``StateUnwritable``
+    for any other difference, or if the restore fails. ``given`` names the objects that a snapshot
+    refers to and does not copy. ``chunks`` is emptied, to free memory.
+    """
     constants = constants_of(service).unchanged()
     instance = _new_instance(service)
     try:
@@ -213,9 +220,10 @@ def _own_side(service: Service, instance: object) -> TrialSide:
 
 
 def _verify_own(service: Service, data: bytes, record: Record | None) -> Passed:
-    """Verify a class's own snapshot.
+    """Restore ``data``, a class's own snapshot, and compare the result with ``record``, if any.
 
-    The class defines the state, so a difference is only a warning.
+    The class defines the state, so a difference is only a warning in the result. Raises
+    ``StateUnwritable`` if ``restore`` fails.
     """
     instance = _new_instance(service)
     try:
@@ -254,7 +262,10 @@ class _Form(ABC):
 
     @abstractmethod
     def chunks(self) -> Iterator[bytes]:
-        """Write the live instance. Raises ``StateUnwritable``."""
+        """Encode the live instance.
+
+        Raises ``StateUnwritable`` if this form cannot hold the state.
+        """
 
 
 class _TypedForm(_Form):
@@ -363,7 +374,11 @@ class Trial:
         raise StateUnwritable(_why(live, why_not_typed, fault))
 
     def run_own(self, service: Service, instance: object | None, data: bytes) -> Passed:
-        """Verify a class's own snapshot. Without an ``instance``, ``data`` is only restored."""
+        """Verify ``data``, a class's own snapshot of ``instance``, and return the findings.
+
+        Without an ``instance``, ``data`` is only restored. Raises ``StateUnwritable`` if the
+        restore fails.
+        """
         record = None
         if instance is not None and not self._why_untried:
             with suppress(Exception):  # the state may hold objects of other threads

@@ -54,8 +54,11 @@ def parts_of(
     walk: Walk,
     names: Collection[str] | None = None,
 ) -> Iterator[TypedPart]:
-    """The parts of the attributes ``names``, or of the whole state. ``images`` are the databases.
-    Raises ``StateUnwritable``."""
+    """The parts of the attributes ``names``, or of the whole state if ``names`` is None.
+
+    ``images`` are the serialised databases, by attribute. Raises ``StateUnwritable`` if an
+    attribute has no annotation, or would not come back unchanged.
+    """
     if names is None:
         names = service.attributes
         known = (*names, *service.initial.ignored.difference(images))
@@ -110,7 +113,11 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
 
 
 def _told(service: Service, instance: object, name: str, fault: Unfaithful, failed: Walk) -> str:
-    """The message for a fault within the attribute ``name``."""
+    """The message for a fault within the attribute ``name``.
+
+    If the fault is a shared object, the message also names the object's other place. ``failed`` is
+    the walk that met the fault.
+    """
     title = service.cls.__name__
     here = f"{title}.{name}{fault.path}"
     if fault.shared is None:
@@ -134,7 +141,8 @@ def pieces_of(
 ) -> Iterator[bytes]:
     """Encode each part of an attribute as a piece of the stored state.
 
-    ``is_below_6`` is for a bucket that moves below feature level 6. Raises ``StateUnwritable``.
+    ``is_below_6`` is for a bucket that moves below feature level 6. Raises ``StateUnwritable`` if a
+    database is damaged, or if such a bucket has a value that needs level 6.
     """
     for name, data in in_order(parts):
         if (codec := service.attributes[name]) is None:
@@ -210,7 +218,12 @@ class TypedState:
         """The stored attributes that this class ignores."""
 
     def add(self, name: str, data: memoryview, fields: frozenset[str]) -> None:
-        """Decode the next piece. Raises :class:`UnfitError`."""
+        """Decode ``data``, the next piece of the attribute ``name``.
+
+        ``fields`` are the names of the fields in the stored type. Raises :class:`UnfitError` if the
+        piece does not fit the class. An unknown attribute is dropped instead if the writer was
+        newer, or if the attribute is in ``not_state``.
+        """
         service = self.service
         try:
             if codec := service.attributes.get(name):
@@ -240,7 +253,10 @@ class TypedState:
 
 
 def fill(service: Service, instance: object, values: Mapping[str, Any]) -> None:
-    """Set ``values`` on a newly created ``instance``. Other attributes stay unchanged."""
+    """Set ``values`` on a newly created ``instance``. Other attributes stay unchanged.
+
+    Raises ``StateError`` if an attribute cannot be set, such as a property without a setter.
+    """
     for name, value in values.items():
         made: Any = getattr(instance, name, None)
         if name in service.initial.databases:

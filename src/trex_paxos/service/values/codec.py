@@ -81,9 +81,11 @@ class Codec:
         self._hashed = list(filter(_has_known_hash, sets)), list(filter(_has_known_hash, keys))
 
     def encode(self, value: object) -> bytes:
-        """Encode an argument or a result. Equal values give equal bytes. A value of another type is
-        converted if nothing is lost, such as a tuple for a list, or a dict for a dataclass. Only
-        :meth:`decode` checks literals and limits."""
+        """Encode an argument or a result. Equal values give equal bytes.
+
+        A value of another type is converted if nothing is lost, such as a tuple for a list, or a
+        dict for a dataclass. Otherwise this raises. Only :meth:`decode` checks literals and limits.
+        """
         if type(value) in self._as_is:
             return encode_unsorted(value)
         try:
@@ -98,7 +100,7 @@ class Codec:
         return encode_unsorted(packed)
 
     def decode(self, data: bytes | memoryview, *, is_whole: bool = False) -> Any:  # noqa: ANN401
-        """Decode a value, and check the type.
+        """Decode a value. Raises ``ValueError`` if the value is not of this codec's type.
 
         With ``is_whole``, a field that the value's class lacks is an error too.
         """
@@ -135,7 +137,10 @@ class Codec:
         return encode_sorted(value) if self._has_sets else encode_unsorted(value)
 
     def decode_below_6(self, data: bytes | memoryview, *, is_whole: bool = False) -> Any:  # noqa: ANN401
-        """Decode a value in the log below feature level 6. The user's hooks run."""
+        """Decode a value in the log below feature level 6. The user's hooks run.
+
+        ``is_whole`` is as for :meth:`decode`.
+        """
         if self._native is None:
             return self.decode(data, is_whole=is_whole)
         value = decode_as(self._native, data, has_folds=False)
@@ -172,7 +177,7 @@ class Codec:
 
         The word is taken as text where the type is written as text (also a date, UUID, decimal or
         enum), and else as JSON. An enum's member may be named, too. The user's hooks and validators
-        run, as when a caller makes the value.
+        run, as when a caller makes the value. Raises if the word stands for no value of the type.
         """
         annotation = self.annotation
         if annotation in (bytes, bytes | None):

@@ -83,7 +83,10 @@ class ConstrainedKind(UnionKind):
         self.constraints: Final = constraints
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Apply the constraints, and pack the values that result."""
+        """Apply the constraints, and pack the values that result.
+
+        Raises :class:`Unfaithful` for a value that a constraint refuses.
+        """
         met = []
         for at, value in enumerate(column):
             try:
@@ -97,7 +100,8 @@ class ConstrainedKind(UnionKind):
     def _sent(self, value: object) -> object:
         """``value`` after the validators have run.
 
-        The leader checks that result again, so the result must pass the validators too.
+        The leader checks that result again, so the result must pass the validators too. Raises
+        ``ValueError`` if it does not.
         """
         sent = _met(self.constraints, value)
         if sent is not value and sent != value:
@@ -151,7 +155,7 @@ def _met(constraints: Sequence[Constraint], value: object) -> object:
     """Apply the first constraint for the class of ``value`` that passes, and return the result.
 
     A value of none of the constraints' classes is returned unchanged, and packing refuses such a
-    value.
+    value. If all the constraints for that class fail, the first ``ValueError`` is raised.
     """
     cls: type = type(value)
     if cls is int and not any(int in each.classes for each in constraints):
@@ -180,7 +184,7 @@ def _ungrouped(metadata: Iterable[Any]) -> Iterator[Any]:
 
 
 def _limit_name(mark: object) -> str | None:
-    """The key in ``_TESTS`` for a class of annotated_types."""
+    """The key in ``_TESTS`` for a mark of annotated_types, such as "gt", or else None."""
     is_limit = any(cls.__module__ == "annotated_types" for cls in type(mark).__mro__)
     if not is_limit or type(mark).__module__.startswith("pydantic"):
         return None
@@ -206,7 +210,10 @@ def _runs_code(mark: object) -> bool:
 
 
 def _by_limits(marks: list[object]) -> Callable[[Any], object]:
-    """A check for marks of annotated_types, which works without pydantic."""
+    """A check for marks of annotated_types, which works without pydantic.
+
+    The check returns the value, or raises ``ValueError`` if the value breaks a limit.
+    """
     limits = []
     for mark in marks:
         name = _limit_name(mark) or ""
@@ -228,6 +235,7 @@ def _by_limits(marks: list[object]) -> Callable[[Any], object]:
 def _by_pydantic(kind: ValueKind, marks: list[object]) -> Callable[[Any], object]:
     """A check of ``marks`` by pydantic.
 
+    The check returns the validated value. Raises ``TypeError`` if pydantic cannot build the check.
     Pydantic is told only the classes of scalar values, because pydantic would rebuild containers
     and objects.
     """

@@ -264,7 +264,10 @@ class DictKind(ValueKind):
         return self.classes == (dict,) and self.key.is_plain and self.value.is_plain
 
     def adopt(self, sample: Any) -> None:  # noqa: ANN401
-        """Adopt the class and factory of ``sample``, unless the annotation names another class."""
+        """Adopt the class and factory of ``sample``, unless the annotation names another class.
+
+        Only the first fitting sample counts.
+        """
         cls = type(sample)
         fits_annotation = self.classes in ((dict,), (cls,))
         if self._has_adopted or cls not in DICTS or not fits_annotation:
@@ -383,7 +386,10 @@ class TypedDictKind(ValueKind):
             self.wire.__annotations__[key] = part.wire
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """Check the keys, and pack the values into new dicts."""
+        """Pack the values into new dicts.
+
+        Raises :class:`Unfaithful` for an unknown or missing key.
+        """
         self.check(column, walk)
         for at, each in enumerate(column):
             if unknown := each.keys() - self.keys:
@@ -396,7 +402,7 @@ class TypedDictKind(ValueKind):
         return self._converted(column, lambda part, values: part.pack(values, walk))
 
     def unpack(self, column: Column) -> Column:
-        """Check the required keys, and unpack the values into new dicts."""
+        """Unpack the values into new dicts. Raises ``ValueError`` if a required key is missing."""
         for each in column:
             if lacking := self.required - each.keys():
                 raise ValueError(f"{self.name} lacks its key {min(lacking)!r}")
@@ -440,7 +446,10 @@ class TypedDictKind(ValueKind):
 
 
 def _implied_factory(value: ValueKind) -> Callable[[], object] | None:
-    """The usual factory for values of this kind, such as ``list`` for ``list[int]``."""
+    """The usual factory for values of this kind, such as ``list`` for ``list[int]``.
+
+    None if the values may have several classes.
+    """
     if isinstance(value, DictKind) and value.classes == (defaultdict,):
         return partial(defaultdict, value.factory)
     return value.classes[0] if len(value.classes) == 1 else None

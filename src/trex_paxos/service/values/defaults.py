@@ -13,12 +13,12 @@ None if the field has no default.
 
 
 def constant_default(value: object) -> Default:
-    """A default that is always ``value``."""
+    """A default that is always ``value``, as a function of the object that gets the default."""
     return lambda _: value
 
 
 def field_default(field: Any, missing: object) -> Default:  # noqa: ANN401
-    """The default of a dataclass's or struct's field.
+    """The default of a dataclass's or struct's field, or None if the field has none.
 
     ``missing`` is the library's marker for "no default".
     """
@@ -28,7 +28,10 @@ def field_default(field: Any, missing: object) -> Default:  # noqa: ANN401
 
 
 def attrs_default(default: Any) -> Default:  # noqa: ANN401
-    """The default of an attrs attribute, given the attribute's ``default``."""
+    """The default of an attrs attribute, given the attribute's ``default``.
+
+    The result is a function of the object, or None if the attribute has no default.
+    """
     if hasattr(default, "takes_self"):  # an attrs.Factory
         return default.factory if default.takes_self else lambda _: default.factory()
     if repr(default) == "NOTHING":  # attrs is not imported, so the marker is known by name
@@ -37,7 +40,10 @@ def attrs_default(default: Any) -> Default:  # noqa: ANN401
 
 
 def model_default(info: Any) -> Default:  # noqa: ANN401
-    """The default of a pydantic field, given the field's ``FieldInfo``."""
+    """The default of a pydantic field, given the field's ``FieldInfo``.
+
+    The result is a function of the model, or None if the field is required.
+    """
 
     def default(new: object) -> object:
         before = getattr(new, "__dict__", {})  # a factory may ask for the earlier fields

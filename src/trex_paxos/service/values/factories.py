@@ -56,7 +56,10 @@ def _closed_over(function: FunctionType) -> list[object]:
 
 
 def _ingredients(factory: object) -> tuple[object, ...]:
-    """The code of a factory, and the values to which the code is bound."""
+    """The code of a factory, and the values to which the code is bound.
+
+    Empty for anything but a function, a bound method or a ``partial``.
+    """
     if isinstance(factory, FunctionType):
         defaults = factory.__defaults__ or ()
         return factory.__code__, *_closed_over(factory), *defaults

@@ -61,10 +61,10 @@ def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -
 def check_keys(
     data: bytes, in_sets: Sequence[ValueKind], in_dicts: Sequence[ValueKind], depth: int = 0
 ) -> None:
-    """Apply :func:`check_hashes` to each array and map in ``data``.
+    """Raise ``ValueError`` if too many keys of one set or dict in ``data`` have the same hash.
 
     Each kind is tried that the annotation has as set items (``in_sets``) or as dict keys
-    (``in_dicts``).
+    (``in_dicts``). ``depth`` is the nesting so far, and too deep a nesting raises as well.
     """
     if data and data[0] in _COUNT_BYTES:  # pay for the items before they are taken apart
         header_end = 1 + _COUNT_BYTES[data[0]]

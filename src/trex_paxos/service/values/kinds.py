@@ -140,14 +140,17 @@ class ValueKind(ABC):
 
     @abstractmethod
     def unpack(self, column: Column) -> Column:
-        """Build the values from what msgspec has decoded. Raises ``ValueError``."""
+        """Build the values from what msgspec has decoded.
+
+        Raises ``ValueError`` if a value is invalid.
+        """
 
     @abstractmethod
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """Convert ``loose``, a value of another type, such as a dict for a dataclass.
 
-        New objects are created by their classes, with all hooks. Raises if ``loose`` cannot be
-        converted.
+        ``is_json`` means that ``loose`` is decoded JSON. New objects are created by their classes,
+        with all hooks. Raises if ``loose`` cannot be converted.
         """
 
     @abstractmethod
@@ -194,7 +197,10 @@ class ValueKind(ABC):
             walk.note(column)
 
     def misfit(self, at: int, value: object) -> Unfaithful:
-        """The fault of a value whose class is none of :attr:`classes`."""
+        """The fault of a value whose class is none of :attr:`classes`.
+
+        ``at`` is the value's index in its column. The error is returned, not raised.
+        """
         found = "None" if value is None else with_article(type(value))
         similar = self._classes_like(value)
         if isinstance(value, bool) or not similar:  # to a user, a bool is no kind of int
@@ -300,7 +306,10 @@ class ScalarKind(ValueKind):
         return float in self.classes and not sorts & {"int", "enum of int"}
 
     def _check_limits(self, column: Column) -> None:
-        """Check the ints in ``column`` against the float's limits. Decoding checks only floats."""
+        """Raise :class:`Unfaithful` if an int in ``column`` breaks the float's limits.
+
+        Decoding checks only floats.
+        """
         if self.wire is float:
             return
         ints = [each for each in column if type(each) is int]
@@ -373,7 +382,10 @@ def _would_lose_zone(value: AnyTime) -> bool:
 
 
 def _zone_at(at: int, value: AnyTime) -> bytes:
-    """The bytes of the zone of the value at index ``at``. Raises :class:`Unfaithful`."""
+    """The encoded zone of ``value``.
+
+    Raises :class:`Unfaithful`, for the index ``at``, if the zone would not be decoded unchanged.
+    """
     if encoded := encode_zone(value.tzinfo):
         return encoded
     raise Unfaithful(

@@ -62,7 +62,7 @@ class StateLayout:
         """The ways in which the class ``title`` would misread a state with the layout ``written``.
 
         ``is_newer`` means that the writer may have added what this class does not know. ``only``
-        limits the check to one attribute. Raises ``ValueError``.
+        limits the check to one attribute. Raises ``ValueError`` if ``written`` is damaged.
         """
         if not written or written == self.data:
             return []
@@ -105,7 +105,11 @@ class StateLayout:
             yield name, {key: kind for key, kind in kinds.items() if kind is not None}
 
     def _varying(self, number: int, old: StoredForm, new: StoredForm) -> Iterator[str]:
-        """The faults of new fields whose defaults would make the replicas differ."""
+        """The faults of new fields whose defaults would make the replicas differ.
+
+        The new fields are those that ``new`` has and ``old`` lacks. ``number`` is the index of the
+        current type.
+        """
         added = [step[1:] for step in new.parts if step not in old.parts]
         kind = self._kinds[number]
         if kind is None or not added:
@@ -134,7 +138,7 @@ class StoredLayout:
         return {it.name: it for it in forms if it.sort.startswith((*_WITH_FIELDS, "enum"))}
 
     def name_of(self, number: int) -> str:
-        """The name of a kind, for a message."""
+        """The name of the stored type with the index ``number``, for a message."""
         return " | ".join(form.name for form in self.table[number])
 
     def is_retyped(self, number: int, kind: ValueKind) -> bool:

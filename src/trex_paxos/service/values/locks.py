@@ -43,7 +43,10 @@ class LoggerKind(LocalKind):
         self.classes = logging.Logger, logging.RootLogger
 
     def pack(self, column: Column, walk: Walk) -> Column:  # noqa: ARG002
-        """Pack each logger as its name."""
+        """Pack each logger as its name.
+
+        Raises :class:`Unfaithful` unless ``logging.getLogger`` would return that logger.
+        """
         for at, each in enumerate(column):
             if not isinstance(each, logging.Logger):
                 raise self.misfit(at, each)

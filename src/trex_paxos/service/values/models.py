@@ -90,7 +90,7 @@ class ValidatedKind(ObjectKind):
         return super().made(loose, is_json=False)
 
     def _validated(self, shown: ShownModel) -> object:
-        """Validate ``shown``.
+        """The model that pydantic's validation makes of ``shown``. Raises if the validation fails.
 
         Each field is converted first, so that a union's member keeps its class.
         """
@@ -168,7 +168,8 @@ class ModelKind(ValidatedKind):
     def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
         """Set what pydantic's ``__init__`` sets besides the fields.
 
-        No model works without these attributes.
+        ``hidden`` is what :meth:`_hidden_of` has encoded, if anything. No model works without these
+        attributes.
         """
         cls = self.cls
         fields_set = set(self._names)
@@ -213,6 +214,6 @@ def _private_defaults(cls: type[Any]) -> dict[str, object]:
 def _only_unset(unset: frozenset[str]) -> object:
     """The hidden bytes of a model that only has ``unset`` fields to record.
 
-    Cached, because most models of a class have the same bytes.
+    Returns UNSET if no field is unset. Cached, because most models of a class have the same bytes.
     """
     return encode_unsorted((sorted(unset), {}, {}, {})) if unset else UNSET

@@ -189,7 +189,8 @@ class ObjectKind(ValueKind):
     def unpack(self, column: Column) -> Column:
         """Build the objects from decoded structs. A field that is missing gets the default.
 
-        ``deque(calls, 0)`` runs the calls of a ``map`` in C, and keeps none of their results.
+        Raises ``ValueError`` if such a field has no default. ``deque(calls, 0)`` runs the calls of
+        a ``map`` in C, and keeps none of their results.
         """
         if not column:
             return column
@@ -308,7 +309,11 @@ class ObjectKind(ValueKind):
         return self._names.issuperset(attributes)
 
     def _hidden_of(self, value: object, walk: Walk) -> object:
-        """Encode the attributes of ``value`` that are not fields, for the key ``HIDDEN``."""
+        """Encode the attributes of ``value`` that are not fields, for the key ``HIDDEN``.
+
+        Raises :class:`Unfaithful` if there are such attributes and the class is stored by position,
+        which leaves no room for them.
+        """
         others = self._encoded_others(value, walk)
         if not others:
             return self._no_others
@@ -323,7 +328,11 @@ class ObjectKind(ValueKind):
         return not nothing_to_add.issuperset(hidden)
 
     def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
-        """The inverse of :meth:`_hidden_of`, for an object whose fields are already set."""
+        """Set on ``new`` the attributes that :meth:`_hidden_of` has encoded as ``hidden``.
+
+        If ``hidden`` is UNSET, the writer stored only fields, and the class's post-init hook, if
+        any, computes the other attributes from them.
+        """
         if hidden:
             encoded = _others.decode(hidden)
             if check := CHECK_OTHERS.get():
@@ -382,7 +391,11 @@ class ObjectKind(ValueKind):
                 self._add_hidden(new, hidden)
 
     def _unpacked_fields(self, column: Column, objects: Column) -> Iterable[Column]:
-        """The values of each field. A default is created only after the earlier fields are set."""
+        """Yield a column of values for each field, from the decoded structs in ``column``.
+
+        A missing value gets the field's default, or raises ``ValueError`` if there is none. A
+        default is created for its object in ``objects``, and only after the earlier fields are set.
+        """
         for field, part, getter in zip(self.fields, self.parts, self._getters, strict=True):
             values = list(map(getter, column))
             if not any(map(is_, values, repeat(UNSET))):
@@ -396,7 +409,10 @@ class ObjectKind(ValueKind):
             yield [field.default(new) if each is UNSET else next(given) for new, each in pairs]
 
     def _given(self, loose: Any) -> Mapping[Any, Any]:  # noqa: ANN401
-        """The field values that ``loose``, an object of another class, provides, by key."""
+        """The field values that ``loose``, an object of another class, provides, by key.
+
+        Raises if ``loose`` has no fields, is of a subclass, or has another tag.
+        """
         is_row = self.is_array and self.tag is None and type(loose) in (list, tuple)
         if is_row and len(loose) <= len(self.fields):
             keys = [field.key for field in self.fields]
@@ -504,6 +520,7 @@ def _set_without_setter(
 ) -> bool:
     """Try to make an attribute read as ``value`` through ``entries``, the instance's dict.
 
+    Returns True if the attribute now reads as ``value``, and else leaves ``entries`` as they were.
     A getter cannot be inspected, so the getter is called twice: first with a useless entry, then
     with the right entry. The entry stays only if the getter's result depends on the entry.
     """
@@ -539,7 +556,7 @@ def _caches_hash(cls: type) -> bool:
 
 
 def _member_of(cls: type, name: str) -> Any:  # noqa: ANN401
-    """As :func:`_members_of`, for one name."""
+    """What ``cls`` or a base defines as ``name``, or ``_NOTHING``. No descriptor runs."""
     for base in cls.__mro__:
         if name in vars(base):
             return vars(base)[name]

@@ -64,7 +64,11 @@ class FoldedTime:
 
 
 def _extension(value: object) -> msgspec.msgpack.Ext:
-    """The encoder's hook, which gets each value that msgspec does not know."""
+    """The MessagePack extension for a large integer, or for a time with a zone or a fold.
+
+    The encoder calls this for each value that msgspec does not know. Raises ``TypeError`` for any
+    other value.
+    """
     if type(value) is ZonedTime:
         return msgspec.msgpack.Ext(ZONED_CODE, value)
     if type(value) is FoldedTime:
@@ -77,7 +81,11 @@ def _extension(value: object) -> msgspec.msgpack.Ext:
 
 
 def extension_value(code: int, data: memoryview) -> int | dt.datetime | dt.time:
-    """Decode an extension that is allowed in arguments as well as in a state."""
+    """Decode an extension that is allowed in arguments as well as in a state.
+
+    That is a large integer, or a time with ``fold=1``. Raises ``ValueError`` for any other
+    ``code``.
+    """
     if code == _BIG_CODE:
         return int.from_bytes(data, signed=True)
     if code != _FOLDED_CODE:
@@ -128,10 +136,11 @@ def encode_sorted(value: object) -> bytes:
 def decode_as(
     decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, *, has_folds: bool = True
 ) -> Any:  # noqa: ANN401 - a value of the decoder's type
-    """Decode a value, and check the type.
+    """Decode a value. Raises ``ValueError`` if the value is not of the type of ``decoder``.
 
-    Data with an extension is first decoded without types, because msgspec's typed decoder refuses
-    such data.
+    Without ``has_folds``, as below feature level 6, a time with ``fold=1`` is refused too. Data
+    with an extension is first decoded without types, because msgspec's typed decoder refuses such
+    data.
     """
     try:
         return decoder.decode(data)
@@ -365,7 +374,7 @@ def is_model_field(value: object, name: str) -> bool:
 
 
 def _items(value: object) -> Any:  # noqa: ANN401 - an iterable, or None for a value that holds none
-    """The values directly within ``value``."""
+    """The values directly within ``value``. None unless it is a container or has fields."""
     if isinstance(value, str | int | float):
         return None
     if isinstance(value, list | tuple | set | frozenset | deque):

@@ -237,6 +237,8 @@ class AnnotationReader:
         """A union whose members can be told apart by their classes alone.
 
         For that, all classes without a tag become one member, and so do all single values.
+        ``is_unset`` adds msgspec's ``UnsetType`` to the members. Records a fault if the members
+        still cannot be told apart.
         """
         kinds = _flattened(kinds)
         untagged = [kind for kind in kinds if isinstance(kind, ObjectKind) and _is_untagged(kind)]
@@ -438,7 +440,8 @@ def _field(
 ) -> FieldSpec:
     """A field whose key is the field's name.
 
-    A missing annotation means ``Any``, which is refused.
+    A missing annotation means ``Any``, which is refused. ``argument`` is the field's parameter in
+    ``__init__``, or None if there is none.
     """
     return FieldSpec(name, hints.get(name, Any), name, argument, default)
 

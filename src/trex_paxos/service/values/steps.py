@@ -53,7 +53,11 @@ class StepBudget:
 
 
 def spend(steps: int, advice: str = SPLIT) -> None:
-    """Raise :class:`TooManyStepsError` if the budget does not have these ``steps`` left."""
+    """Take ``steps`` from the current call's budget of work. Does nothing if there is no budget.
+
+    Raises :class:`TooManyStepsError` if the budget does not have that many left. ``advice`` ends
+    the error's message.
+    """
     if (budget := _budget.get()) is None:
         return
     budget.left -= steps
@@ -125,7 +129,11 @@ def path_of(error: BaseException) -> tuple[object, ...]:
 
 
 def loose_json(text: str | bytes, value_steps: int = 1) -> Any:  # noqa: ANN401
-    """Decode a caller's JSON, without types. Each value takes ``value_steps``."""
+    """Decode a caller's JSON, without types.
+
+    Each value takes ``value_steps`` from the call's budget. If the budget is too small,
+    :class:`TooManyStepsError` is raised before anything is decoded.
+    """
     data = text.encode() if isinstance(text, str) else text
     spend(value_steps * values_in_json(data))
     return msgspec.json.decode(data)

@@ -179,7 +179,11 @@ class ClassUnionKind(ValueKind):
 
 
 def _by_member(column: Column, chosen: list[Any], work: Callable[[Any, Column], Column]) -> Column:
-    """``column``, with each value replaced by the result of ``work`` for the ``chosen`` member."""
+    """``column``, with each value replaced by the result of ``work`` for the ``chosen`` member.
+
+    ``chosen`` has the union's member for each value. ``work`` is called once for each member, with
+    all the values of that member.
+    """
     members = dict.fromkeys(chosen)
     if len(members) == 1:
         return work(chosen[0], column)

@@ -47,7 +47,11 @@ _EXTENSION_STARTS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
 
 
 def encode_attributes(attributes: Mapping[str, object], walk: Walk) -> dict[str, bytes]:
-    """Encode each value. Raises :class:`Unfaithful`."""
+    """Encode the values of attributes that have no annotation, each with the name of its class.
+
+    Raises :class:`Unfaithful` for a value that would not come back unchanged, such as an object of
+    the user's class.
+    """
     encoded = {}
     for name, value in attributes.items():
         try:
@@ -59,7 +63,7 @@ def encode_attributes(attributes: Mapping[str, object], walk: Walk) -> dict[str,
 
 
 def decode_attributes(encoded: Mapping[str, bytes]) -> dict[str, object]:
-    """The inverse of :func:`encode_attributes`. Raises ``ValueError``."""
+    """The inverse of :func:`encode_attributes`. Raises ``ValueError`` for damaged data."""
     try:
         return {name: _decoded(data, DEPTH_MAX) for name, data in encoded.items()}
     except (LookupError, TypeError) as error:
@@ -67,7 +71,10 @@ def decode_attributes(encoded: Mapping[str, bytes]) -> dict[str, object]:
 
 
 def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
-    """Encode one value with the name of its class. Containers may be nested ``depth`` deep."""
+    """Encode one value with the name of its class. Containers may be nested ``depth`` deep.
+
+    Raises :class:`Unfaithful` for a deeper nesting, or for a class that needs an annotation.
+    """
     cls = type(value)
     name = cls.__name__
     # A user's class may have the same name as one of ours, so the class is compared, too.

@@ -71,7 +71,10 @@ class _Rehearsal:
         """
 
     def visit(self, schema: _Schema, value: Any, unions: int) -> None:  # noqa: ANN401
-        """Spend the steps for ``value`` and all nested values."""
+        """Charge the call's budget for validating ``value`` by ``schema``, with all nested values.
+
+        ``unions`` is the number of unions that enclose the value.
+        """
         schema = self._unwrapped(schema, value)
         sort = schema["type"]
         if sort == "union":
@@ -137,7 +140,11 @@ class _Rehearsal:
     def _fields(
         self, fields: _Schema | list[_Schema], value: dict[str, object], extras: _Schema | None
     ) -> Iterator[tuple[_Schema, object]]:
-        """The values that an object has for its fields, and for its extra fields."""
+        """The values that an object has for its fields, and for its extra fields.
+
+        Each value is yielded after its schema. ``extras`` is the schema of extra fields, which are
+        left out if it is None.
+        """
         if isinstance(fields, list):  # as a dataclass has them
             fields = {each["name"]: each for each in fields}
         spend(len(fields) // 4)
@@ -166,9 +173,10 @@ class _Rehearsal:
         return [each for key, each in choices if tag in (key, getattr(key, "value", key))]
 
     def _check_keys(self, schema: _Schema | None, keys: Any) -> None:  # noqa: ANN401
-        """Convert the keys one by one as pydantic will, and check their hashes.
+        """Raise ``ValueError`` if too many ``keys`` have the same hash once pydantic has read them.
 
-        pydantic reads numbers in many spellings.
+        The keys are converted one by one by ``schema``, because pydantic reads numbers in many
+        spellings.
         """
         if len(keys) <= EQUAL_HASHES_MAX or schema is None or schema["type"] == "str":
             return
@@ -205,7 +213,7 @@ def _paths(alias: Any) -> list[list[Any]]:  # noqa: ANN401
 
 
 def _first_at(paths: list[list[Any]], value: Any) -> object:  # noqa: ANN401
-    """The value at the first of the ``paths`` that exists in ``value``."""
+    """The value at the first of the ``paths`` that exists in ``value``, or ``_ABSENT``."""
     for path in paths:
         with suppress(LookupError, TypeError):
             found = value

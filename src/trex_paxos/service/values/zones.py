@@ -77,7 +77,10 @@ def _encoded_offset(sort: str, offset: dt.timedelta, name: str | None = None) ->
 
 
 def zone_of(stored: StoredZone) -> dt.tzinfo:
-    """The ``tzinfo`` for a stored zone. Raises ``ValueError``."""
+    """The ``tzinfo`` for a stored zone.
+
+    Raises ``ValueError`` if this machine lacks the zone, or lacks pydantic for a zone of pydantic.
+    """
     offset = stored.offset_us * MICROSECOND
     if stored.sort == "timezone":
         if stored.name is None:

@@ -199,9 +199,10 @@ def _outcome(probe: object, name: str) -> str:
 
 
 def _steps_on_self(code: CodeType, this: str = "") -> Iterator[tuple[str, str]]:
-    """Each attribute of ``self`` (the first argument) that ``code`` would "set" or "get", in order.
+    """Yield (action, name) for each attribute of ``self`` that ``code`` uses, in order.
 
-    A call of a base's method is "inherited".
+    The action is "set" or "get", or "inherited" for a call of a base's method. ``this`` is the name
+    of the variable ``self``, by default the first argument.
     """
     this = this or (code.co_varnames[0] if code.co_argcount else "")
     steps = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")

@@ -38,7 +38,9 @@ class Migrator:
     def asked(self, old: StoredObject, fault: MisreadError) -> Any:  # noqa: ANN401
         """Pass ``old`` to the ``@migration`` function, and return the result.
 
-        ``fault`` says why ``old`` cannot be loaded as it is. Raises :class:`MisreadError`.
+        ``fault`` says why ``old`` cannot be loaded as it is. Raises ``fault`` if the service has no
+        such function, ``DeclinedError`` if the function returns None, and :class:`MisreadError` if
+        the function fails.
         """
         if not self.has_hook:
             raise fault
@@ -57,7 +59,9 @@ class Migrator:
         """Let the ``@migration`` function edit ``old``, the stored instance of the service itself.
 
         ``misfit`` says why ``old`` cannot be loaded. If there is none, the function may return
-        None. Returns the error to report if ``old`` does not fit the class afterwards.
+        None. Returns the error to report if ``old`` does not fit the class afterwards. Raises
+        :class:`MisreadError` if the function returns another object than ``old``, or returns None
+        despite a ``misfit``.
         """
         fault = misfit or MisreadError(f"{old.name} is always given to its hook", old.name)
         try:

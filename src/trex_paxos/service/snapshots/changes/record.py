@@ -27,7 +27,7 @@ RECORD: Final[ContextVar[Counter[Change] | None]] = ContextVar("record", default
 
 @contextmanager
 def recording() -> Iterator[Counter[Change]]:
-    """Count the objects that the restores in this block change."""
+    """Yield a counter of the objects that the restores in this block change, by change."""
     changes: Counter[Change] = Counter()
     token = RECORD.set(changes)
     try:

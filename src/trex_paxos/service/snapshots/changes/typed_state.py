@@ -28,7 +28,10 @@ from trex_paxos.service.values.packing import encode_unsorted
 
 
 def check_layout(service: Service, layout: bytes, *, is_newer: bool) -> None:
-    """Raise ``StateError`` if this class would misread a state that was written with ``layout``."""
+    """Raise ``StateError`` if this class would misread a state that was written with ``layout``.
+
+    ``is_newer`` means that the writer may have added what this class does not know.
+    """
     title = service.cls.__name__
     if faults := _faults_of(service, layout, is_newer=is_newer):
         raise StateError(
@@ -57,7 +60,8 @@ def typed_values(
 
     ``layout`` describes the types with which the pieces were written. A function marked
     ``@migration(always=True)`` gets a state that already fits the class only if ``may_always_ask``.
-    Raises ``StateError`` or :class:`MisreadError`.
+    Raises ``StateError`` or :class:`MisreadError` if the state does not fit the class and no
+    migration converts it. Each yield lets the caller pause.
     """
     service, is_newer = state.service, state.is_newer
     migrator, names = Migrator(service), dict.fromkeys(name for name, _, _ in pieces)
@@ -116,8 +120,9 @@ def _migrated(
 ) -> Generator[None, None, dict[str, Any]]:
     """The values of all attributes after the migration.
 
-    The hook runs twice, to compare the results. The hook may change any value, so each run gets
-    separate copies.
+    ``unfit`` names the attributes whose ``pieces`` need converting, and ``ready`` has the values of
+    the others. The hook runs twice, and :class:`MisreadError` is raised if the results differ. The
+    hook may change any value, so each run gets separate copies.
     """
     service = migrator.service
     results: list[dict[str, object]] = []
@@ -155,7 +160,11 @@ def _faults_of(service: Service, layout: bytes, *, is_newer: bool, only: str = "
 
 
 def _example_for(service: Service, layout: bytes, fault: str) -> tuple[str, str]:
-    """The name of a class that has changed since ``layout``, and an example line for the hook."""
+    """The name of a class that has changed since ``layout``, and an example line for the hook.
+
+    ``fault`` is the message about the change, and is searched for a class's name if no field was
+    lost or retyped.
+    """
     stored = StoredLayout(layout)
     for name, kinds in service.layout.classes():
         before = stored.classes.get(name, {})

@@ -157,7 +157,8 @@ class TypedMigration:
         """The migrated values of all the service's attributes.
 
         The ``ready`` attributes fit the current class already. The ``plain`` ones were decoded
-        without the user's classes, and are yet to be converted.
+        without the user's classes, and are yet to be converted. Raises :class:`MisreadError` if the
+        attributes do not fit the class even after the ``@migration`` function.
         """
         service = self._service
         old = _Stored(service.cls.__qualname__, attributes=ready | plain, cls=service.cls)
@@ -211,7 +212,11 @@ class TypedMigration:
     def _make_new(
         self, old: StoredObject, kinds: Mapping[str, ValueKind], done: Mapping[str, bytes]
     ) -> None:
-        """Replace the plain data of the attributes in ``done`` by objects of current classes."""
+        """Replace the plain data of the attributes in ``done`` by objects of current classes.
+
+        ``done`` has the bytes of attributes of ``old``, encoded by their types in ``kinds``. Raises
+        :class:`MisreadError` if such bytes cannot be decoded.
+        """
         for name, data in done.items():
             kind = kinds[name]
             if kind not in self._decoders:
@@ -224,7 +229,10 @@ class TypedMigration:
             old.attributes[name] = value
 
     def _encoded(self, kind: ValueKind, value: Any) -> bytes:  # noqa: ANN401
-        """The bytes of ``value``, which may hold stored objects. Raises :class:`_Misfit`."""
+        """Encode ``value``, which may hold stored objects, as the type ``kind``.
+
+        Raises :class:`_Misfit` if the value does not fit that type.
+        """
         if isinstance(value, _Stored):
             return self._member(kind, value) if value.member else self._object(kind, value)
         try:
@@ -239,7 +247,8 @@ class TypedMigration:
     def _by_parts(self, kind: ValueKind, wrapper: str, value: Any) -> bytes | None:  # noqa: ANN401
         """As :meth:`_encoded`, for a kind that is not a union.
 
-        None if ``value`` is of another kind.
+        None if ``value`` is of another kind. ``wrapper`` is the key under which a union stores
+        objects of ``kind``, or "".
         """
         if isinstance(kind, TextKind) and type(value) is str:
             return encode_unsorted(value)
@@ -298,8 +307,10 @@ class TypedMigration:
     ) -> bytes:
         """Let the ``@migration`` function convert ``stored``, and encode the result as ``kind``.
 
-        ``is_alone`` means that the type ``kind`` has nothing like the stored object any more. The
-        function may then convert the enclosing object instead.
+        ``fault`` says why ``stored`` cannot be loaded as it is. Raises :class:`MisreadError` if the
+        result does not fit. ``is_alone`` means that the type ``kind`` has nothing like the stored
+        object any more. The function may then return None, which raises :class:`_Misfit`, and
+        convert the enclosing object instead.
         """
         old = _Stored(stored.name)
         vars(old).update(vars(stored), attributes=dict(stored.attributes), _renamed={})
@@ -322,7 +333,11 @@ class TypedMigration:
         raise fault.but(f"returns nothing of the type {kind.name}")
 
     def _migrated(self, kind: ObjectKind | TypedDictKind, wrapper: str, old: _Stored) -> bytes:
-        """The bytes of an object that the hook has edited."""
+        """Encode ``old``, which the ``@migration`` function has edited, as the class ``kind``.
+
+        ``wrapper`` is the key under which a union stores that class, or "". Raises
+        :class:`MisreadError` if ``old`` still does not fit.
+        """
         if fault := self._fault_of(kind, old):
             raise fault.but("leaves it so")
         kinds = _kinds_of(kind)
@@ -445,7 +460,8 @@ def _members_of(kind: ValueKind) -> Iterator[tuple[ValueKind, str]]:
 def _successor(old: _Stored, members: list[tuple[ValueKind, str]]) -> tuple[ValueKind, str] | None:
     """The one of the current types ``members`` that takes the place of the class of ``old``.
 
-    None if there is none. Class names matter only in a union.
+    None if there is none. Class names matter only in a union. Each member is paired with the key
+    under which its values are wrapped, or with "".
     """
     for member, wrapper in members:
         is_tagged = getattr(member, "tag", None) is not None

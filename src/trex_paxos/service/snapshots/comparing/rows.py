@@ -34,7 +34,11 @@ def database_chunks(image: bytes, piece: bytes) -> tuple[bytes, ...]:
 
 
 def _basis(image: bytes, _earlier_bytes: int) -> Iterator[bytes]:
-    """Hash the database ``image``. Each empty chunk before the last lets the reader pause."""
+    """Hash the database ``image``. Each empty chunk before the last lets the reader pause.
+
+    The last chunk holds a hash of the schema and the rows. If SQLite cannot read the rows, that
+    chunk holds ``image`` itself, and a difference between replicas then proves nothing.
+    """
     import sqlite3
 
     digest = hashlib.blake2b()
@@ -49,7 +53,10 @@ def _basis(image: bytes, _earlier_bytes: int) -> Iterator[bytes]:
 
 
 def batches_in(image: bytes) -> Iterator[list[Any]]:
-    """The schema and the rows of a serialised database. Raises ``sqlite3.Error``."""
+    """Yield the schema and the rows of a serialised database: each query, then its rows in batches.
+
+    Raises ``sqlite3.Error`` if SQLite cannot read the database.
+    """
     import sqlite3
 
     with closing(sqlite3.connect(":memory:", check_same_thread=False)) as database:

@@ -74,7 +74,10 @@ class ClassChange:
         self._unchecked = set(self.added)
 
     def default(self, name: str, new: object) -> Any:  # noqa: ANN401
-        """The value of an added field, for an object that has the other fields."""
+        """The default of the added field ``name`` for ``new``, an object that has the other fields.
+
+        Raises :class:`MisreadError` if the default differs each time, since replicas would differ.
+        """
         make = self.added[name]
         assert make is not None
         if name in self._unchecked:

@@ -93,7 +93,10 @@ class ObjectMigration:
         self.migrator.changes.update(Change("dropped", title, name) for name in change.dropped)
 
     def count_if_edited(self, function: Any, name: str, checksum: str) -> None:  # noqa: ANN401
-        """Record an inner function as edited if the code differs from the stored code."""
+        """Record an inner function as edited if the code differs from the stored code.
+
+        ``name`` and ``checksum`` are what the snapshot has stored for ``function``.
+        """
         if not self._is_recorded:
             return
         name_now, checksum_now = self._service.object_rules.names.names_of_code(function)
@@ -105,12 +108,20 @@ class ObjectMigration:
             self.migrator.changes[Change("edited", function.__qualname__, "")] += 1
 
     def gone(self, name: str, cause: Exception, example: str) -> MisreadError:
-        """The error for a stored name that no longer exists, as ``cause`` reports."""
+        """The error for a stored name that no longer exists, as ``cause`` reports.
+
+        ``example`` is a line of code for the ``@migration`` function, which the message suggests.
+        """
         module, path = self._parts(name)
         return MisreadError(cause.args[0], path, example, module.partition(".")[0])
 
     def replaced(self, name: str, member: object, cause: Exception) -> object:
-        """The hook's replacement for a removed class or function, or for an enum's ``member``."""
+        """The hook's replacement for a removed class or function, or for an enum's ``member``.
+
+        ``name`` is the stored name, ``member`` is None except for an enum, and ``cause`` is the
+        error of the failed lookup. Raises :class:`MisreadError` if the ``@migration`` function
+        gives no replacement.
+        """
         if (name, member) not in self._replaced:
             module, path = self._parts(name)
             if member is None:
@@ -133,7 +144,7 @@ class ObjectMigration:
         """Pass a stored object to the ``@migration`` function, and return the new object.
 
         The object was copied from memory: ``parts`` are its attributes and then its items. ``cls``
-        is the current class, if any.
+        is the current class, if any. ``fault`` says why the object cannot be loaded as it is.
         """
         stored = names_of(shape)
         count = len(stored.attributes)
@@ -170,9 +181,11 @@ class ObjectMigration:
     def settle(
         self, shape: Shape, new: object, state: dict[str, Any] | None = None, why: str = ""
     ) -> None:
-        """Check an object that its own copy hooks have restored, and let the service's hook correct
-        it. If the copy hooks have failed, ``state`` is what they were given, and ``why`` may give
-        the reason.
+        """Check ``new``, which its own copy hooks have restored, against its current class.
+
+        If ``new`` does not fit, the ``@migration`` function must correct it, or
+        :class:`MisreadError` is raised. If the copy hooks have failed, ``state`` is what they were
+        given, and ``why`` may give the reason.
         """
         info = class_info_of(type(new))
         package = info.cls.__module__.partition(".")[0]
@@ -324,7 +337,11 @@ def _values_in(row: list[Any]) -> Iterator[list[Any]]:
 
 
 def become(early: object, new: object, fault: MisreadError) -> None:
-    """Turn ``early``, to which other objects refer already, into the hook's result ``new``."""
+    """Turn ``early``, to which other objects refer already, into the hook's result ``new``.
+
+    If the class of ``early`` cannot be changed, raises :class:`MisreadError` with the text of
+    ``fault``, the reason for the migration.
+    """
     try:
         if type(early) is not type(new):
             object.__setattr__(early, "__class__", type(new))
@@ -338,7 +355,10 @@ def become(early: object, new: object, fault: MisreadError) -> None:
 
 
 def fill(base: str, container: Any, items: list[Any]) -> None:  # noqa: ANN401
-    """Fill ``container`` with the ``items`` from a row. Raises :class:`MisreadError`."""
+    """Replace the content of ``container``, of the built-in class ``base``, with a row's ``items``.
+
+    Raises :class:`MisreadError` if two keys of a dict are equal now.
+    """
     cls = BASES[base]
     cls.clear(container)
     if base in OPTIONS:
@@ -368,7 +388,11 @@ def _items_of(base: str, parts: list[Any]) -> tuple[object, Any]:
 
 
 def _parts_of(info: ClassInfo, option: object, old: StoredObject, fault: MisreadError) -> list[Any]:
-    """The inverse of :func:`_items_of`, for the class of ``info``."""
+    """The items of ``old`` as a flat list for the class of ``info``: the inverse of ``_items_of``.
+
+    ``option``, the ``maxlen`` or ``default_factory``, comes first if the class has one. Raises
+    :class:`MisreadError`, made from ``fault``, if the class has no place for the items.
+    """
     items = old.items or ()
     takes_entries = bool(info.base) and issubclass(BASES[info.base], dict)
     if items and (not info.base or takes_entries != isinstance(items, dict)):

@@ -207,7 +207,11 @@ class ObjectReader:
             self._waiting.setdefault(key, []).append(step)
 
     def _put(self, key: _Key, new: object) -> Any:  # noqa: ANN401
-        """Record that an object exists, and run the steps that were waiting for that object."""
+        """Record ``new`` as the object for ``key``, and run the steps that were waiting for it.
+
+        Returns the recorded object. If an existing object of the same class must keep its identity,
+        that object gets the content of ``new``, and is recorded instead.
+        """
         if key in self._held and key[0] == OBJECT and type(self._held[key]) is type(new):
             class_info_of(type(new)).transplant(new, self._held[key])
             new = self._held[key]
@@ -406,7 +410,9 @@ class ObjectReader:
     ) -> bool:
         """Run ``work``, which gives ``new`` the ``state`` by the copy protocol.
 
-        Returns False if the service's hook had to restore the object instead.
+        Returns True if ``work`` succeeds, and False if the ``@migration`` function had to restore
+        the object instead. The error of ``work`` is raised if the class declares the same
+        attributes as the stored ``shape``, or if ``state`` is no dict of attributes.
         """
         try:
             work()
@@ -519,9 +525,10 @@ class ObjectReader:
         self._when_made(parts[:end], make)
 
     def _items_of_state(self, state: object, *, may_nest: bool = True) -> Iterator[list[int]]:
-        """The objects that a copy hook's state (a dict, list or tuple) refers to.
+        """The references to the objects in a copy hook's state (a dict, list or tuple).
 
-        With slots, the state is a tuple of dicts.
+        With slots, the state is a tuple of dicts. So with ``may_nest``, the items of a tuple are
+        entered too.
         """
         for kind, number in self._keys_in([state]):
             row = self._rows[kind][number]

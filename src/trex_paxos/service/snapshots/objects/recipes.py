@@ -39,7 +39,10 @@ class Recipes:
         self._found: dict[str, Any] = {}
 
     def find(self, name: str) -> Any:  # noqa: ANN401
-        """The class or function with this name."""
+        """The class or function with this name.
+
+        Raises ``UnlistedError`` if there is none, or if a state may not name it.
+        """
         if name not in self._found:
             self._found[name] = self._rules.names.find(name)
         return self._found[name]
@@ -132,10 +135,11 @@ def _member(cls: Any, name: Any) -> enum.Enum:  # noqa: ANN401
 
 
 def _method(owner: object, function: Any) -> object:  # noqa: ANN401
-    """Rebuild a bound method.
+    """Rebuild a method that is bound to ``owner``. ``function`` is a function, or a name.
 
     Only a native method is stored by name. A method written in Python, such as a method of a path,
-    must be a function that the state may name.
+    must be a function that the state may name. Raises ``UnlistedError`` for a name that is not that
+    of a permitted native method.
     """
     if type(function) is not str:
         return types.MethodType(function, owner)
@@ -147,7 +151,10 @@ def _method(owner: object, function: Any) -> object:  # noqa: ANN401
 
 
 def complete(new: Any, parts: list[Any]) -> None:  # noqa: ANN401
-    """Apply the items, entries and state in ``parts`` to ``new``, as the copy protocol says."""
+    """Apply the items, entries and state in ``parts`` to ``new``, as the copy protocol says.
+
+    ``parts`` are the state, the number of items, the items, and then alternating keys and values.
+    """
     state, count, *rest = parts
     if state is not None or rest:
         rights.check_changeable(new)

@@ -103,7 +103,7 @@ def _check_class(cls: Any, arguments: list[Any]) -> None:  # noqa: ANN401
 
 
 def _check_arguments(cls: type, arguments: list[Any]) -> None:
-    """Check the ``arguments`` for a constructor that is part of Python."""
+    """Raise unless a restore may pass ``arguments`` to Python's class ``cls``."""
     if issubclass(cls, collections.defaultdict | weakref.ref):
         arguments = arguments[1:]  # the first argument is only stored
     if issubclass(cls, (*_MAPPINGS, *_COLLECTIONS)):
@@ -125,7 +125,10 @@ def _check_collection(given: Any, *, has_pairs: bool) -> None:  # noqa: ANN401
 
 
 def check_plain(*values: Any, depth: int = _PLAIN_DEPTH) -> None:  # noqa: ANN401
-    """Raise unless the ``values`` are numbers, texts and the like, or plain containers of such."""
+    """Raise unless the ``values`` are numbers, texts and the like, or plain containers of such.
+
+    Containers may be nested ``depth`` deep.
+    """
     for value in values:
         cls = type(value)
         if cls in _SCALARS or issubclass(cls, dt.tzinfo | enum.Enum):
@@ -167,7 +170,9 @@ def check_changeable(new: object) -> None:
 def method_of(new: object, name: str) -> Any:  # noqa: ANN401
     """The method ``name`` that adds an item or entry to ``new``.
 
-    The method is taken from the class, so no attribute can stand in for it.
+    The method is taken from the class, so no attribute can stand in for it. Raises
+    ``UnlistedError`` for a class of Python's library, unless the method is that of a built-in
+    container.
     """
     cls = type(new)
     if is_pythons(cls) and standard.owner_of(cls, name) not in BASES.values():
@@ -176,7 +181,10 @@ def method_of(new: object, name: str) -> Any:  # noqa: ANN401
 
 
 def check_state(new: Any, state: Any) -> None:  # noqa: ANN401
-    """Check the ``state`` for a ``__setstate__`` that is part of Python."""
+    """Raise unless a restore may pass ``state`` to the ``__setstate__`` of ``new``.
+
+    That method is part of Python.
+    """
     if isinstance(new, BaseException):  # an exception sets each attribute, and iterates over `args`
         check_types((state, dict), (state.get("args", ()), tuple))
     elif type(state) is not tuple or inspect.isfunction(type(new).__setstate__):

@@ -178,7 +178,8 @@ class Forms(dict[type, Form]):
         """What a snapshot stores for an object that is rebuilt by a call, as with ``__reduce__``.
 
         That is a function, the number of arguments, the arguments, a state, the number of items,
-        the items, and the alternating keys and values of entries.
+        the items, and the alternating keys and values of entries. Raises ``TypeError`` if
+        ``__reduce__`` returns a sixth part, a setter for the state.
         """
         given = standard.reduced(value, keeps_all=self._keeps_all)
         reduced: tuple[Any, ...] = (*given, None, None, None, None)
@@ -193,10 +194,10 @@ class Forms(dict[type, Form]):
     def _from_memory(
         self, info: ClassInfo, bare: Shape, layouts: dict[tuple[str, ...], _Layout], value: object
     ) -> Described:
-        """Describe ``value`` by its attributes and items.
+        """The ``Shape`` of ``value``, and the values of its attributes followed by its items.
 
-        ``layouts`` caches a layout for each list of attributes that an object of this class has
-        had.
+        ``bare`` is the class's shape without attributes. ``layouts`` caches a layout for each list
+        of attributes that an object of this class has had.
         """
         found = info.attributes(value)
         if (known := layouts.get(names := tuple(found))) is None:

@@ -108,7 +108,7 @@ def _has_pythons_reduce(cls: type[Any]) -> bool:
 
 
 def owner_of(cls: type, name: str) -> type | None:
-    """The class from which ``cls`` has the method ``name``."""
+    """The class from which ``cls`` has the method ``name``, or None if it has no such method."""
     return next((base for base in cls.__mro__ if name in vars(base)), None)
 
 
@@ -161,7 +161,11 @@ def _with_attributes(value: Any, state: Any, *, keeps_all: bool) -> object:  # n
 
 
 def without_attributes(new: object, state: Any) -> tuple[Any, Any]:  # noqa: ANN401
-    """Split ``state`` into the part for Python's ``__setstate__``, and the added attributes."""
+    """Split ``state`` into the part for Python's ``__setstate__``, and the added attributes.
+
+    The attributes are None if there are none. Only a ``UUID`` or a ``Random`` as ``new`` can have
+    them.
+    """
     if type(state) is not dict or not isinstance(new, UUID | random.Random):
         return state, None
     rest = {key: each for key, each in state.items() if key != ATTRIBUTES}

@@ -108,7 +108,10 @@ class ObjectTable:
         self.rows: Final[dict[int, list[list[Any]]]] = {OBJECT: [], VALUE: []}
 
     def add(self, piece: bytes | memoryview) -> None:
-        """Take the next piece. Raises ``ValueError``, ``LookupError`` or ``TypeError``."""
+        """Decode the next piece, and add its shapes and rows to this table.
+
+        Raises ``ValueError``, ``LookupError`` or ``TypeError`` if the piece is damaged.
+        """
         shapes, rows = _piece.decode(piece)
         self.shapes.extend(shapes)
         for row in rows:

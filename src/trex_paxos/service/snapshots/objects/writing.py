@@ -95,7 +95,10 @@ class ObjectWriter:
         self._parts = 0
 
     def pieces(self, instance: object) -> Iterator[bytes]:
-        """The pieces of the table. Raises :class:`UnwritableError`."""
+        """Encode ``instance`` and all objects that it holds, and yield the pieces of that table.
+
+        Raises :class:`UnwritableError`, with the object's path, if an object cannot be stored.
+        """
         self._number(instance)
         try:
             while self._rest or self._begun < len(self._objects) or self._sets:
@@ -315,7 +318,10 @@ class ObjectWriter:
         return [member for _, member in keyed]
 
     def _key(self, depth: int, known: dict[tuple[int, int], Any], value: object) -> bytes:
-        """Bytes that depend only on what ``value`` holds, down to ``depth`` objects."""
+        """Bytes that depend only on what ``value`` holds, down to ``depth`` objects.
+
+        They serve as a sort key for the members of a set. ``known`` caches them by id and depth.
+        """
         if type(value) in LEAVES:
             return encode_row([value])
         if id(value) in self.numbers:

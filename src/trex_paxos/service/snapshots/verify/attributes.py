@@ -73,7 +73,7 @@ class Attribute(NamedTuple):
 
 
 def held_in(instance: object, views: Views) -> Held:
-    """The objects with copy hooks that are reachable from ``instance``.
+    """What each object with copy hooks that is reachable from ``instance`` holds, by its id.
 
     Call this before any hook runs, since a hook may remove an attribute from the hook's own object.
     """

@@ -128,7 +128,10 @@ class _Walk:
         self._with_hooks: list[object] = []
 
     def batches(self) -> Iterator[tuple[View, Sequence[int], list[Any]]]:
-        """The objects to read, with their numbers, until none is waiting."""
+        """Yield the objects to read, until none is waiting.
+
+        Each batch has one class, and is (the view that reads the class, the numbers, the objects).
+        """
         instance = self._subject.instance
         yield self._views.of_service(type(instance), self._subject.ignored), [0], [instance]
         while self._waiting:
@@ -357,7 +360,10 @@ class _RestoredWalk:
     def _check_identity(self, start: int, live: dict[int, int], restored: dict[int, int]) -> None:
         """Check that each object is shared between the same places as before.
 
-        Only an immutable object may have been copied, or merged with an equal object.
+        Only an immutable object may have been copied, or merged with an equal object. Raises
+        :class:`Difference` otherwise. The objects are numbered from ``start``. ``live`` and
+        ``restored`` give, by index, the earlier number of each object that was met before on that
+        side.
         """
         objects = self._walk.objects
         for at in sorted(live.keys() | restored.keys()):

@@ -215,7 +215,10 @@ class _ByMemory(View):
         return list(map(vars, objects)) if self._cls.__dictoffset__ else []
 
     def _default(self, name: str) -> object:
-        """The value that an object without the attribute ``name`` inherits from the class."""
+        """The value that an object without the attribute ``name`` inherits from the class.
+
+        Returns ABSENT if the class has no such value, or has a descriptor of that name.
+        """
         default = inspect.getattr_static(self._cls, str(name), ABSENT)
         return ABSENT if hasattr(type(default), "__get__") else default
 
@@ -276,7 +279,10 @@ def _in_slot(slot: types.MemberDescriptorType, objects: list[Any]) -> list[Any]:
 
 
 def _entries(base: Any, objects: list[Any]) -> tuple[list[int], list[Any], list[Any]]:  # noqa: ANN401
-    """The sizes, keys and values of dicts."""
+    """The size of each dict in ``objects``, then all their keys, then all their values.
+
+    ``base`` is the built-in class of the dicts.
+    """
     if base is OrderedDict:  # OrderedDict.values() would call a subclass's __getitem__
         rows = list(map(tuple, map(OrderedDict.__iter__, objects)))
         pairs = zip(objects, rows, strict=True)
