@@ -94,7 +94,9 @@ def one_line(text: str) -> str:
 
 
 def written_by(writer: str | None, caller: str | None) -> str:
-    """The end of a line that names the writer: ", by 'etcd' for 'ann'"; "" if that is unknown."""
+    """The end of a line that names the writer: ", by 'etcd' for 'ann'"; "" if that is unknown.
+    ``writer`` is the client that sent the write. ``caller`` is the user on whose behalf that client
+    wrote, if any."""
     return (f", by {writer!r}" if writer else "") + (f" for {caller!r}" if caller else "")
 
 

@@ -88,7 +88,8 @@ _HOST: Final = re.compile(r"(?=.{1,253}$)(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{
 
 
 def _write_private(path: Path, text: str | bytes) -> None:
-    """Write or replace a file that only its owner may read. Raises ``OSError``."""
+    """Write or replace a file that only its owner may read. If root replaces a private file, the
+    file keeps its owner. Raises ``OSError``."""
     data = text.encode() if isinstance(text, str) else text
     like = None
     if os.geteuid() == 0 and path.exists():
@@ -118,7 +119,8 @@ def _name(text: str) -> x509.Name:
 
 
 def _host(text: str) -> x509.GeneralName:
-    """Convert a value of ``--host`` to a name for a certificate. Raises :class:`ConfigError`."""
+    """Convert a value of ``--host`` to a name for a certificate. Raises :class:`ConfigError` unless
+    ``text`` is one host name or IP address, without a port."""
     with suppress(ValueError):
         return x509.IPAddress(ipaddress.ip_address(text.removeprefix("[").removesuffix("]")))
     if not text.isascii() or not _HOST.fullmatch(text.lower()):
@@ -189,13 +191,14 @@ class Authority:
         hosts: Sequence[str] = (),
     ) -> Holder:
         """Write credentials for ``grant`` (a name, a role and rights) into ``folder``: a new
-        certificate, its private key, and the datagram keys of the role.
+        certificate, its private key, and the datagram keys of the role. Returns what the new
+        certificate says of its holder.
 
         Issuing into a used folder keeps a voter's signing key. Issuing cannot change the folder's
         role, or remove all of the folder's write prefixes, or all read prefixes. A new voter gets a
         signing key; ``new_key`` replaces a lost key. The certificate is valid for ``days``, by
-        default DAYS (a little less for voters, see SPREAD). Raises :class:`ConfigError`,
-        ``OSError``.
+        default DAYS (a little less for voters, see SPREAD). Raises :class:`ConfigError` if the
+        arguments or the folder are refused, and ``OSError``.
 
         A certificate ``for_etcd`` has a P-256 key, because gRPC's C core refuses Ed25519, and may
         name the ``hosts`` of an endpoint. Later certificates in the same folder keep that key type,
@@ -273,8 +276,9 @@ class Authority:
         self, base: Path, names: Sequence[str], days: int | None
     ) -> list[tuple[Path, Holder]]:
         """Issue new certificates into the credentials folders ``names`` in ``base``. Without names,
-        renew all certificates that are not revoked. Raises :class:`ConfigError`, ``OSError``.
-        """
+        renew all certificates that are not revoked. Returns each renewed folder with the holder of
+        its new certificate. ``days`` and the errors are as in :meth:`issue`; a name without a
+        folder also raises :class:`ConfigError`."""
         revoked = self.revoked()
         held = read_holders(base, self._cluster_id)
         known = {path.parent.name for path, _ in held}
@@ -358,7 +362,8 @@ class Authority:
         return ""
 
     def _ensure_signing_key(self, voter: int, folder: Path, *, new_key: bool) -> None:
-        """Put a signing key for ``voter`` into ``folder``, if the voter is new or lost its key."""
+        """Put a signing key for ``voter`` into ``folder``, if the voter is new or lost its key
+        (``new_key``). The authority saves the public key."""
         if voter in self.keys.public and not new_key:
             return
         # An interrupted command may have left a key.
@@ -396,7 +401,8 @@ class Authority:
 
     def rotate(self, base: Path, *, voter: bool, stream: bool) -> str:
         """Take the next step of a key rotation, in the authority and in every credentials folder in
-        ``base``. Returns a description of the step.
+        ``base``. ``voter`` and ``stream`` select the keys to rotate: the key for datagrams between
+        voters, and the key for the stream to listeners. Returns a description of the step.
 
         If a folder's keys differ from the authority's, the folder is repaired and no step is taken.
         Raises :class:`ConfigError` or ``OSError``; it is then safe to retry.
@@ -522,7 +528,8 @@ def _new_ring() -> KeyRing:
 
 
 def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
-    """Load the authority beside the cluster file in ``base``. Raises :class:`ConfigError`."""
+    """Load the authority beside the cluster file in ``base``. Raises :class:`ConfigError` if a file
+    is missing or damaged, or if other users have access to the keys."""
     folder = base / AUTHORITY_FOLDER
     try:
         for name in (AUTHORITY_KEY_FILE, KEYS_FILE):
@@ -551,8 +558,8 @@ def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
 
 
 def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]:
-    """Every certificate in the credentials folder of ``base``, by folder name. Raises
-    :class:`ConfigError`."""
+    """The path and holder of every certificate in the credentials folder of ``base``, sorted by
+    folder name. Raises :class:`ConfigError` if a certificate cannot be read."""
     return _holders((base / FOLDER).glob(f"*/{CERTIFICATE_FILE}"), cluster_id)
 
 
@@ -561,7 +568,8 @@ def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
 
     These are the serials of all certificates that the authority in ``base`` issued to the name
     ``who``, and of the certificate in the folder of that name. If there are none and ``who`` is a
-    serial, the result is that serial. Raises :class:`ConfigError`.
+    serial, the result is that serial. An unknown name gives an empty set. Raises
+    :class:`ConfigError` if a certificate cannot be read.
     """
     found = {holder.serial for holder in _issued(base, cluster_id) if holder.grant.name == who}
     for path, holder in read_holders(base, cluster_id):
@@ -575,7 +583,7 @@ def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
 
 def serials_known(base: Path, cluster_id: bytes) -> set[str]:
     """The serials of all certificates that the authority in ``base`` issued, or that are in a
-    folder there. Raises :class:`ConfigError`."""
+    folder there. Raises :class:`ConfigError` if a certificate cannot be read."""
     here = [holder for _, holder in read_holders(base, cluster_id)]
     return {holder.serial for holder in (*_issued(base, cluster_id), *here)}
 

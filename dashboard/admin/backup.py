@@ -80,7 +80,8 @@ class Contents(msgspec.Struct, frozen=True):
 async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s: float) -> bytes:
     """Return a backup: a snapshot from ``voter`` (0: the leader) with every write that was
     acknowledged before this call. ``deadline_s`` limits the time to write the snapshot; the
-    download has no limit as long as data keeps arriving. Raises ``TrexError``.
+    download has no limit as long as data keeps arriving. Raises ``TrexError``: among others
+    ``Unavailable`` if the snapshot arrives damaged, or is deleted during each of TRIES downloads.
     """
     for _ in range(TRIES):
         chosen, status, _ = which = await snapshots.written(driver, voter, deadline_s)
@@ -99,10 +100,10 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
 
 
 def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
-    """Return a backup made from the DuckDB file of listener ``name``, as of the last stored slot.
-    Raises :class:`ConfigError`, also if the listener is running, because a running listener locks
-    the file.
-    """
+    """Return a backup made from the DuckDB file of listener ``name`` in ``directory``, as of the
+    last stored slot. Raises :class:`ConfigError` if the file is missing or empty, if the cluster
+    has state that listeners do not store, or if the listener is running, because a running listener
+    locks the file."""
     path = directory / STORE_FILE
     if not path.exists():
         raise ConfigError(f"listener {name} has no store: there is no {path}")
@@ -126,7 +127,8 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
 
 
 def contents(file: Path, data: bytes) -> Contents:
-    """Summarize ``data``, which was read from ``file``. Raises :class:`SnapshotError`."""
+    """Summarize the backup or salvaged data ``data``, which was read from ``file``. Raises
+    :class:`SnapshotError` if the data is damaged."""
     seed = decode_seed(str(file), data)
     tail = seed.tail
     name = tail.machine or machine_of(seed.snapshot, tail.fixed)
@@ -157,7 +159,8 @@ def contents(file: Path, data: bytes) -> Contents:
 
 def read_seeds(files: Sequence[Path]) -> Merged:
     """Read and merge seed files: backups or salvaged data from which a new cluster starts. Raises
-    :class:`ConfigError`, which names the faulty file."""
+    :class:`ConfigError` if a file is unreadable or damaged (the error names the file), or if the
+    files do not fit together."""
     seeds: list[Seed] = []
     for file in files:
         name = input_name(file)

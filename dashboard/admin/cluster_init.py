@@ -109,7 +109,8 @@ def _toml(value: object) -> str:
 
 
 def _setting_lines(table: str, changed: Mapping[str, object]) -> list[str]:
-    """The lines of one TOML table. Settings that have their default value are comments."""
+    """The lines of one TOML table of a cluster file. The settings in ``changed`` get their values
+    from there. All other settings are comments that show the default."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(TABLES[table])}
     lines = []
     for setting, meaning in KNOBS[table].items():
@@ -237,12 +238,14 @@ def init_cluster(
     listen_host: str = "",
 ) -> tuple[Path, ClusterConfig]:
     """Write ``directory/cluster.toml``, and in the same directory the cluster's authority and the
-    credentials of all holders.
+    credentials of all holders. Returns the path and the content of the cluster file.
 
-    ``hosts`` is empty (all voters on 127.0.0.1), one host for all voters, or one for each. ``life``
-    encodes the initial data of the cluster, which is written to LIFE_FILE. ``mode``, ``data`` and
-    ``listen_host`` are as in :func:`cluster_file`. Never overwrites anything. Raises
-    :class:`ConfigError`.
+    ``hosts`` is empty (all voters on 127.0.0.1), one host for all voters, or one for each. Ports
+    count up from ``base_port``. Without ``base_port``, free ports are chosen if all hosts are
+    loopback addresses, and otherwise ports count up from BASE_PORT. ``life`` encodes the initial
+    data of the cluster, which is written to LIFE_FILE. ``mode``, ``data`` and ``listen_host`` are
+    as in :func:`cluster_file`. Never overwrites anything. Raises :class:`ConfigError` for a bad
+    argument, and if a file exists or cannot be written.
     """
     if voters not in VOTER_COUNTS:
         raise ConfigError(f"--voters must be 1, 3, 5 or 7, not {voters}")

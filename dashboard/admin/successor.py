@@ -97,9 +97,9 @@ class Successor(msgspec.Struct, frozen=True):
 
 
 def read_old(place: Path) -> OldCluster:
-    """Read an old cluster. ``place`` is the cluster's folder, the cluster file or the authority's
-    folder. Raises :class:`ConfigError`.
-    """
+    """Read the cluster file, the issued certificates and the revocations of an old cluster.
+    ``place`` is the cluster's folder, the cluster file or the authority's folder. Raises
+    :class:`ConfigError` if the cluster file is missing, or a file cannot be read."""
     if (place / ISSUED_FOLDER).is_dir() and not (place / "cluster.toml").exists():
         place = place.resolve().parent
     file = place if place.is_file() else place / "cluster.toml"
@@ -156,7 +156,9 @@ def init_like(
     life: Callable[[ClusterConfig], Iterable[bytes]] | None = None,
 ) -> Successor:
     """Write a cluster like ``old`` into ``directory``, as ``init_cluster`` does. ``witnesses`` give
-    the old cluster's voters and revoked certificates. Raises :class:`ConfigError`."""
+    the old cluster's voters and revoked certificates. Without ``name`` the cluster keeps the old
+    name. The result includes notes for the operator, and where to copy each credentials folder.
+    Raises :class:`ConfigError`."""
     notes: list[str] = []
     seated = _seated(old.config, witnesses, notes)
     config = replace(seated, cluster_id=secrets.token_hex(16), name=name or seated.name)
@@ -202,8 +204,8 @@ def outside(directory: Path, config: ClusterConfig) -> list[str]:
 def _seated(config: ClusterConfig, witnesses: Sequence[Witness], notes: list[str]) -> ClusterConfig:
     """``config`` with the newest set of voters that the ``witnesses`` (a backup, the running old
     cluster) report. The cluster file may be out of date, because a change of the voters does not
-    rewrite the file.
-    """
+    rewrite the file. Each difference is appended to ``notes``. Raises :class:`ConfigError` if those
+    voters do not fit the file."""
     known = [(each.eras.coming or each.eras.now, each.name) for each in witnesses if each.eras]
     if not known:
         return config
@@ -243,9 +245,8 @@ def _reissue(
     notes: list[str],
 ) -> bool:
     """Issue a certificate like ``old``, unless the holder has lost access. Returns True if the
-    holder is to get new credentials. The credentials of the voters, ``admin`` and ``listener``
-    exist already.
-    """
+    holder is to get new credentials. Otherwise the reason is appended to ``notes``. The credentials
+    of the voters, ``admin`` and ``listener`` exist already."""
     holder, grant = old.holder, old.holder.grant
     folder = authority.folder.parent / FOLDER / _folder_name(holder)
     is_revoked = holder.serial in revoked

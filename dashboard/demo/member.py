@@ -33,7 +33,7 @@ DEADLINE_S = 120.0
 
 
 def report(event: str, **fields: object) -> None:
-    """Print an event for the parent process."""
+    """Print an event as one line of JSON, for the parent process."""
     print(json.dumps({"event": event, **fields}), flush=True)
 
 

@@ -132,9 +132,9 @@ def demo(
     keep: bool = False,
     directory: Path | None = None,
 ) -> int:
-    """Run the demo and return the exit code. A given ``directory`` is kept afterwards. Without one,
-    a temporary directory is used and removed.
-    """
+    """Run the demo and return the exit code. ``trace`` is a file of machine events to import
+    meanwhile. With ``keep`` the cluster runs on after the last scene, until Ctrl-C. A given
+    ``directory`` is kept afterwards. Without one, a temporary directory is used and removed."""
     console = Console(highlight=False)
     if voters not in VOTER_CHOICES or members < MEMBERS_MIN:
         return _refused(
@@ -178,8 +178,8 @@ def demo_on_screen(
     directory: Path | None = None,
 ) -> int:
     """Run the demo as a child process, and show the demo's cluster in the dashboard. Everything
-    ends when the operator quits the dashboard. Returns the exit code.
-    """
+    ends when the operator quits the dashboard. Returns the exit code. The arguments are as in
+    :func:`demo`."""
     from trex_paxos.dashboard.tui import main
     from trex_paxos.listeners.sql.memory import use_frugal_allocators
 
@@ -358,7 +358,8 @@ class _Scenario:
         self._began_s = time.monotonic()
 
     async def run(self) -> int:
-        """Run all scenes and return the exit code."""
+        """Run all scenes and return the exit code. Raises :class:`DemoFailedError` if a scene
+        cannot be completed."""
         cluster = self._cluster
         voters = len(cluster.voter_ids)
         self._console.print(
@@ -655,10 +656,10 @@ class _Scenario:
         return 0
 
     async def _members(self) -> tuple[QueryResult, QueryResult, tuple[Joined, ...]]:
-        """The demo's members and the ring as the listener has them, and the members' own reports.
-        On a busy machine a member can lose its lease and join again, so this method retries until
-        the listener and the reports agree, for at most START_S.
-        """
+        """Return the listener's rows of the demo's members, the ids that the listener has on the
+        ring, and the members' own reports. On a busy machine a member can lose its lease and join
+        again, so this method retries until the listener and the reports agree. After START_S the
+        last results are returned, even if they differ."""
         sql = (
             "SELECT id, zone, state, lease, updated_slot FROM members WHERE zone = 'demo'"
             " ORDER BY id"
@@ -732,7 +733,9 @@ _TROUBLE: Final = (
 
 
 async def _line(child: Child, pattern: str, since: int = 0) -> re.Match[str]:
-    """Wait, in a separate thread, until ``child`` prints a line that matches ``pattern``."""
+    """Wait, in a separate thread, until ``child`` prints a line that matches ``pattern``, from line
+    number ``since`` on. Raises ``TimeoutError`` after START_S, and ``ChildProcessError`` if the
+    child ends first."""
     return await anyio.to_thread.run_sync(
         child.wait_for_line, pattern, START_S, since, abandon_on_cancel=True
     )
@@ -745,7 +748,7 @@ def _newest(child: Child, text: str) -> int:
 
 
 async def _on_signal(interrupted: anyio.Event, scope: anyio.CancelScope) -> None:
-    """Stop the demo on Ctrl-C or SIGTERM."""
+    """At Ctrl-C or SIGTERM, set ``interrupted`` and cancel ``scope``, which stops the demo."""
     with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async for _ in signals:
             interrupted.set()

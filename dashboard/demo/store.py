@@ -88,7 +88,8 @@ class DemoStore:
     async def _wait(
         self, client: Client, names: Collection[str], status: NodeStatus
     ) -> tuple[Range, ...]:
-        """Wait until the nodes ``names`` have ``status``. Returns the ring's ranges then."""
+        """Wait until the nodes ``names`` have ``status``. Returns the ring's ranges then. Raises
+        ``TimeoutError`` at the deadline, and ``ChildProcessError`` if a node's process ends."""
         late = set(names)
         with anyio.move_on_after(self._deadline_s):
             while True:

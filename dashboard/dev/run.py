@@ -137,7 +137,9 @@ class DevCluster(LocalCluster):
             yield
 
     def bring_up(self, service: DevService | None, *, accept_new_results: bool = False) -> None:
-        """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
+        """Start all processes, and wait until they work. With ``accept_new_results`` the voters
+        start even if logged commands of ``service`` now give other results. Raises
+        :class:`DevFailedError` if a process ends or does not get ready in time."""
         options = ["--service", service.path] if service else []
         options += ["--accept-new-results"] if accept_new_results else []
         module = service.voter_module if service else "trex_paxos.voters"
@@ -154,7 +156,8 @@ class DevCluster(LocalCluster):
         self._wait_for(self.children[LISTENER], "listener.etcd.ready")
 
     def _raise_levels(self) -> None:
-        """Wait until a leader works at the highest feature levels of TRex and of the service."""
+        """Wait until a leader works at the highest feature levels of TRex and of the service.
+        Raises :class:`DevFailedError` if a process ends, or after START_S."""
         from trex_paxos.voters.client.blocking_driver import open_driver_blocking
         from trex_paxos.voters.driver.errors import TrexError
 
@@ -214,8 +217,16 @@ def run_dev(
     check_state: bool = True,
     accept_new_results: bool = False,
 ) -> None:
-    """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
-    :class:`ConfigError`, :class:`DevFailedError`, ``AddOnMissingError`` and ``OSError``."""
+    """Run a local cluster until Ctrl-C, SIGTERM or SIGHUP, in ``directory`` or else in a temporary
+    folder.
+
+    ``service`` is ``MODULE:CLASS``. With ``check_state`` the voters check the service's state after
+    each command. With ``accept_new_results`` they start even if logged commands now give other
+    results. If ``etcd_port`` is taken, another port is used.
+
+    Raises :class:`DevFailedError` if the cluster does not start, or if the listener or a majority
+    of the voters ends. Also raises :class:`ConfigError`, ``AddOnMissingError`` and ``OSError``.
+    """
     require_add_on("listeners.etcd")  # the listener always serves etcd's API
     voters_run: list[Child] = []
     with _until_signal() as signals, ExitStack() as stack:

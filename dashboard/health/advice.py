@@ -243,7 +243,8 @@ def _boots(view: View, voter: VoterView) -> int:
 
 
 def led_since_ms(view: View, leader: VoterView) -> int:
-    """When the current leadership of ``leader`` began, as far as is known.
+    """When the current leadership of ``leader`` began, as far as is known; the start of watching if
+    the timeline does not show that leadership.
 
     A leadership is identified by its ballot, and has several periods in the view's timeline if the
     leader was silent for a while.
@@ -700,7 +701,8 @@ def _about_listeners(view: View) -> Iterator[Finding]:
 
 
 def _child_state(listener: ListenerView, port: str) -> int:
-    """The state of the listener's child process that serves ``port``.
+    """The state of the listener's child process that serves ``port``, as an ``EtcdState``. ``port``
+    is the name of a field in the listener's report.
 
     Returns 0 if there is no such child, the listener is silent, or the child may still be starting.
     """

@@ -290,8 +290,8 @@ def examine(evidence: Evidence) -> Diagnosis:
 
 
 def no_cluster(words: str, check: str = "cluster file") -> Diagnosis:
-    """The diagnosis if the cluster file or the credentials cannot be read. ``words`` is the
-    reason."""
+    """The diagnosis if the cluster file or the credentials cannot be read. ``words`` is the reason,
+    and ``check`` is the name of the check that failed."""
     verdict = f"nothing can be checked: see {check}"
     return Diagnosis(
         (Finding(check, "bad", "here", words), Finding("verdict", "bad", "here", verdict)), WRONG
@@ -303,7 +303,8 @@ def _worst(checks: Iterable[Finding]) -> Level:
 
 
 def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tuple[Finding, int]:
-    """The last line: the dashboard's verdict, where to look, and which voter may be stopped."""
+    """The doctor's last line and exit code. The line has the dashboard's verdict ``seen``, the
+    names of the ``checks`` that found problems, and which voter may be stopped."""
     level = max(_worst(checks), seen.level, key=LEVELS.index)
     words = seen.words
     faults = [each for each in checks if each.level in ("warn", "bad")]
@@ -520,7 +521,7 @@ def _by_multicast(evidence: Evidence, name: str) -> Iterator[Finding]:
 
 def _by_unicast(evidence: Evidence, name: str) -> Iterator[Finding]:
     """Check how the voters' stream arrives by unicast, which is either configured or used because
-    multicast is incomplete."""
+    multicast is incomplete. ``name`` is the name of the check in the findings."""
     heard, answered = set(evidence.heard), set(evidence.statuses)
     ports = "Check the firewall, and archive_port in the cluster file."
     if not heard:

@@ -102,7 +102,9 @@ async def gather(
     listen_s: float,
 ) -> Evidence:
     """Collect the evidence for ``doctor``, which takes ``listen_s`` seconds or a little more.
-    Faults of the cluster or of this machine are part of the result and never raise."""
+    Faults of the cluster or of this machine are part of the result and never raise. ``source`` says
+    in the report where the cluster file is from, and ``base`` is that file's folder. The disks of
+    this machine's voters are measured, and the disk of ``directory`` if given."""
     held = Credentials(credentials, cluster.cluster_id_bytes)
     no_stream = why_no_stream(held.grant)
     mode = cluster.stream.mode
@@ -189,7 +191,8 @@ class _VoterProbe:
                 self._group.start_soon(self._ask, entry.id)
 
     def _update_voters(self, status: Status) -> None:
-        """Switch to the current voters, as ``status`` lists them."""
+        """Switch to the voters that ``status`` lists, and ask those that are new. Does nothing if a
+        status with a higher committed slot was used before."""
         if status.eras is None or status.fixed < self._known_to:
             return
         self._known_to = status.fixed
@@ -259,7 +262,9 @@ class _MachineProbe:
             self.here = msgspec.structs.replace(self.here, drops=after - before)
 
     async def measure(self, base: Path, directory: Path | None) -> None:
-        """Measure the disks of the directories."""
+        """Measure the disks of ``directory`` and of this machine's voters, whose paths are relative
+        to ``base``. The results go into ``places``. A disk that is not done within PROBE_S is noted
+        as not answering."""
         directories = _directories(self._cluster, base, directory)
         await _apart(lambda: _measure(directories, self.places), None)
         hung = f"the disk did not answer in {PROBE_S:g} s"
@@ -267,7 +272,8 @@ class _MachineProbe:
             self.places.append(Place(subject, str(where), trouble=hung))
 
     async def check_names(self) -> None:
-        """Find the voters whose host names resolve to a loopback address on this machine."""
+        """Find the voters whose host names resolve to a loopback address on this machine. The
+        result goes into ``unreachable``."""
         cluster = self._cluster
 
         def look_up() -> dict[int, str]:
@@ -306,8 +312,9 @@ async def _rings(
 async def _groups(
     cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
 ) -> tuple[tuple[GroupInfo, ...], str]:
-    """The groups of workers, or why they could not be read. Other checks report a missing
-    leader."""
+    """The groups of workers, and why the voters failed to send them ("" if there was no failure). A
+    refusal or a missing leader gives no groups and no reason. Other checks report a missing leader.
+    """
     leaders = [each for each in answers.values() if each.role == "leader"]
     if has_own_machine(answers.values()) or all(each.level < PARTITIONS_LEVEL for each in leaders):
         return (), ""
@@ -427,7 +434,8 @@ class _StreamProbe:
             self._source.trust.use(Voters(self._cluster).after(eras, NOT_FORMED))
 
     async def listen(self, listen_s: float) -> None:
-        """Receive for ``listen_s`` seconds."""
+        """Receive the voters' stream for ``listen_s`` seconds. If the stream cannot be opened, put
+        the reason into ``trouble`` and return at once."""
         try:
             keep = drop_from_environment(NAME)
             source = Source(self._cluster, self._credentials, self.counters, keep=keep)
@@ -468,8 +476,9 @@ class _StreamProbe:
                 pass  # the next heartbeat reports the newest slot
 
     def _compare(self, voter: int, time_ms: int, now_ms: int) -> None:
-        """Update the clock offset of ``voter``. Network delay only lowers the measured offset, so
-        the largest one is the most accurate."""
+        """Update the clock offset of ``voter`` from a heartbeat that was sent at ``time_ms`` by the
+        voter's clock (0: unknown). Network delay only lowers the measured offset, so the largest
+        one is the most accurate."""
         if time_ms:
             ahead_ms = time_ms - now_ms
             self.offsets_ms[voter] = max(ahead_ms, self.offsets_ms.get(voter, ahead_ms))
@@ -551,7 +560,8 @@ def _synchronised() -> bool | None:
 
 
 def _udp_drops() -> int | None:
-    """The number of datagrams dropped by this machine since boot because of a full buffer."""
+    """The number of datagrams dropped by this machine since boot because of a full buffer; None if
+    the system does not report that number."""
     try:
         lines = Path("/proc/net/snmp").read_text().splitlines()
         names, values = (line.split() for line in lines if line.startswith("Udp:"))
@@ -563,7 +573,8 @@ def _udp_drops() -> int | None:
 def _directories(
     cluster: ClusterConfig, base: Path, directory: Path | None
 ) -> list[tuple[str, Path]]:
-    """The directories to probe: ``directory``, and the directories of this machine's voters."""
+    """The directories to probe: ``directory``, and the directories of this machine's voters. Each
+    directory is paired with the subject for findings: "here" or "voter N"."""
     found = [] if directory is None else [("here", directory)]
     for entry in cluster.voters:
         if _is_local(entry.bind_host):
@@ -590,7 +601,8 @@ def _is_local(host: str) -> bool:
 
 
 def _measure(directories: list[tuple[str, Path]], places: list[Place]) -> None:
-    """Probe the directories in turn, measuring each disk only once."""
+    """Measure the disk of each (subject, directory) in turn, and append each result to ``places``.
+    A disk that several directories share is measured only once."""
     known: dict[int, Place] = {}
     for subject, where in directories:
         try:
@@ -604,7 +616,8 @@ def _measure(directories: list[tuple[str, Path]], places: list[Place]) -> None:
 
 
 def _place(subject: str, directory: Path) -> Place:
-    """Measure the free space and the speed of the disk of ``directory``."""
+    """Measure the free space and the speed of the disk of ``directory``. A failure is described in
+    the result's ``trouble``, and not raised."""
     try:
         free_bytes = shutil.disk_usage(directory).free
     except OSError as error:

@@ -77,8 +77,9 @@ def joined(lists: Mapping[int, frozenset[str] | TrexError]) -> frozenset[str]:
 async def read_revoked(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
 ) -> frozenset[str]:
-    """The revoked serials of the cluster whose voters have these statuses. Raises ``TrexError``
-    and :class:`ConfigError`."""
+    """The serials of the revoked certificates, read with the credentials in ``folder``. ``found``
+    has each voter's status or error. Raises ``TrexError`` if the cluster does not send its list,
+    and :class:`ConfigError` for unusable credentials."""
     if not has_own_machine(found.values()):
         async with connect(cluster, folder, deadline_s=ASK_S) as client:
             return revoked_in(await client.get(REVOKED_KEY))
@@ -91,7 +92,8 @@ async def read_revoked(
 async def missed_revocations(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
 ) -> dict[int, frozenset[str]]:
-    """For each voter that answered, the serials that it accepts but others have revoked.
+    """For each voter that answered, the serials that it accepts but others have revoked. Voters
+    that miss none are left out. ``folder`` has the credentials for asking.
 
     Sends no request unless the voters run a user's own ``Machine``.
     """
@@ -123,7 +125,8 @@ async def _lists_of(
 async def revoked_voters(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
 ) -> frozenset[int]:
-    """The voters that answered and have a revoked certificate.
+    """The voters that answered and have a revoked certificate. ``folder`` has the credentials for
+    asking. A voter that cannot be checked in time is left out.
 
     Sends no request unless some voter is looking for a leader and some voter has refused a revoked
     certificate.

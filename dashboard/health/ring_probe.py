@@ -92,7 +92,9 @@ class VerdictReader:
     async def read(
         self, cluster: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
     ) -> RingVerdicts:
-        """The verdicts on the cluster's rings. ``found`` has each voter's status or error."""
+        """The verdicts on the cluster's rings. ``found`` has each voter's status or error. The
+        rings are read at most once in FRESH_S, and count as unknown if ``judged`` says that the
+        cluster does not serve."""
         statuses = [each for each in found.values() if isinstance(each, Status)]
         is_too_old = bool(statuses) and all(each.level < NODES_LEVEL for each in statuses)
         if is_too_old or has_own_machine(statuses):

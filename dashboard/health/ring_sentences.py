@@ -34,7 +34,9 @@ def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: Per
 
 
 def worst_zone(zones: dict[str, ShortShares], has_nodes: bool, percent: PercentFormat) -> str:
-    """A sentence on what would be lost if the most critical of ``zones`` failed."""
+    """A sentence on what would be lost if the most critical of ``zones`` failed. ``zones`` has, for
+    each zone, the shares of the ring that would lack copies without that zone. Writes count only
+    with ``has_nodes``: in the ring of a data store."""
     zone = max(zones, key=lambda name: (zones[name].unreadable, zones[name].unwritable))
     lost, costs = zones[zone], []
     if has_nodes and lost.unwritable:
@@ -49,7 +51,8 @@ def worst_zone(zones: dict[str, ShortShares], has_nodes: bool, percent: PercentF
 
 
 def stops_requests(short: ShortShares, has_nodes: bool) -> bool:
-    """True if some keys cannot be read or written."""
+    """True if some keys cannot be read or written. Writes count only with ``has_nodes``: in the
+    ring of a data store."""
     return bool(short.unreadable or (has_nodes and short.unwritable))
 
 

@@ -197,7 +197,7 @@ class Health(msgspec.Struct, frozen=True):
         return f"Only {some} may be stopped. Without any other one writes could fail."
 
     def voter(self, voter: int) -> VoterHealth:
-        """The voter with that id."""
+        """The voter with that id. Raises ``StopIteration`` for an unknown id."""
         return next(each for each in self.voters if each.voter == voter)
 
     def if_lost(self, voter: int) -> str:
@@ -245,7 +245,7 @@ class _Judge:
         self.may_run = self._may_run()
 
     def _leader(self) -> tuple[int, Ballot]:
-        """The leader and the leader's ballot.
+        """The leader and the leader's ballot; (0, NO_BALLOT) if there is no leader.
 
         Of the voters that claim to lead, the one with the highest ballot wins. If no voter claims
         to lead, the leader is the voter that others follow, provided that a majority has answered
@@ -498,7 +498,8 @@ class _Judge:
         )
 
     def _writes(self) -> tuple[bool | None, str]:
-        """Whether a new client can write, and if not, why."""
+        """Whether a new client can write (None: unknown), and the reason unless the answer is
+        True."""
         need = f"{self.majority} of {len(self.known)} are needed"
         if all(_has_ended(each) for each in self.known.values()):
             return False, "the certificates of all voters have ended, so no new client can connect"
@@ -700,7 +701,8 @@ def _voters(number: int) -> str:
 
 
 def listed(voters: Sequence[int], last: str = "and") -> str:
-    """Voters as a phrase: "voter 3", "voters 1, 2 and 4"."""
+    """Voters as a phrase: "voter 3", "voters 1, 2 and 4". ``last`` is the word before the last id.
+    ``voters`` must not be empty."""
     *others, end = map(str, voters)
     return f"voters {', '.join(others)} {last} {end}" if others else f"voter {end}"
 

@@ -49,7 +49,8 @@ def with_page(
     """Merge a ``page`` (the call statistics of some of a service's methods) from the leader of
     ``ballot`` into ``known``.
 
-    Each voter counts separately, so the counts of an earlier leader are dropped.
+    Each voter counts separately, so the counts of an earlier leader are dropped. A page from an
+    earlier leader than that of ``known`` is ignored.
     """
     if known is None or known.ballot < ballot:
         known = ServiceView(ballot, at_ms, page)

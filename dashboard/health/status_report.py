@@ -280,9 +280,10 @@ def status_json(
 
 
 def _heard(found: Mapping[int, Status | Unavailable], leader: int) -> dict[int, str]:
-    """When the leader last heard from each voter.
+    """How long ago the leader last heard from each voter, as text. A voter that was never heard
+    from is left out.
 
-    Without a leader, the latest contact of any other voter counts.
+    Without a leader (0), the latest contact of any other voter counts.
     """
     ages: dict[int, int] = {}
     for voter, each in found.items():

@@ -142,7 +142,8 @@ def states(reports: Mapping[int, Report]) -> Iterator[Finding]:
 def disk_space(
     subject: str, free_bytes: int, free_bytes_min: int, directory: str = ""
 ) -> Iterator[Finding]:
-    """Judge the free space of a voter's disk, or of ``directory`` on this machine."""
+    """Judge the free space of a voter's disk, or of ``directory`` on this machine. Yields one
+    finding if space is low, and otherwise nothing."""
     where = f"in {directory}" if directory else "on its disk"
     words = f"{_has(subject)} only {fmt.size(free_bytes)} free {where}"
     least = fmt.size(free_bytes_min)
@@ -202,7 +203,9 @@ def quotas(reports: Mapping[int, Report]) -> Iterator[Finding]:
 
 
 def certificate(subject: str, left_s: int) -> Iterator[Finding]:
-    """Judge a certificate that is valid for ``left_s`` more seconds (0 or less: it has expired)."""
+    """Judge a certificate that is valid for ``left_s`` more seconds (0 or less: it has expired).
+    Yields one finding if the certificate has expired or is due for renewal, and otherwise nothing.
+    """
     ends = certificates.end_in_words(left_s)
     words = f"{_has(subject)} a certificate that {ends}"
     if left_s <= 0:
@@ -226,8 +229,9 @@ def ending_certificates(ending: Iterable[EndingCertificate], now_ms: int) -> Ite
 
 
 def clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
-    """Name each wall clock that is off. The median of the voters' clocks is the reference, so a
-    wrong clock on this machine is not blamed on the voters."""
+    """Name each wall clock that is off. ``offsets_ms`` has how far each voter's clock is ahead of
+    this machine's. The median of the voters' clocks is the reference, so a wrong clock on this
+    machine is not blamed on the voters."""
     if not offsets_ms:
         return
     usual_ms = median_low(offsets_ms.values())
@@ -254,7 +258,7 @@ def clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
 
 
 def versions(nodes: Sequence[tuple[str, str]]) -> Iterator[Finding]:
-    """Yield a note if the nodes run different versions.
+    """Yield a note if the ``nodes``, given as (subject, version), run different versions.
 
     The code is "versions" if the voters differ among themselves, which makes the cluster degraded,
     and "node_versions" otherwise.

@@ -30,7 +30,9 @@ class Uncompared(NamedTuple):
 
 
 def gaps(statuses: Mapping[int, Status]) -> list[Uncompared]:
-    """Why the states of these voters are not known to be equal at their newest slot."""
+    """Why the states of these voters are not known to be equal at their newest slot. Empty if there
+    is no such reason. While a voter reports a divergence, a comparison that is only late is left
+    out."""
     compared = {voter: each.compared for voter, each in statuses.items() if each.compared}
     if lasting := [*_without_hash(statuses, compared), *_apart(compared)]:
         return lasting

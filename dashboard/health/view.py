@@ -296,7 +296,7 @@ class VoterView(msgspec.Struct, frozen=True):
 
     @property
     def digest(self) -> VoterDigest | None:
-        """What the voter reported about itself in the last heartbeat."""
+        """What the voter reported about itself in the last heartbeat; None before the first."""
         return None if self.tip is None else self.tip.digest
 
 
@@ -411,7 +411,7 @@ class View(msgspec.Struct, frozen=True):
     group_findings: tuple[Finding, ...] = ()
 
     def voter(self, voter: int) -> VoterView | None:
-        """The voter with that id."""
+        """The voter with that id; None if there is none."""
         return next((each for each in self.voters if each.voter == voter), None)
 
     @property
@@ -550,7 +550,9 @@ def _trouble(view: View, event: Trouble) -> View:
 
 
 def _log(view: View, at_ms: int, level: str, subject: str, text: str) -> View:
-    """Insert a line in order of time, unless this minute's quota for such subjects is used up."""
+    """Insert a line into the view's log of events, in order of time. Some kinds of ``subject`` have
+    a quota for each minute: one notice replaces the first line beyond the quota, and further lines
+    are dropped."""
     kind, _, _ = subject.partition(" ")
     lines = view.lines
     if (most := TOPIC_LINES_MAX.get(kind)) is not None:
@@ -860,7 +862,9 @@ def _log_change(
     view: View, voter: int, change: Transition, span: Span, was: Span | None, *, past: bool
 ) -> View:
     """Log a change of role that matters to an operator, once. A voter that repeats its pre-vote and
-    candidacy causes only two lines."""
+    candidacy causes only two lines. ``span`` is the period in the new role, and ``was`` is the
+    period before. ``past`` means that the change happened before watching began: then only a
+    leadership is logged."""
     known = view.voter(voter)
     if known is None:
         return view
@@ -920,7 +924,8 @@ def _superseded(view: View, ballot: Ballot, at_ms: int) -> View:
 
 
 def _led_since(view: View, ballot: Ballot, at_ms: int) -> int:
-    """When a ballot above ``ballot`` is known to have begun to lead."""
+    """When a ballot above ``ballot`` is known to have begun to lead; ``at_ms`` if no such ballot is
+    known."""
     begun = (span.from_ms for span in view.spans if span.role == "leader" and span.ballot > ballot)
     return min(begun, default=at_ms)
 
@@ -987,7 +992,8 @@ def _fixed(view: View, event: Fixed) -> View:
 def _count(view: View, at_s: int, commits: int) -> View:
     """Add ``commits`` to second ``at_s``.
 
-    A new second is appended, after any seconds that are missing.
+    A new second is appended, after any seconds that are missing. A second that is older than all
+    kept seconds is ignored.
     """
     seconds = view.seconds
     if not seconds or at_s > seconds[-1].at_s:
@@ -1095,6 +1101,7 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
 
 def _repair_rate(known: ListenerView | None, report: ListenerReport) -> tuple[tuple[int, int], int]:
     """Update a listener's rate of repair requests (requests for missed slots) from ``report``.
+    ``known`` is what the view had of the listener before, if anything.
 
     Returns the (uptime in seconds, total of requests) at which the current count began, and the
     requests per minute.

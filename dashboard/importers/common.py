@@ -56,7 +56,8 @@ class Imported(msgspec.Struct, frozen=True):
 
 @contextmanager
 def readable(file: Path) -> Iterator[Path]:
-    """A path from which ``file`` can be read more than once. Raises ImportRefusedError."""
+    """A path from which ``file`` can be read more than once. Raises ImportRefusedError for any
+    ``OSError``, also one from the block."""
     try:
         if not is_standard(file):
             file.stat()
@@ -79,8 +80,9 @@ def _opened(path: Path) -> BufferedReader | gzip.GzipFile | lzma.LZMAFile:
 
 
 def lines_of(path: Path, name: str, bytes_max: int) -> Iterator[bytes]:
-    """The lines of a file, in pieces of at most ``bytes_max`` + 1 bytes. Raises
-    ImportRefusedError."""
+    """The lines of a file, which may be compressed, in pieces of at most ``bytes_max`` + 1 bytes.
+    Raises ImportRefusedError, which calls the file ``name``, if the file is unreadable, damaged or
+    not text."""
     number = 0
     try:
         with closing(_opened(path)) as file:

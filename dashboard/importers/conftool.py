@@ -136,7 +136,7 @@ class EventFile(msgspec.Struct, frozen=True):
 
     def imported(self, entry: ConfigEntry | None) -> int:
         """The number of imported commits, given the ``entry`` at the key that records the import's
-        progress. Raises ImportRefusedError."""
+        progress. Raises ImportRefusedError if the entry names no commit of this file."""
         if entry is None:
             return 0
         for number, commit in enumerate(self.commits, 1):
@@ -154,7 +154,7 @@ def _text(value: object) -> str:
 
 def _event(number: int, line: bytes) -> tuple[str, RowChange]:
     """Parse line ``number`` of a conftool history into the name of its commit and the change.
-    Raises ``ValueError``."""
+    Raises ``ValueError`` if the line is too long or is no valid event."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
     try:
@@ -189,9 +189,8 @@ def _event(number: int, line: bytes) -> tuple[str, RowChange]:
 
 
 def examine(path: Path, name: str = "") -> EventFile:
-    """Read and check a whole file. ``name`` is the file's name in messages. Raises
-    ImportRefusedError.
-    """
+    """Read and check a whole conftool history, and return its commits as transactions. ``name`` is
+    the file's name in messages. Raises ImportRefusedError at the first fault."""
     name = name or str(path)
     commits: dict[str, list[RowChange]] = {}
     latest: dict[str, RowChange] = {}
@@ -225,7 +224,8 @@ def examine(path: Path, name: str = "") -> EventFile:
 
 def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[Commit]:
     """The transactions of the commits. Each transaction applies only directly after the previous
-    transaction. Raises ImportRefusedError.
+    transaction. For that, each transaction checks and updates the progress at ``key``. Raises
+    ImportRefusedError, which calls the file ``name``, if a commit is too large for one transaction.
     """
     chained: list[Commit] = []
     for commit, events in commits.items():
@@ -246,8 +246,8 @@ def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[C
 
 async def _send(client: Client, history: EventFile, first: int, told: Told) -> int | None:
     """Send the commits from number ``first`` on. Returns the number of the first commit whose
-    comparisons did not hold, or None if all commits are applied. Raises ImportRefusedError.
-    """
+    comparisons did not hold, or None if all commits are applied. Commits are numbered from 0.
+    Raises ImportRefusedError if the cluster rejects a commit."""
     in_flight: deque[tuple[int, Ticket]] = deque()
     stopped: int | None = None
 
@@ -341,7 +341,8 @@ async def import_history(
     """Import the commits of ``history`` that are not imported yet, ``in_flight_max`` at a time.
 
     ``deadline_s`` is how long a commit may go unacknowledged. Raises ImportRefusedError for a
-    commit that the cluster refuses, and ImportStoppedError.
+    commit that the cluster refuses, and ImportStoppedError if a request fails otherwise, as without
+    a quorum. A retry continues from the same place.
     """
     total = len(history.commits)
     first = imported = None

@@ -138,7 +138,8 @@ def _rows(
 
 
 def _fields(line: bytes) -> list[str]:
-    """The columns of one line; a blank line has none. Raises ``ValueError``."""
+    """The columns of one line; a blank line has none. Raises ``ValueError`` if the line is too
+    long, is not CSV in UTF-8, or has the wrong number of columns."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
     try:
@@ -208,8 +209,7 @@ def _event(fields: list[str]) -> Event:
 
 def examine(path: Path, name: str = "") -> TraceFile:
     """Read a file once, to check all lines and count the rows. ``name`` is the file's name in
-    messages. Raises ImportRefusedError.
-    """
+    messages. Raises ImportRefusedError if the file cannot be read or has an invalid line."""
     digest, rows = hashlib.sha256(), 0
     for _ in _rows(path, name or str(path), digest.update):
         rows += 1
@@ -217,9 +217,8 @@ def examine(path: Path, name: str = "") -> TraceFile:
 
 
 def commands(source: TraceFile, first_row: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and the encoded command of each row from ``first_row`` on. Raises
-    ImportRefusedError.
-    """
+    """Yield the number and the encoded command of each row from ``first_row`` on. Rows are numbered
+    from 1. Raises ImportRefusedError if the file cannot be read or has an invalid line."""
     for row, (_, event) in enumerate(_rows(source.path, source.name), 1):
         if row >= first_row:
             yield row, encode_command(event)
@@ -227,8 +226,8 @@ def commands(source: TraceFile, first_row: int) -> Iterator[tuple[int, bytes]]:
 
 async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -> int:
     """Wait until a row is acknowledged. Returns the row's slot, or 0 if another import of the file
-    has taken the result.
-    """
+    has taken the result. Raises ImportRefusedError if the cluster rejects the row, but ``Rejected``
+    if the reason is that the session has ended."""
     try:
         return done(await driver.finish(ticket)).slot
     except Compacted:
@@ -247,7 +246,8 @@ async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -
 
 
 async def _swap(client: Client, key: str, slot: int, value: str | None) -> int:
-    """Compare and set. Returns the slot of the write, or 0 if another client was first."""
+    """Set ``key`` to ``value`` (None: delete), if the key was last written in ``slot`` (0: the key
+    is absent). Returns the slot of the write, or 0 if another client was first."""
     try:
         try:
             return (await client.cas(key, slot, value)).slot
@@ -296,7 +296,8 @@ async def _consistent_read(
     client: Client,
 ) -> tuple[list[tuple[int, _ImportProgress]], dict[str, Member]]:
     """The progress of all imports that have begun, and all members, as of the same moment. Rows
-    that were in flight when an import stopped may arrive meanwhile: then both are read again."""
+    that were in flight when an import stopped may arrive meanwhile: then both are read again. After
+    READS_MAX tries the last reads are returned, even if rows still arrive."""
     begun = await _begun(client)
     for _ in range(READS_MAX):
         members = {member.id: member for member in await client.members()}
@@ -309,7 +310,8 @@ async def _consistent_read(
 async def _earlier(
     source: TraceFile, all_begun: list[tuple[int, _ImportProgress]], members: dict[str, Member]
 ) -> tuple[_ImportProgress, int] | None:
-    """Find the import of an earlier version of this file, and the number of rows that it imported.
+    """Find the import of an earlier version of this file, and the number of rows that it imported;
+    None if no import in ``all_begun`` matches.
 
     An import matches if applying that many rows of this file gives exactly the current members. At
     least one of those members must exist, and no such member may be older than the session:
@@ -346,7 +348,8 @@ async def _earlier(
 
 
 async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -> None:
-    """Raise ImportRefusedError for a row that a cluster with these ``members`` would refuse."""
+    """Raise ImportRefusedError for a row that a cluster with these ``members`` would refuse. The
+    first ``imported`` rows are skipped."""
     alive = set(members)
     for row, (line, event) in enumerate(_rows(source.path, source.name), 1):
         if row % BREATH_ROWS == 0:
@@ -369,8 +372,9 @@ async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -
 
 
 async def _begin(client: Client, source: TraceFile) -> None:
-    """Create the key that records the progress of the import of ``source``. Raises
-    ImportRefusedError."""
+    """Create the key that records the progress of the import of ``source``. The import continues
+    after the rows of an earlier version of the file, if those were imported. Raises
+    ImportRefusedError if the cluster would refuse a remaining row."""
     begun, members = await _consistent_read(client)
     earlier = await _earlier(source, begun, members)
     imported = 0 if earlier is None else earlier[1]
@@ -389,7 +393,9 @@ async def _begin(client: Client, source: TraceFile) -> None:
 
 
 async def _session(client: Client, source: TraceFile) -> tuple[_ImportProgress, int]:
-    """The progress of the import of ``source``, and the number of imported rows."""
+    """The progress of the import of ``source``, and the number of imported rows. Begins the import
+    if there is none. Raises ImportRefusedError if the cluster would refuse a row of a new import,
+    if the import's key has a foreign value, or if the import's session has expired."""
     while True:
         entry = await client.get(source.key)
         if entry is None:
@@ -429,7 +435,8 @@ async def import_file(
     """Import the remaining rows of ``source``, ``in_flight_max`` at a time.
 
     ``deadline_s`` is how long a row may go unacknowledged. Raises ImportRefusedError for a row that
-    the cluster refuses, and ImportStoppedError.
+    the cluster refuses, and ImportStoppedError if a request fails otherwise, as without a quorum. A
+    retry continues from the same place.
     """
     row = None
     try:

@@ -364,8 +364,7 @@ def _cut(line: str, place: int = 0) -> str:
 
 def row(edit: Edit, slots: Mapping[str, int]) -> dict[str, object]:
     """A change as an object for machine-readable output. ``slot`` in the result is the slot of the
-    write, or None if the key was not written.
-    """
+    write, taken from ``slots``, or None if the key was not written."""
     shown: dict[str, object] = {"change": edit.kind, "key": edit.key}
     encoded: dict[str, object] = {}
     for name, value in (("old", _value_of(edit.found)), ("new", edit.value)):
@@ -389,7 +388,7 @@ async def write(
     ``slots`` receives the slot of each written key, and ``told`` is called with the number of
     written keys. Returns the keys that another client has changed meanwhile. These keys are left as
     they are. If there are such keys and all edits fit into one transaction, no other key is written
-    either. Raises :class:`StoppedError`.
+    either. Raises :class:`StoppedError` if a write fails. Earlier writes then stay.
     """
     if await _level(client) < TXN_LEVEL:
         return await _write_each(client, planned, slots, told)
@@ -513,7 +512,7 @@ async def _recheck(
 ) -> tuple[list[Edit], tuple[str, ...]]:
     """Read the keys of refused edits again. Returns the edits that can still be made, and the keys
     that another client has changed. A key that already has the new value, as after another run of
-    the same command, counts as written."""
+    the same command, counts as written, and is added to ``slots``."""
     left, theirs = [], []
     for edit in refused:
         entry = await client.get(edit.key)

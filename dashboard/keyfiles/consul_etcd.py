@@ -55,8 +55,8 @@ class _EtcdAnswer(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def read(text: str, format_: str, name: str) -> Exported:
-    """Parse an export of the system ``format_``. ``name`` is the file's name in messages. Raises
-    :class:`FileFaultError`."""
+    """Parse an export of Consul or etcd, as ``format_`` says. ``name`` is the file's name in
+    messages. Raises :class:`FileFaultError` if ``text`` is no valid export of that system."""
     command, reader = _READERS[format_]
     try:
         exported = reader(text)

@@ -28,7 +28,8 @@ _JAVA_ESCAPES: Final = {"n": "\n", "r": "\r", "t": "\t", "f": "\f"}
 
 
 def env(text: str) -> Iterator[tuple[str, str]]:
-    """The names and values of a ``.env`` file. Raises :class:`FileFaultError`."""
+    """The names and values of a ``.env`` file. ``${NAME}`` stands for the value from an earlier
+    line. Raises :class:`FileFaultError` for invalid syntax or an unknown variable."""
     text = re.sub(_LINE_END, "\n", text)
     known: dict[str, str] = {}
     at = expanded = 0
@@ -69,7 +70,7 @@ def env(text: str) -> Iterator[tuple[str, str]]:
 
 def properties(text: str) -> Iterator[tuple[str, str]]:
     """The keys and values of a ``.properties`` file, as ``java.util.Properties`` reads them. Raises
-    :class:`FileFaultError`."""
+    :class:`FileFaultError` for a section heading or an invalid escape."""
     lines = enumerate(re.sub(_LINE_END, "\n", text).split("\n"), 1)
     for number, first in lines:
         parts = [first.lstrip(_BLANKS)]

@@ -73,7 +73,8 @@ Values: TypeAlias = dict[str, str | bytes]
 
 
 def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
-    """Return the name of ``file`` for messages, and the text. Raises :class:`FileFaultError`."""
+    """Return the name of ``file`` for messages, and the text. Raises :class:`FileFaultError` if the
+    file cannot be read, has more than ``bytes_max`` bytes, or is not text."""
     name = input_name(file)
 
     def check(start: bytes) -> None:
@@ -87,7 +88,8 @@ def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """Decode a file as UTF-8, or as a byte-order mark says. ``name`` names the file in messages."""
+    """Decode a file as UTF-8, or as a byte-order mark says. ``name`` names the file in messages.
+    Raises :class:`FileFaultError` for bytes that are not valid in that encoding."""
     encoding = "utf-8"
     for mark, marked in _MARKS:
         if data.startswith(mark):
@@ -112,7 +114,9 @@ def is_utf_16(data: bytes) -> bool:
 
 
 def from_base64(text: object, name: str) -> str | bytes:
-    """Decode a value from base64, ignoring white space. ``name`` names the value in messages."""
+    """Decode a value from base64, ignoring white space. ``name`` names the value in messages. The
+    result is a string if the bytes are text in UTF-8. Raises :class:`FileFaultError` if ``text`` is
+    not base64."""
     try:
         if not isinstance(text, str):
             raise ValueError("it must be text")  # noqa: TRY004 - reported like the other faults
@@ -143,8 +147,7 @@ def read(
 ) -> Values:
     """Parse a file into keys and values. Without ``format_``, see :func:`format_of`. ``document``
     selects one document of a YAML file, counting from 1. ``remark`` gets a message on parts that
-    give no key. Raises :class:`FileFaultError`.
-    """
+    give no key. Raises :class:`FileFaultError` if the text is invalid, or has no such document."""
     format_ = format_ or format_of(name, text)
     empty: list[str] = []
     try:
@@ -178,7 +181,8 @@ def _unseen_cause(text: str, fault: str) -> str:
 
 
 def _merged(documents: Iterable[object], empty: list[str]) -> Values:
-    """The keys of all documents, which must not contradict each other."""
+    """The keys and values of all documents. The names of empty tables are appended to ``empty``.
+    Raises :class:`FileFaultError` if two documents give one key different values."""
     whole: Values = {}
     for number, document in enumerate(documents, 1):
         found = {} if document is None else unique(_flat(_top(document), "", empty))
@@ -222,7 +226,9 @@ def listed(keys: Iterable[str], keys_max: int = 5) -> str:
 def _flat(
     table: Iterable[tuple[str, object]], before: str, empty: list[str]
 ) -> Iterator[tuple[str, str | bytes]]:
-    """The keys and values in ``table``. The names of empty tables are appended to ``empty``."""
+    """The keys and values in ``table``, with ``before`` in front of each key. The names of nested
+    tables are joined by "/". The names of empty tables are appended to ``empty``. Raises
+    :class:`FileFaultError` for a duplicate name or a key without a value."""
     names = set()
     for name, value in table:
         key = before + name
@@ -258,7 +264,8 @@ def _pairs(table: Table | dict[str, object]) -> Table:
 
 
 def _json_text(value: object, key: str) -> str:
-    """The value of ``key`` as JSON. A number that JSON cannot spell, such as 0755, is a string."""
+    """The value of ``key`` as JSON. A number that JSON cannot spell, such as 0755, is a string.
+    Raises :class:`FileFaultError` for a date or time, or a duplicate name in a table."""
     match value:
         case Bare() if _JSON_WORD.fullmatch(value):
             return value
@@ -293,7 +300,8 @@ def _toml(text: str) -> Table:
 
 
 def _surely_toml(text: str) -> Table:
-    """Parse a file of unknown format as TOML, unless another format would read it differently."""
+    """Parse a file of unknown format as TOML. Raises :class:`FileFaultError` if the text is not
+    TOML, or if another format would read the text differently."""
     try:
         table = _toml(text)
     except ValueError as error:

@@ -34,7 +34,8 @@ class _Open:
 
 
 def documents(text: str) -> list[object]:
-    """The documents in ``text``; an empty document is None. Raises :class:`FileFaultError`."""
+    """The documents in ``text``; an empty document is None. Raises :class:`FileFaultError` for YAML
+    that is invalid or not supported."""
     # Without a final newline, the last value would lose its trailing line break.
     events = yaml.parse(
         text if text.endswith("\n") else f"{text}\n",
@@ -111,9 +112,8 @@ class _Builder:
 
 
 def _table(parts: list[Any]) -> Table:
-    """Build a table, and expand the merge keys. The table's own entries win, then the entries of
-    the first merged table.
-    """
+    """Build a table from ``parts``, in which names and values alternate, and expand the merge keys
+    (``<<``). The table's own entries win, then the entries of the first merged table."""
     own = []
     sources: list[object] = []
     for name, value in zip(parts[::2], parts[1::2], strict=True):

@@ -52,8 +52,8 @@ def title(action: Action) -> str:
 
 
 async def perform(credentials: Path, cluster: ClusterConfig, action: Action) -> str:
-    """Perform ``action`` over the voters' client ports, with an admin's ``credentials``. Raises
-    TrexError or OSError."""
+    """Perform ``action`` over the voters' client ports, with an admin's ``credentials``. Returns a
+    line for the operator on what was done. Raises TrexError or OSError."""
     match action:
         case HandOverAction(to=to):
             async with connect(cluster, credentials, deadline_s=HAND_OVER_S) as client:

@@ -385,7 +385,8 @@ class DashApp(App[None]):
             self.fold()
 
     def action_speed(self, by: int) -> None:
-        """Change the speed of a replay. A paused replay stays paused."""
+        """Change the speed of a replay by ``by`` steps in SPEEDS (positive: faster). A paused
+        replay stays paused."""
         if self.feed is None:
             return
         paused = self.feed.speed <= 0
@@ -483,7 +484,9 @@ def run(
     act: actions.Act | None = None,
     theme: str = "textual-dark",
 ) -> None:
-    """Show the dashboard until the operator quits. Raises the error that ended the feed, if any."""
+    """Show the dashboard until the operator quits. With ``admin`` the operator may hand over
+    leadership and take snapshots, which ``act`` performs. Raises the error that ended the feed, if
+    any."""
     app = DashApp(open_feed, admin=admin, act=act, theme=theme)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         loop = runner.get_loop()

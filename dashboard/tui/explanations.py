@@ -208,7 +208,8 @@ def explain_slot(view: View, slot: int) -> str:
 
 
 def explain_listener(view: View, name: str, instance: int) -> str:
-    """Explain a listener in Markdown: problems with advice, and the numbers."""
+    """Explain a listener in Markdown: problems with advice, and the numbers. ``instance`` tells
+    apart processes that have the same name."""
     lines = [f"# Listener {as_markdown(name)}"]
     known = view.listeners.get((name, instance))
     if known is None:

@@ -130,7 +130,8 @@ class EventInbox:
         self._troubles: dict[str, str] = {}
 
     def add(self, event: Event) -> None:
-        """Queue ``event``."""
+        """Queue ``event``. Above PENDING_MAX queued events, about every second event is dropped or
+        merged."""
         self._events.append(event)
         if len(self._events) > PENDING_MAX:
             self._events = _thinned(self._events)
@@ -211,8 +212,8 @@ class EventInbox:
             self._first = 0
 
     def _moves(self, listener: Listener) -> Iterable[MemberMoved]:
-        """The member changes since the last call. Tracking starts once the listener has caught
-        up."""
+        """The member changes since the last call. Tracking starts once the listener has caught up.
+        More than MOVES_MAX changes become one event with their number."""
         if self._changes is None:
             if listener.ready:
                 self._changes = listener.changes()
@@ -405,7 +406,7 @@ class _Tap:
         self._listener: Listener | None = None
 
     def begin(self, recorder: Recorder, listener: Listener) -> None:
-        """Record from now on."""
+        """Record from now on, beginning with the state of ``listener`` if any slot is applied."""
         self._recorder, self._listener = recorder, listener
         if listener.applied:
             self._snapshot(-1)
@@ -492,7 +493,8 @@ class _Live:
             self._recorder.add(EventFrame(self._clock.passed_ms(), event))
 
     async def load_past(self) -> None:
-        """Once the listener has caught up, read the past leaderships from its DuckDB file."""
+        """Once the listener has caught up, read the past leaderships from its DuckDB file, and
+        queue them as events. A failure is ignored."""
         try:
             await self.listener.wait_ready(float("inf"))
             result = await self.listener.sql(
@@ -537,7 +539,7 @@ async def open_feed(
 
     The listener's DuckDB file is in ``directory``, and the certificate and keys are in
     ``credentials``. With ``record``, everything received is also written to that file. ``keep`` is
-    the test hook of ``listeners.source.receiver``.
+    a test hook, which drops a received datagram by returning False.
 
     Opens at once, even if no voter is reachable. Raises ``ConfigError`` for a bad name,
     ``SourceError`` if the multicast group cannot be joined, ``StoreError`` if the directory cannot

@@ -77,7 +77,8 @@ class KeyWritten(msgspec.Struct, frozen=True):
 
 
 async def read_past(listener: Listener, key: str, slot: int, *, previews: bool = True) -> KeyPast:
-    """The history of ``key``, at least up to ``slot``. Raises one of FAILURES."""
+    """The history of ``key``, at least up to ``slot``. With ``previews`` each version has the start
+    of its value, unless that takes too much memory. Raises one of FAILURES if the query fails."""
     sql = _VERSIONS.format(key=_hex(key), preview=_PREVIEW if previews else "NULL")
     try:
         rows = (await listener.sql(sql, at_least=slot, deadline_s=DEADLINE_S)).rows
@@ -90,7 +91,8 @@ async def read_past(listener: Listener, key: str, slot: int, *, previews: bool =
 
 
 async def read_written(listener: Listener, key: str, slot: int) -> KeyWritten:
-    """What ``slot`` wrote to ``key``. Raises one of FAILURES."""
+    """What ``slot`` wrote to ``key``. Raises ``SqlError`` if the history no longer has that write,
+    and one of FAILURES if the query fails."""
     sql = _VALUE.format(key=_hex(key), slot=slot)
     for text, data, lease in (await listener.sql(sql, deadline_s=DEADLINE_S)).rows:
         return KeyWritten(data if text is None else text, slot, lease or 0)

@@ -182,7 +182,8 @@ def dash(
 
 
 def no_terminal(*, keys_from_stdin: bool = True) -> str:
-    """Why the dashboard cannot be shown here; "" if the terminal is suitable."""
+    """Why the dashboard cannot be shown here; "" if the terminal is suitable. Without
+    ``keys_from_stdin``, standard input need not be a terminal."""
     if os.environ.get(DRIVER_VARIABLE):
         return ""
     if not ((not keys_from_stdin or sys.stdin.isatty()) and sys.stderr.isatty()):
@@ -222,7 +223,8 @@ def show(
     act: Act | None = None,
     theme: str = DEFAULT_THEME,
 ) -> None:
-    """Show the feed that ``opened`` opens, until the operator quits.
+    """Show the feed that ``opened`` opens, until the operator quits. ``act`` performs an admin's
+    actions. Without ``act`` the dashboard is read-only.
 
     Raises any error of opening the feed. The process must have called ``use_frugal_allocators``
     first.
@@ -297,7 +299,8 @@ def _replayed(
 
 @contextmanager
 def _recording(path: Path) -> Iterator[Path]:
-    """A path from which the recording can be read more than once. Raises ``RecordingError``."""
+    """A path from which the recording can be read more than once. Raises ``RecordingError`` if
+    ``path`` cannot be read."""
     from trex_paxos.dashboard.tui.recording import RecordingError
 
     name = files.input_name(path)
@@ -313,7 +316,9 @@ def _recording(path: Path) -> Iterator[Path]:
 
 
 def _opened_early(record: Path, streams: ExitStack) -> Path:
-    """Open ``record`` now if it is a pipe. Raises :class:`ConfigError`.
+    """Open ``record`` now if it is a pipe. Returns the path to record to: that of the open pipe,
+    which ``streams`` closes, or else ``record``. Raises :class:`ConfigError` if the pipe cannot be
+    opened.
 
     Opening a pipe waits for a reader, and Ctrl-C works only until the screen is shown.
     """
@@ -329,7 +334,8 @@ def _opened_early(record: Path, streams: ExitStack) -> Path:
 
 @contextmanager
 def _place(directory: Path | None) -> Iterator[Path]:
-    """The directory for the listener's DuckDB file: ``directory``, or a temporary one."""
+    """The directory for the listener's DuckDB file: ``directory``, or a temporary one. A temporary
+    directory is removed after the block. Raises :class:`ConfigError` if none can be made."""
     if directory is not None:
         yield directory
         return

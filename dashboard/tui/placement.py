@@ -155,7 +155,8 @@ NOWHERE: Final = ShownRing(
 
 
 def pause_after(took_s: float) -> float:
-    """The seconds to wait after a computation, so that a busy ring does not take a whole core."""
+    """The seconds to wait after a computation that took ``took_s``, so that a busy ring does not
+    take a whole core."""
     return min(PAUSE_S_MAX, PAUSE_SHARE * took_s)
 
 

@@ -164,7 +164,8 @@ class Recorder:
         self._file: Final = open(handle, "wb", buffering=0)  # noqa: SIM115, PTH123 - run()
 
     def add(self, frame: Frame) -> None:
-        """Queue ``frame`` for the next write."""
+        """Queue ``frame`` for the next write. If more than WAITING_BYTES_MAX bytes wait, recording
+        stops for good and ``trouble`` says why. After a stop or the end, frames are dropped."""
         if self.trouble or self._ended.is_set():
             return
         if self._waiting_bytes > WAITING_BYTES_MAX:
@@ -228,7 +229,9 @@ class Recording:
     """
 
     def __init__(self, path: Path) -> None:
-        """Read the whole file, at about 100 MB a second. Raises :class:`RecordingError`."""
+        """Read and check the whole file, at about 100 MB a second. Raises :class:`RecordingError`
+        if the file is unreadable, damaged or of another format. A file that is cut off after its
+        header is accepted, with ``cut_off`` set."""
         self.path: Final = path
         self.cut_off = True
         self.duration_ms = 0
@@ -275,8 +278,8 @@ def _decoded(path: Path, offset: int, body: bytes) -> Frame:
 
 
 def _bodies(path: Path) -> _Bodies:
-    """The offset and the checked body of each complete frame, up to where the file was
-    truncated."""
+    """The offset and the checked body of each complete frame, up to where the file was truncated.
+    Raises :class:`RecordingError` if the file is unreadable, damaged or of another format."""
     try:
         with path.open("rb") as plain:
             start = plain.read(len(_GZIP))
@@ -324,7 +327,8 @@ def _bodies_of(path: Path, file: BinaryIO | gzip.GzipFile) -> _Bodies:
 
 
 def _read(path: Path, file: BinaryIO | gzip.GzipFile, size: int) -> bytes:
-    """``size`` bytes, or fewer where the file ends."""
+    """The next ``size`` bytes of ``file``, or fewer where the file ends. Raises
+    :class:`RecordingError`, which names ``path``, if compressed data is damaged."""
     try:
         return file.read(size)
     except EOFError:  # gzip, cut off

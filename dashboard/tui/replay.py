@@ -104,7 +104,8 @@ class _Tape:
         self.now_ms = max(self.now_ms, at_ms)
 
     def offer(self, slot: int, chain: bytes, data: bytes) -> None:
-        """Make the listener start a catch-up, and answer that request with this snapshot."""
+        """Make the listener start a catch-up, and answer that request with the snapshot ``data`` of
+        ``slot``. ``chain`` is the log's hash at that slot."""
         digest = hashlib.blake2b(data, digest_size=32).digest()
         self._offer = SnapshotOffer(slot, chain, len(data), digest), data
         self._offered.set()
@@ -144,7 +145,8 @@ class _Tape:
         await self._waker.wait(until_s, is_ready=bool(self._queue))
 
     def take(self) -> Heard | None:
-        """The next message. Any recorded events before that message go to the inbox."""
+        """The next message; None if none is queued. Any recorded events before that message go to
+        the inbox."""
         while self._queue:
             at_ms, what = self._queue.popleft()
             self.now_ms = max(self.now_ms, at_ms)
@@ -245,7 +247,8 @@ class _Replay:
         return (*self._inbox.take(), Clock(self._tape.now_ms))
 
     async def run(self) -> None:
-        """Play at :attr:`speed` until the recording ends."""
+        """Play at :attr:`speed` until the recording ends. An error stops the replay and becomes a
+        ``Trouble`` event."""
         self._since_s = anyio.current_time()
         try:
             while not self._over:
@@ -301,7 +304,8 @@ class _Replay:
         return self._recording.header.started_ms
 
     async def _settle(self, at_ms: int) -> None:
-        """Wait until everything before ``at_ms`` is applied, and queue the resulting events."""
+        """Wait until everything before ``at_ms`` is applied, and queue the resulting events. Raises
+        :class:`RecordingError` if the listener could not apply a recorded slot."""
         await self._tape.settle(self._start_ms + at_ms)
         if self.listener.applied < self._delivered:
             raise RecordingError(
@@ -391,8 +395,9 @@ async def open_replay(
 
 
 def _prepare(recording: Recording, directory: Path) -> None:
-    """Create the DuckDB file that the recorded listener started with. Raises
-    :class:`RecordingError`."""
+    """Create in ``directory`` the DuckDB file that the recorded listener started with. Does nothing
+    if that listener started empty. Raises :class:`RecordingError` if the recorded state is damaged.
+    """
     with closing(recording.frames()) as frames:
         first = next((each for each in frames if isinstance(each, SnapshotFrame | RunFrame)), None)
     if not isinstance(first, SnapshotFrame) or first.from_slot >= 0:

@@ -98,7 +98,8 @@ def uses_slot(sql: str) -> bool:
 
 
 def filled(sql: str, slot: int, now: int) -> str:
-    """Replace ``$slot`` and ``$now`` by numbers, except in strings, quoted names and comments."""
+    """Replace ``$slot`` and ``$now`` by the slot numbers ``slot`` and ``now``, except in strings,
+    quoted names and comments."""
     parts, at = [], 0
     for each in tokens(sql):
         if each.kind == "variable" and each.text.lower() in ("$slot", "$now"):
@@ -337,7 +338,7 @@ class History:
         return tuple(self._entries)
 
     def load(self) -> None:
-        """Read the file; blocking. Never raises."""
+        """Read the file; blocking. Never raises: a failure is noted in ``trouble``."""
         if self._path is None:
             return
         try:
@@ -371,7 +372,8 @@ class History:
         return True
 
     def save(self, query: str) -> None:
-        """Append ``query`` to the file; blocking. Never raises."""
+        """Append ``query`` to the file; blocking. Never raises: a failure is noted in ``trouble``,
+        and nothing is saved after that."""
         if self._path is None or self.trouble:
             return
         try:

@@ -51,7 +51,8 @@ class EtcdDifference(NamedTuple):
 
 def difference(copy: EtcdCopy, target: EtcdTarget, permits: Permits) -> EtcdDifference:
     """The steps that make the cluster (``target``) equal to the data read from etcd (``copy``).
-    Check them with :func:`obstacles`."""
+    ``permits`` says whether keys that the import did not write may be deleted. Check the steps with
+    :func:`obstacles`."""
     kept = kept_leases(copy, target)
     revoked = sorted(target.own_leases - kept.keys())
     ending = {target.leases[each].id for each in revoked}

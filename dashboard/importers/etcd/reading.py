@@ -233,10 +233,9 @@ def _why_unfit(key: bytes, size: int) -> str:
 
 
 async def newest(source: EtcdSource) -> tuple[EtcdHeader, int]:
-    """The newest revision and the number of keys in that revision. The read is linearizable, so a
-    member that is cut off does not answer. etcd refuses the read to a user who may not read every
-    key.
-    """
+    """The header of etcd's answer, which has the newest revision, and the number of keys in that
+    revision. The read is linearizable, so a member that is cut off does not answer. etcd refuses
+    the read to a user who may not read every key."""
     answer = await source.call("kv/range", {**_ALL, "count_only": True}, _EtcdRange)
     return answer.header, answer.count
 
@@ -259,7 +258,8 @@ async def check_shows_all(source: EtcdSource) -> None:
 
 
 async def pages(source: EtcdSource, revision: int) -> AsyncIterator[list[_EtcdKey]]:
-    """All keys of ``revision``, in the order of their names."""
+    """All keys of ``revision``, in the order of their names. Raises ``EtcdError`` if a request
+    fails, or a single value is too long for an answer."""
     start, end, limit = b"\0", TO_LAST, 1
     recent: deque[bytes] = deque(maxlen=RECENT_KEYS)
     while True:
@@ -334,8 +334,7 @@ def _by_writes(written: Counter[bytes]) -> str:
 
 async def _written(source: EtcdSource, after: int, last: int) -> Counter[bytes]:
     """How often each key was written or deleted after the revision ``after``, as far as etcd still
-    reports those changes.
-    """
+    reports those changes. Counting stops at the revision ``last``, or after EVENTS_MAX changes."""
     written: Counter[bytes] = Counter()
     watch = {**_ALL, "start_revision": after + 1, "fragment": True}
     with closing(source), suppress(EtcdError):

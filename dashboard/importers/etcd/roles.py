@@ -66,7 +66,8 @@ class _Listing(msgspec.Struct):
 
 
 async def read_etcd_users(source: EtcdSource) -> list[EtcdUser]:
-    """All users of etcd. Raises ``EtcdError``."""
+    """All users of etcd, each with the permissions of its roles. Raises ``EtcdError`` if etcd
+    refuses or does not answer."""
     users, by_role = [], {ROOT_ROLE: _Listing()}
     for name in (await source.call("auth/user/list", {}, _Listing)).users:
         roles = (await source.call("auth/user/get", {"name": name}, _Listing)).roles

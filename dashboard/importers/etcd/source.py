@@ -99,7 +99,8 @@ class EtcdSource:
 
     async def call(self, path: str, request: dict[str, object], kind: type[T]) -> T:
         """The answer to ``request`` at ``/v3/PATH``, as a ``kind``. Bytes are base64 both ways.
-        Raises ``LongAnswerError`` above ANSWER_BYTES_MAX."""
+        Raises ``LongAnswerError`` above ANSWER_BYTES_MAX, and ``EtcdError`` if etcd refuses or
+        cannot be reached."""
         return self._decoded(await self._ask(path, request, is_stream=False), kind)
 
     async def first_of(self, path: str, request: dict[str, object], kind: type[T]) -> T:
@@ -109,7 +110,8 @@ class EtcdSource:
         return self._decoded(await self._ask(path, request, is_stream=True), kind)
 
     async def next_of(self, kind: type[T]) -> T:
-        """The next line of the stream."""
+        """The next line of the stream that :meth:`first_of` began, as a ``kind``. Raises
+        ``EtcdError`` if the line cannot be read."""
         assert self._port is not None
         try:
             return self._decoded(await self._port.line(), kind)
@@ -218,8 +220,7 @@ class EtcdSource:
 
 def _address_of(access: EtcdAccess) -> PortAddress:
     """Parse etcd's address. As in etcdctl, an address without a scheme uses TLS if an option for
-    TLS is given.
-    """
+    TLS is given. Raises ``EtcdError`` for an invalid address."""
     text = access.url
     # The message leaves out the given address, which may hold a password.
     wrong = EtcdError(

@@ -198,7 +198,8 @@ class EtcdTarget:
 
         Returns the milliseconds that each such lease has left. A lease that ended before it could
         run out was revoked, so the holder was still using etcd. The holder of any other lease has
-        died or moved, and only waiting shows which.
+        died or moved, and only waiting shows which. So if no lease has more than LEASE_WAIT_MS_MAX
+        left, this method waits that time out, and returns only the leases that still exist.
         """
         if not self.has_finished:
             return {}
@@ -219,7 +220,8 @@ class EtcdTarget:
 
     async def note_equal(self, copy: EtcdCopy) -> None:
         """Record in the cluster that it equals etcd's ``copy``, so that this run ends with exit
-        code 0. Raises :class:`OvertakenError`."""
+        code 0. Raises :class:`OvertakenError` if another run has written the import's record
+        meanwhile."""
         before = self.equal_revision, self.run_out_s
         if self.has_finished and before == (copy.revision, copy.run_out_s):
             return
@@ -230,7 +232,7 @@ class EtcdTarget:
 
     async def write(self, writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:
         """Make the writes in one slot, if each key still has the slot that is paired with the write
-        (0: the key is absent). Raises :class:`OvertakenError`.
+        (0: the key is absent). Otherwise nothing is written, and :class:`OvertakenError` is raised.
         """
         mark = KvPut(self.mark_key.encode(), msgspec.json.encode(self._marked))
         writes = [*writes, (mark, self.mark_slot)]

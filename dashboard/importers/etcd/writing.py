@@ -62,7 +62,8 @@ async def write(
 ) -> None:
     """Carry out the ``steps`` that make the cluster equal to etcd's ``copy``. ``renewed`` receives
     the slots of new leases, and ``told`` is called with the number of writes so far. Raises
-    :class:`OvertakenError`."""
+    :class:`OvertakenError` if the cluster has changed since ``target`` was read. Earlier writes
+    then stay."""
     count = 0
 
     async def write_part(writes: Sequence[tuple[KvPut | KvDelete, int]]) -> None:

@@ -72,7 +72,7 @@ class KeyTable(RowTable[int]):
         self._changed()
 
     def action_edge(self, end: int) -> None:
-        """Move the cursor to the first or the last row of the tree."""
+        """Move the cursor to the first row of the tree if ``end`` is 0, else to the last."""
         if end:
             self._keys.to_last()
         else:
@@ -98,7 +98,8 @@ class KeyTable(RowTable[int]):
             self.action_open()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """If the cursor is on a key, leave Enter to the application, which explains the key."""
+        """True if ``action`` is enabled. Enter opens or closes only a prefix. If the cursor is on a
+        key, Enter is left to the application, which explains the key."""
         if action == "toggle_prefix":
             return self._keys.cursor is not None and self._keys.cursor.is_prefix
         return super().check_action(action, parameters)
@@ -273,7 +274,8 @@ all keys at a past slot, use the slider of the SQL tab.
         return Subject("prefix" if row.is_prefix else "key", row.path)
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """Explain a key or a prefix, using the listener's state rather than the view."""
+        """Explain a key or a prefix, using the listener's state rather than the view. Returns
+        Markdown, or None for any other subject."""
         state, name = feed.listener.state, subject.name
         if subject.kind == "prefix":
             keys = state.keys.count(name, prefix_end(name), len(state.keys))

@@ -38,7 +38,8 @@ class FilterInput(Input):
         self.display = False
 
     def summary(self, shown: int, one: str, many: str) -> str:
-        """Describe how many entries match: ``3 names begin with 'a'``."""
+        """Describe that ``shown`` entries match: ``3 names begin with 'a'``. ``one`` and ``many``
+        are the words after the number, in the singular and the plural."""
         return f"{plural(shown, one, many)} with {line_of(self.value)!r}"
 
 

@@ -171,7 +171,8 @@ class HeatMap(ScrollView, can_focus=True):
         self._pitch = 1
 
     def show(self, keys: Sequence[Key], standings: Mapping[Key, Standing]) -> None:
-        """Show ``keys``; only lines that changed are drawn."""
+        """Show one mark for each listener in ``keys``, as given in ``standings``. Only lines that
+        changed are drawn."""
         key = self.selected
         marks = tuple((standings[each].mark, standings[each].tone) for each in keys)
         before, self._marks = self._marks, marks
@@ -229,12 +230,12 @@ class HeatMap(ScrollView, can_focus=True):
         self.post_message(self.Moved())
 
     def action_move(self, by: int, lines: int) -> None:
-        """Move the cursor by cells and lines."""
+        """Move the cursor by ``by`` cells and ``lines`` lines."""
         at = self._cursor + by + lines * self._across
         self._go(min(at, len(self._keys) - 1) if lines > 0 else at)
 
     def action_edge(self, end: int) -> None:
-        """Move the cursor to the first or the last listener."""
+        """Move the cursor to the first listener if ``end`` is 0, else to the last."""
         self._go(len(self._keys) - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:

@@ -89,7 +89,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
         """Explain a claim on a lock or an election, using the listener's state rather than the
-        view."""
+        view. Returns Markdown, or None for any other subject."""
         if subject.kind != "claim":
             return None
         claim = feed.listener.state.claims.rows.get(int(subject.name))

@@ -563,7 +563,8 @@ selected. A click on the band selects the first owner there.
         return None if name is None else Subject("member", name)
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:
-        """Explain a member, using the listener's state rather than the view."""
+        """Explain a member, using the listener's state rather than the view. Returns Markdown, or
+        None for any other subject."""
         if subject.kind != "member":
             return None
         state, placement = feed.listener.state, self._placement
@@ -595,7 +596,7 @@ selected. A click on the band selects the first owner there.
         self.call_after_refresh(self._draw)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Offer the next ring only if there are several rings."""
+        """True if ``action`` is enabled. "Next ring" is enabled only if there are several rings."""
         if action == "ring":
             return bool(self._state.rings)
         return super().check_action(action, parameters)

@@ -65,7 +65,7 @@ def voter_addresses(feed: Feed) -> dict[int, str]:
 
 
 def voter_columns(address_width: int, width: int) -> tuple[Column, ...]:
-    """COLUMNS for a table of ``width``.
+    """COLUMNS for a table of ``width``, whose longest address takes ``address_width`` cells.
 
     An address is shown whole or not at all, and an address that does not fit takes no room from
     other columns.
@@ -79,7 +79,8 @@ def voter_columns(address_width: int, width: int) -> tuple[Column, ...]:
 
 
 def voter_cells(view: View, voter: VoterView, level: Level, address: str = "") -> tuple[Cell, ...]:
-    """The row of ``voter``, with a cell for each of COLUMNS. A silent voter's values are dimmed."""
+    """The row of ``voter``, with a cell for each of COLUMNS. A silent voter's values are dimmed.
+    ``level`` is the severity of the voter's worst finding."""
     silent, digest = is_silent(view, voter), voter.digest
     tone = "dim" if silent else ""
     sign: Cell = (SIGNS[level], level)

@@ -132,7 +132,8 @@ group are those that are not simply owned, up to 8 of each kind:
         return None if key is None else Subject("group", key[0])
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """All findings on a group of workers, with what to do."""
+        """All findings on a group of workers, with what to do, in Markdown; None for any other
+        subject."""
         if subject.kind != "group":
             return None
         found = [

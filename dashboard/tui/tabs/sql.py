@@ -134,7 +134,7 @@ _FAILURES: Final = (SqlError, NoStoreError, ListenerStoppedError, TimeoutError)
 
 
 def advice_on(error: Exception) -> str:
-    """What to do about a query that failed."""
+    """What to do about a query that failed; "" for an unknown kind of error."""
     match error:
         case SqlRefusedError():
             return (
@@ -316,7 +316,8 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self._draw_words()
 
     def subject(self) -> Subject | None:
-        """The slot, ballot, voter or member that the selected cell names."""
+        """The slot, ballot, voter or member that the selected cell names; None for any other
+        cell."""
         chosen = self._rows.selected if self._rows.display else None
         if chosen is None or chosen[2] is None:
             return None
@@ -422,7 +423,8 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self._ticking = None
 
     def _stop(self) -> bool:
-        """Cancel the running query, if any. The database is interrupted at once."""
+        """Cancel the running query, if any. The database is interrupted at once. Returns True if a
+        query was running."""
         work = self._work
         if work is None:
             return False
@@ -540,7 +542,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     # --- keys
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Enable only the actions that are possible now."""
+        """True if ``action`` is possible now, and so enabled."""
         if not self.is_mounted:
             return True
         match action:
@@ -607,7 +609,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
 
 
 def _newest_slot(listener: Listener) -> int:
-    """The slot that a query would see now.
+    """The slot that a query would see now; 0 if the listener has no DuckDB file.
 
     Before a query runs, the listener stores all applied slots, unless its DuckDB file has failed.
     """
@@ -656,7 +658,8 @@ def _took(seconds: float) -> str:
 def _hints_picture(candidates: tuple[str, ...], chosen: int, width: int) -> Line:
     """The completions in one line of ``width`` columns.
 
-    The completion that is or will be inserted is highlighted.
+    The completion that is or will be inserted is highlighted. ``chosen`` is the index of the
+    inserted completion, or -1 if none is inserted yet.
     """
     pieces: list[tuple[str, str]] = []
     first = max(0, chosen - 2)
@@ -688,8 +691,8 @@ def _error_picture(error: str, width: int) -> tuple[Line, ...]:
 
 
 def _cell_picture(head: str, text: str, beyond: int, width: int, lines_max: int) -> Sequence[Line]:
-    """A value in at most ``lines_max`` lines, with a note of how much is left out. ``beyond``
-    characters have been cut from ``text`` already."""
+    """The label ``head`` and the value ``text`` in at most ``lines_max`` lines, with a note of how
+    much is left out. ``beyond`` characters have been cut from ``text`` already."""
     columns = max(10, width - 1 - cell_len(head))
     parts: list[str] = []
     at = 0

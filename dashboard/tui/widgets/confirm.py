@@ -64,7 +64,7 @@ class Options(Lines, can_focus=True):
         self.post_message(self.Chosen(self.at))
 
     def action_choose(self, by: int) -> None:
-        """Choose the next or the previous option."""
+        """Choose the next option (``by`` is 1) or the previous one (-1)."""
         self._choose(self.at + by)
 
     def on_click(self, event: events.Click) -> None:

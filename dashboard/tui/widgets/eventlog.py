@@ -25,7 +25,8 @@ WRAP_LINES_MAX: Final = 4
 
 
 def event_lines(event: LogLine, width: int, *, chosen: bool) -> Picture:
-    """The lines of one event: the time, level, subject and text."""
+    """The lines of one event: the time, level, subject and text. The first line of text is
+    highlighted if ``chosen``."""
     style = STYLES.get(event.level, "note")
     columns = max(10, width - TIME_COLUMNS - 1)
     subject = visible(event.subject).replace("\n", "\\n")
@@ -44,7 +45,8 @@ def event_lines(event: LogLine, width: int, *, chosen: bool) -> Picture:
 def log_picture(
     log: Sequence[LogLine], last: int, width: int, height: int, *, chosen: bool
 ) -> Picture:
-    """The ``height`` lines that end with event ``last``, which is marked if ``chosen``."""
+    """The ``height`` lines that end with the event at index ``last``, which is marked if
+    ``chosen``. Newer events fill any lines that are left."""
     lines: list[Line] = []
     at = last
     while at >= 0 and len(lines) < height:
@@ -108,7 +110,7 @@ class EventLog(Lines, can_focus=True):
         return 0
 
     def subject(self) -> Subject | None:
-        """The subject of the event at the bottom."""
+        """The voter or member that the event at the bottom is about; None for any other event."""
         if not self._log:
             return None
         kind, _, name = self._log[self._last].subject.partition(" ")

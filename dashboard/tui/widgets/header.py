@@ -67,7 +67,8 @@ def right_sides(
     """The variants of the tab bar's right side, from the longest to the shortest.
 
     The variants show the cluster's name, the age of the data ("live", "2 s old" or "STALE 8 s") and
-    the position of a replay. ``late_ms`` is how late frames arrive over a slow connection.
+    the position of a replay, for which ``replay`` has ever shorter texts. ``age_ms`` is None if
+    nothing was heard yet. ``late_ms`` is how late frames arrive over a slow connection.
     """
     if age_ms is None:
         old: Piece = ("nothing heard yet ", "warn")
@@ -91,7 +92,8 @@ def right_sides(
 def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[str, ...]:
     """The state of a replay, in ever shorter forms of "REPLAY file 00:12/00:31 ×2".
 
-    A speed of 0 is shown as "paused".
+    ``progress`` is the time played and the length, in milliseconds. A speed of 0 is shown as
+    "paused".
     """
     played, whole = (f"{ms // 60_000:02}:{ms // 1000 % 60:02}" for ms in progress)
     rate = "paused" if speed <= 0 else f"×{speed:g}"

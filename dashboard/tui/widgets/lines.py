@@ -88,7 +88,8 @@ def spread(left: Line, right: Line, width: int) -> Line:
 
 
 def wrap(words: str, width: int, lines_max: int) -> tuple[str, ...]:
-    """``words`` broken at spaces into at most ``lines_max`` lines of at most ``width`` columns."""
+    """``words`` broken at spaces into at most ``lines_max`` lines of at most ``width`` columns.
+    Text that does not fit is cut off with "…"."""
     lines: list[str] = []
     line = ""
     for word in words.split():

@@ -139,11 +139,11 @@ class ResultTable(CursorTable):
         self._go_to_cell(self._cursor + rows, self._column + columns)
 
     def action_edge(self, end: int) -> None:
-        """Move the cursor to the first or the last column."""
+        """Move the cursor to the first column if ``end`` is 0, else to the last."""
         self._go_to_cell(self._cursor, len(self._result.columns) - 1 if end else 0)
 
     def action_corner(self, end: int) -> None:
-        """Move the cursor to the first or the last row."""
+        """Move the cursor to the first row if ``end`` is 0, else to the last."""
         self._go(self.row_count - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:

@@ -83,7 +83,8 @@ class Letters:
         self._of: dict[str, str] = {}
 
     def give(self, members: Iterable[str]) -> None:
-        """Assign letters to ``members``, and release the letters of all other members."""
+        """Assign letters to ``members``, and release the letters of all other members. If there are
+        more members than letters, no member gets a letter."""
         wanted = sorted(members)
         kept = set(wanted)
         self._of = {name: letter for name, letter in self._of.items() if name in kept}
@@ -97,7 +98,8 @@ class Letters:
                 self._of[name] = next(free)
 
     def of(self, member: str) -> str:
-        """The letter of ``member``."""
+        """The letter that stands for ``member`` in the ring's picture; NO_LETTER if there is
+        none."""
         return self._of.get(member, NO_LETTER)
 
     def colour(self, member: str) -> str:
@@ -177,7 +179,9 @@ def zone_digits(placement: ShownRing) -> dict[str, str]:
 def paint(
     placement: ShownRing, letters: Letters, selected: str | None, width: int, height: int
 ) -> tuple[tuple[Painted, ...], ...]:
-    """The picture: ``height`` lines of ``width`` cells."""
+    """The ring drawn as a circle: ``height`` lines of ``width`` cells, each a character and a
+    style. The ranges of the member ``selected`` are marked. If the ranges are too small to
+    distinguish, shares are drawn instead. The picture is blank if there is too little room."""
     blank: Painted = (" ", "")
     field: list[list[Painted]] = [[blank] * width for _ in range(height)]
     ring = placement.ring
@@ -264,7 +268,8 @@ def legend(
     placement: ShownRing, letters: Letters, width: int, height: int, lines_max: int, columns: int
 ) -> tuple[tuple[tuple[str, str], ...], ...]:
     """The legend of the picture's letters or digits, in at most ``lines_max`` lines of ``columns``.
-    If ranges are drawn, one more line explains the symbols."""
+    If ranges are drawn, one more line explains the symbols. ``width`` and ``height`` are the size
+    of the picture."""
     if not placement.ring.members:
         return ()
     if crowded(placement, width, height):

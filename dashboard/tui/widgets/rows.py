@@ -55,7 +55,8 @@ def line_of(text: str) -> str:
 
 
 def fitted(text: str, width: int, *, right: bool = False) -> str:
-    """``text`` padded to exactly ``width`` cells, or cut with an ellipsis if too long."""
+    """``text`` padded to exactly ``width`` cells, or cut with an ellipsis if too long. With
+    ``right`` the text is aligned to the right."""
     length = cell_len(text)
     if length > width:
         return set_cell_size(text, width - 1) + "…" if width else ""
@@ -201,7 +202,7 @@ class RowTable(CursorTable, Generic[K]):
         self._go(self._cursor + by)
 
     def action_edge(self, end: int) -> None:
-        """Move the cursor to the first or the last row."""
+        """Move the cursor to the first row if ``end`` is 0, else to the last."""
         self._go(len(self._rows) - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:

@@ -75,7 +75,8 @@ class SlotSlider(Lines, can_focus=True):
         return self._typing is not None
 
     def show(self, low: int, high: int, now_ms: int) -> None:
-        """Set the range of slots and the current time."""
+        """Set the range of slots and the current time. A selected slot below ``low`` moves to
+        ``low``, and one at or above ``high`` becomes "now"."""
         self._low, self._high, self._now_ms = min(low, high), high, now_ms
         if self._slot is not None and not self._low <= self._slot < self._high:
             self._to(self._slot)

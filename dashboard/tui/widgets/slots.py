@@ -106,7 +106,8 @@ def _seen(slots: Sequence[SlotSeen], slot: int) -> SlotSeen | None:
 def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]:
     """Draw the lane (a line with one symbol for each recent slot), with a description below.
 
-    Returns the picture and the lane's first slot. ``cursor`` is the selected slot.
+    Returns the picture and the lane's first slot (0 if no slot is known). ``cursor`` is the
+    selected slot.
     """
     newest = max(proposed_to(view), fixed_to(view))
     if not newest:
@@ -229,7 +230,7 @@ def spark_line(
 ) -> Line:
     """One sparkline: ``label``, the current value ``now``, and the bars, newest on the right.
 
-    The maximum follows if there is room.
+    The maximum, formatted by ``figure``, follows if there is room.
     """
     left: Line = ((f"  {label} ", ""), (f"{now} ", "strong"))
     space = width - width_of(left) - 1
@@ -242,7 +243,8 @@ def spark_line(
 
 
 def sparks(view: View, width: int, *, one_line: bool) -> Picture:
-    """Commit rate and latency by the second, the newest at the right."""
+    """Commit rate and latency by the second, the newest at the right. With ``one_line`` both charts
+    share a line, and otherwise each has its own."""
     whole = view.seconds[-SECONDS_SHOWN - 1 : -1]
     half = width // 2 if one_line else width
     commits = [each.commits for each in whole]

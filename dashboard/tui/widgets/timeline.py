@@ -133,7 +133,8 @@ def _stretch(span: Span | None, columns: int) -> str:
 
 
 def axis(first: int, columns: int, column_ms: int) -> str:
-    """The times below the lanes."""
+    """The line of times below the timeline, for ``columns`` columns from column ``first`` on.
+    Columns last ``column_ms`` and are numbered from time 0."""
     tick_ms = next(
         (each for each in TICKS_MS if each >= TICK_COLUMNS_MIN * column_ms), TICKS_MS[-1]
     )
@@ -348,7 +349,8 @@ class Timeline(Lines, can_focus=True):
         self._go(self._cursor_at + by * max(1, self._columns // 2))
 
     def action_change(self, by: int) -> None:
-        """Move to the previous or next change of role of any voter, in that voter's lane."""
+        """Move to the previous (``by`` is negative) or next change of role of any voter, in that
+        voter's lane. Without a next change, move to the current time."""
         at_ms = self._cursor_at * self._column_ms
         voters = [each.voter for each in self._view.voters]
         spans = [span for span in self._view.spans if span.voter in voters]
@@ -383,7 +385,8 @@ class Timeline(Lines, can_focus=True):
             self.screen.focus_next()
 
     def action_zoom(self, by: int) -> None:
-        """Change the time that a column covers. The cursor stays at the same time."""
+        """Change the time that a column covers by ``by`` steps in ZOOMS_MS (positive: more time).
+        The cursor stays at the same time."""
         at_ms = self._cursor_at * self._column_ms
         follows = self._cursor is None
         self._zoom = max(0, min(len(ZOOMS_MS) - 1, self._zoom + by))
